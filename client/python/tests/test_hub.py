@@ -11,7 +11,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from safetensors.torch import load_file
 from transformers import BertConfig, BertModel
+
+from tensorhold.torch import pull_state_dict
 
 pytestmark = pytest.mark.long
 
@@ -43,6 +46,44 @@ show(AutoModelForCausalLM.from_pretrained(llama, gguf_file="model.gguf"))
 show(AutoModelForCausalLM.from_pretrained(folder, gguf_file="small.gguf"))
 """
 
+# As it would be written for the Hub. The embeddings, 12 MiB, go by git-lfs and are frozen.
+UPLOADS = """
+import hashlib, sys, torch
+from huggingface_hub import HfApi, snapshot_download
+from transformers import AutoModelForSequenceClassification as Model
+from transformers import BertConfig, Trainer, TrainingArguments
+
+def show(model):
+    state = sorted(model.state_dict().items())
+    print("is", hashlib.sha256(b"".join(value.numpy().tobytes() for _, value in state)).hexdigest())
+
+config = BertConfig(vocab_size=100_000, hidden_size=32, num_hidden_layers=1, num_attention_heads=2,
+                    intermediate_size=32)
+first = Model.from_config(config)
+first.push_to_hub("pushed-base", commit_message="Untrained")
+show(first)
+net = Model.from_pretrained("pushed-base")
+net.bert.embeddings.requires_grad_(False)
+data = [{"input_ids": torch.tensor([i, 2 * i]), "labels": i % 2} for i in range(20)]
+arguments = TrainingArguments(sys.argv[1], max_steps=10, save_steps=5, per_device_train_batch_size=2,
+                              push_to_hub=True, hub_model_id="team/pushed", hub_always_push=True,
+                              disable_tqdm=True, report_to="none", use_cpu=True)
+trainer = Trainer(net, arguments, train_dataset=data)
+trainer.train()
+trainer.push_to_hub("Trained")
+show(net)
+show(Model.from_pretrained("team/pushed"))
+api = HfApi()
+commits = api.list_repo_commits("team/pushed")
+print("is", [commit.title for commit in commits])
+show(Model.from_pretrained("team/pushed", revision=commits[-1].commit_id))
+show(Model.from_pretrained(sys.argv[1] + "/checkpoint-5"))
+for name in ("pushed-base", "team/pushed"):
+    snapshot_download(name)
+    checked = api.verify_repo_checksums(name)
+    print("is", checked.checked_count > 2, checked.mismatches, checked.missing_paths)
+"""
+
 
 def _hash(model: torch.nn.Module) -> str:
     state = sorted(model.state_dict().items())
@@ -59,6 +100,7 @@ def _run(program: str, server, folder: Path, *arguments: str) -> list[str]:
             "HF_HOME": str(folder / "home"),
             "HF_HUB_DISABLE_PROGRESS_BARS": "1",
             "HF_HUB_DISABLE_TELEMETRY": "1",
+            "HF_HUB_DISABLE_XET": "1",
         },
         capture_output=True,
         text=True,
@@ -125,3 +167,25 @@ def test_from_pretrained_takes_versions_and_files_of_gguf(server, client, name, 
     assert two == _hash(local)
     assert (tokens, same, missing) == ("[2, 5, 6, 3]", "True", "no such revision")
     assert stored == file
+
+
+def test_trainer_pushes_to_the_store(server, client, tmp_path):
+    lines = _run(UPLOADS, server, tmp_path, str(tmp_path / "out"))
+    said = [line.removeprefix("is ") for line in lines if line.startswith("is ")]
+    untrained, trained, fetched, titles, oldest, fifth, *verified = said
+    assert fetched == trained != untrained
+    assert oldest == fifth != trained
+    assert titles == str(["Trained", *(f"Training in progress, step {n}" for n in (10, 5))])
+    assert verified == ["True [] []"] * 2
+
+    # The client reads all commits through one handle, and copies follow them.
+    versions = client.versions("team/pushed")
+    saved = load_file(tmp_path / "out/checkpoint-5/model.safetensors")
+    last = load_file(tmp_path / "out/model.safetensors")
+    pulled = pull_state_dict(client, "team/pushed", version="commit-1")
+    torch.testing.assert_close(pulled, saved, rtol=0, atol=0)
+    copy = versions.copy("commit-1")
+    copy.update("main")
+    assert np.array_equal(copy["classifier.weight"], last["classifier.weight"].numpy())
+    fork = versions.fork("commit-1", "team/pushed-fork")
+    assert np.array_equal(client.pull(fork)["classifier.weight"], saved["classifier.weight"])

@@ -118,8 +118,12 @@ class Catalog:
             return error("MODEL_UNKNOWN", f"{unknown.args[0]}{near}")
         return error("MODEL_UNKNOWN", unknown.args[0])
 
-    async def _described(self, name: str, loading: bool = False) -> Model:
-        request = catalog_pb2.DescribeModelRequest(name=name, loading=loading)
+    async def edition(self, name: str, model_id: int) -> Model:
+        """The edition of a model that has an id; if there is none, the model that has the name."""
+        return await self._described(name, edition=model_id)
+
+    async def _described(self, name: str, loading: bool = False, edition: int = 0) -> Model:
+        request = catalog_pb2.DescribeModelRequest(name=name, loading=loading, edition=edition)
         return self._model(
             await self._cluster.catalog(
                 "Catalog/DescribeModel", request, types_pb2.Model, read=True

@@ -241,7 +241,11 @@ class AsyncClient:
     ) -> dict[str, Array]:
         """Pulls tensors; see `tensorhold.Client.pull`."""
         known = await self._known(model)
-        state = await self._version(known, version)
+        state = 0
+        if version is not None:
+            versions = await self.versions(known)
+            sealed = await versions.get(version)
+            known, state = await versions.model_of(sealed), sealed.id
         return await pull_tensors(self.cluster, known, names, codec, out or {}, state)
 
     async def pull_slice(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
@@ -42,12 +42,14 @@ class Version:
     Args:
         sealed: when, by the catalog's clock, in UTC.
         step: BSP: the last step that is in it; 0: none, or the model is not BSP.
+        model_id: whose parameters it has; each upload over HTTP has its own (`Versions.model_of`).
     """
 
     name: str
     id: int
     sealed: datetime
     step: int
+    model_id: int = field(default=0, compare=False, repr=False)
 
 
 @dataclass(frozen=True)
@@ -137,6 +139,18 @@ class AsyncVersions:
             + _similar(name, [one.name for one in known[:-5]]),
         )
 
+    async def model_of(self, version: Version) -> Model:
+        """The model with the parameters of a version; see `Versions.model_of`."""
+        if version.model_id in (0, self.model.id):
+            return self.model
+        edition = await Catalog(self._cluster).edition(self.model.name, version.model_id)
+        if edition.id != version.model_id:
+            raise error(
+                "VERSION_UNKNOWN",
+                f'model "{self.model.name}" no longer has the version "{version.name}"',
+            )
+        return edition
+
     async def watch(
         self, after: Version | None = None, tag: str = "", *, latest: bool = False
     ) -> AsyncIterator[Version]:
@@ -149,15 +163,27 @@ class AsyncVersions:
                 yield named[-1]
         else:
             last = after.id
+        asked = self
         while True:
-            sealed = await self._after(last, True, tag)
+            sealed = await asked._after(last, True, tag)
+            if sealed and sealed[-1].model_id != asked.model.id:  # earlier editions may go
+                asked = AsyncVersions(self._cluster, await asked.model_of(sealed[-1]))
             for version in sealed[-1:] if latest else sealed:
                 last = version.id
                 yield version
 
     async def diff(self, old: str, new: str) -> builtins.list[BlockChange]:
         """The blocks that differ; see `Versions.diff`."""
-        before, now = (await self.get(old)).id, (await self.get(new)).id
+        first_version, last_version = await self.get(old), await self.get(new)
+        if first_version.model_id != last_version.model_id:
+            raise error(
+                "REQUEST_INVALID",
+                f'an upload lies between "{old}" and "{new}": compare them with tensorhold diff',
+            )
+        if last_version.model_id != self.model.id:
+            edition = await self.model_of(last_version)
+            return await AsyncVersions(self._cluster, edition).diff(old, new)
+        before, now = first_version.id, last_version.id
         changed: dict[Key, data_pb2.BlockHeader] = {}
         for parameter in self.model.values():
             # What comes has any length, and is not kept.
@@ -191,8 +217,8 @@ class AsyncVersions:
         if workers is not None and workers < 0:
             raise error("REQUEST_INVALID", f"workers: value={workers} allowed=0 to 4096")
         sealed = await self.get(version)
-        present = await Catalog(self._cluster).model(self.model.name, loading=False)
-        if present.id != self.model.id:
+        present = await Catalog(self._cluster).edition(self.model.name, sealed.model_id)
+        if present.id != sealed.model_id:
             raise error(
                 "MODEL_UNKNOWN",
                 f'the model "{self.model.name}" was renamed, and another one has its name: '
@@ -201,26 +227,26 @@ class AsyncVersions:
         spec = types_pb2.ModelSpec()
         spec.CopyFrom(present.spec)
         spec.name = name
-        steps = await made_steps(self._cluster, self.model, sealed.id, sealed.step)
+        steps = await made_steps(self._cluster, present, sealed.id, sealed.step)
         if workers is not None:
             spec.workers = workers
             if self.model.consistency != "bsp" and steps:  # new ranks begin beside the slowest
                 steps = steps[: workers or None] + [min(steps)] * (workers - len(steps))
         spec.made_steps[:] = steps
-        base = types_pb2.Base(model_id=self.model.id, version=sealed.id)
+        base = types_pb2.Base(model_id=present.id, version=sealed.id)
         request = catalog_pb2.CreateModelRequest(spec=spec, base=base, nonce=nonce())
         made = await self._cluster.catalog("Catalog/CreateModel", request, types_pb2.Model)
         return Model(made, self._cluster.map.shard_count)
 
     async def copy(self, version: Version | str, out: Mapping[str, Array] | None) -> AsyncModelCopy:
         """Pulls a version, for `AsyncModelCopy.update`; see `Versions.copy`."""
+        first = await self.get(version) if isinstance(version, str) else version
+        model = await self.model_of(first)
         arrays = {
-            name: new_array(one, one.shape) for name, one in self.model.items() if out is None
+            name: new_array(one, one.shape) for name, one in model.items() if out is None
         } | dict(out or {})
-        for name, array in arrays.items():
-            check_out(self.model[name], array, self.model[name].shape)
-        copy = AsyncModelCopy(self, arrays)
-        await copy.update(version)
+        copy = AsyncModelCopy(AsyncVersions(self._cluster, model), arrays)
+        await copy.update(first)
         return copy
 
     async def follow(self, table: Table, tag: str = "") -> TableCopy:
@@ -238,12 +264,28 @@ class AsyncModelCopy:
     """A copy of a model's tensors, for asyncio; see `ModelCopy`."""
 
     def __init__(self, versions: AsyncVersions, arrays: Mapping[str, Array]) -> None:
-        self._versions, self.arrays = versions, arrays
-        self._core = CopyCore(versions._cluster, versions.model, arrays)
+        self.arrays = arrays
+        self._begin(versions)
+
+    def _begin(self, versions: AsyncVersions) -> None:
+        for name, array in self.arrays.items():
+            check_out(versions.model[name], array, versions.model[name].shape)
+        self._core = CopyCore(versions._cluster, versions.model, self.arrays)
+        self._versions = versions
 
     async def update(self, version: Version | str) -> set[str]:
         """Gives the arrays the values of another version; see `ModelCopy.update`."""
         to = await self._versions.get(version) if isinstance(version, str) else version
+        model = await self._versions.model_of(to)
+        if model is not self._versions.model:
+            other = set(model) ^ set(self._versions.model)
+            if other:
+                raise error(
+                    "PARAMETER_UNKNOWN",
+                    f'version "{to.name}" was uploaded with other tensors than this copy has, such '
+                    f"as {min(other)}: make a new copy",
+                )
+            self._begin(AsyncVersions(self._versions._cluster, model))
         return await self._core.update(to.id)
 
 
@@ -330,7 +372,7 @@ class TableCopy:
 
 def _version(message: versions_pb2.Version) -> Version:
     sealed = datetime.fromtimestamp(message.sealed_unix_ms / 1000, timezone.utc)
-    return Version(message.name, message.id, sealed, message.step)
+    return Version(message.name, message.id, sealed, message.step, message.model_id)
 
 
 class Versions:
@@ -368,6 +410,13 @@ class Versions:
             UnknownError: VERSION_UNKNOWN, naming the latest that there are.
         """
         return self._loop.run(self.core.get(name))
+
+    def model_of(self, version: Version) -> Model:
+        """The model with the parameters that it has in a version.
+
+        It is the one that these versions were opened with, unless the model was uploaded to.
+        """
+        return self._loop.run(self.core.model_of(version))
 
     def tag(self, version: str, tag: str) -> Version:
         """Points a tag, such as "production", to a version.

@@ -318,6 +318,10 @@ def pull_state_dict(
         InvalidError: SHAPE_INVALID, DTYPE_INVALID; no tensor of `into` was changed.
     """
     known = client.model(model) if isinstance(model, str) else model
+    if version is not None:  # once: a tag may be moved between two portions
+        versions = client.versions(known)
+        sealed = versions.get(version)
+        known, version = versions.model_of(sealed), sealed.name
     if rows is None:
         _table_rows.warn_left_out(known, into)
     values = _Destination(known, into, strict, dtype)

@@ -64,7 +64,7 @@ final class DiffCommand implements Callable<Integer> {
   /** A version of the same model, or else another model. */
   private ModelAt other(TensorholdClient client, ModelAt named) {
     if (client.versions(named.model()).list().stream().anyMatch(v -> v.getName().equals(to))) {
-      return new ModelAt(named.model(), to);
+      return ModelAt.at(client, named.model(), to);
     }
     try {
       return ModelAt.of(client, to);

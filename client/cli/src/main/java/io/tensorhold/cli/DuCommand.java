@@ -47,7 +47,7 @@ final class DuCommand implements Callable<Integer> {
         ModelHandle handle = client.model(model.getName());
         for (Version version : client.versions(handle).list()) {
           String name = model.getName() + "@" + version.getName();
-          add(lines, shared, name, new State(model.getId(), version.getId()));
+          add(lines, shared, name, new State(version.getModelId(), version.getId()));
         }
       }
       if (svg != null) {

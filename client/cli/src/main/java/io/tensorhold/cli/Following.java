@@ -129,6 +129,10 @@ final class Following implements Closeable {
       next = sealed.isEmpty() ? null : sealed.getLast();
     }
     if (next != null) {
+      if (next.getModelId() != named.model().id()) { // an upload
+        named = new ModelAt(versions.model(next), named.version());
+        versions = client.versions(named.model());
+      }
       open();
       copy.update(next);
       last = next;
@@ -160,6 +164,9 @@ final class Following implements Closeable {
     ModelHandle model = client.model(name);
     ModelVersions others = client.versions(model);
     Version next = present(others, named.version());
+    if (next != null && next.equals(last)) { // the name is that of another edition
+      return null;
+    }
     if (next != null) {
       named = new ModelAt(model, named.version());
       versions = others;

@@ -86,7 +86,7 @@ final class FollowingEngine implements FollowingCopy {
       Path own = checkpoint == null ? updates.resolve("checkpoint") : checkpoint;
       if (checkpoint == null && !Files.exists(own)) {
         exported = first == null ? present(named, versions) : first;
-        export(named.model(), versions, exported, own);
+        export(versions.model(exported), versions, exported, own);
       }
       return new FollowingEngine(updates, versions.engineFolder(updates, own, engine()), exported);
     }

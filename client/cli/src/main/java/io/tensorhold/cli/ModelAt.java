@@ -1,8 +1,11 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Reader;
+import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
 import java.time.Duration;
 import org.jspecify.annotations.Nullable;
 
@@ -18,7 +21,20 @@ record ModelAt(ModelHandle model, @Nullable String version) {
     if (at <= 0 || client.list(text, false).stream().anyMatch(m -> m.getName().equals(text))) {
       return new ModelAt(client.model(text), null);
     }
-    return new ModelAt(client.model(text.substring(0, at)), text.substring(at + 1));
+    return at(client, client.model(text.substring(0, at)), text.substring(at + 1));
+  }
+
+  /** A model with the parameters that a version or tag has, if there is such by now. */
+  static ModelAt at(TensorholdClient client, ModelHandle model, String version) {
+    ModelVersions versions = client.versions(model);
+    try {
+      return new ModelAt(versions.model(versions.get(version)), version);
+    } catch (TensorholdException e) {
+      if (!e.is(Reason.VERSION_UNKNOWN)) {
+        throw e;
+      }
+      return new ModelAt(model, version);
+    }
   }
 
   /** The same, of a command that needs a version. */

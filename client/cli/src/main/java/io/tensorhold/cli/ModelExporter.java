@@ -16,18 +16,15 @@ import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.client.checkpoint.TorchWriter;
 import io.tensorhold.client.gguf.TransformersGguf;
 import io.tensorhold.numerics.Codec;
-import io.tensorhold.wire.FileNames;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.nio.file.StandardCopyOption;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.UUID;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -120,6 +117,14 @@ final class ModelExporter {
     if (isFolder(target, shardBytes) || !model.tables().isEmpty()) {
       Files.createDirectories(target);
       writeAttachments(target);
+      boolean uploaded = !model.uploadedWeights().isEmpty() || specs.isEmpty();
+      if (uploaded
+          && model.model().getSpec().getFilesCount() > 0
+          && shardBytes == 0
+          && renames.isEmpty()) {
+        new FolderExport(reader, model, target, progress).writeUploadedWeights();
+        return;
+      }
       Map<String, String> tables = ModelTables.names(model, ending);
       ModelTables.write(reader, model, target, tables);
       metadata.putAll(tables);
@@ -260,33 +265,7 @@ final class ModelExporter {
 
   /** Writes the files that the model was loaded with, each at once. */
   void writeAttachments(Path folder) throws IOException {
-    for (Map.Entry<String, Parameter> attachment : model.attachments().entrySet()) {
-      String name = attachment.getKey();
-      if (name.equals(GgufExport.ENTRIES)) {
-        continue;
-      }
-      boolean inner = name.contains("/");
-      if (!FileNames.isInside(name)
-          || name.startsWith(".")
-          || (!inner && name.contains("safetensors"))) { // as the weights
-        throw new CliFailure(
-            "%s has an attachment %s, which is no name of a file beside weights"
-                .formatted(model.name(), quote(name)));
-      }
-      // Not createTempFile, whose files only their owner can read, whatever the umask says.
-      Path file = folder.resolve(name);
-      if (inner) {
-        Files.createDirectories(file.resolveSibling("."));
-      }
-      Path temporary =
-          file.resolveSibling(".%s.%s.tmp".formatted(file.getFileName(), UUID.randomUUID()));
-      try {
-        Files.write(temporary, content(attachment.getValue()).array());
-        Files.move(temporary, file, StandardCopyOption.REPLACE_EXISTING);
-      } finally {
-        Files.deleteIfExists(temporary);
-      }
-    }
+    new FolderExport(reader, model, folder, progress).writeAttachments();
   }
 
   /** Bytes that will be written, but for GGUF's blocks and its copies of aliases. */

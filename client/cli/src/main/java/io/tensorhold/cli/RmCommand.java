@@ -114,7 +114,6 @@ final class RmCommand implements Callable<Integer> {
       String name,
       Map<String, List<String>> versions,
       Map<String, List<String>> forks) {
-    long model = named.model().id();
     List<Version> all =
         client.versions(named.model()).list().stream()
             .filter(one -> named.version() == null || one.getName().equals(named.version()))
@@ -126,7 +125,6 @@ final class RmCommand implements Callable<Integer> {
     forks.put(
         name,
         client.list("", true).stream()
-            .filter(one -> one.getBase().getModelId() == model)
             .filter(one -> ids.contains(one.getBase().getVersion()))
             .filter(one -> one.getState() != ModelState.DELETING)
             .filter(one -> !names.subList(0, names.indexOf(name)).contains(one.getName()))

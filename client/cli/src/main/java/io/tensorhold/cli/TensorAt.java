@@ -30,7 +30,7 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
       version = beginning(rest.substring(1), versions, "/");
       rest = rest.substring(1 + version.length());
     }
-    ModelAt at = new ModelAt(model, version);
+    ModelAt at = version == null ? new ModelAt(model, null) : ModelAt.at(client, model, version);
     if (rest.isEmpty()) {
       return new TensorAt(at, null, null);
     }
@@ -39,8 +39,8 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
     boolean whole =
         bracket < 0
             || !name.endsWith("]")
-            || model.aliases().containsKey(name)
-            || model.parameters().stream().anyMatch(known -> known.name().equals(name));
+            || at.model().aliases().containsKey(name)
+            || at.model().parameters().stream().anyMatch(known -> known.name().equals(name));
     return whole
         ? new TensorAt(at, name, null)
         : new TensorAt(

@@ -33,7 +33,12 @@ final class VersionsCommand implements Callable<Integer> {
       Map<String, Version> tags = versions.tags();
       List<Map<String, Object>> documents = new ArrayList<>();
       List<List<String>> rows = new ArrayList<>();
-      for (Version version : versions.list()) {
+      List<Version> all = versions.list();
+      List<String> columns = new ArrayList<>(List.of("VERSION", "SEALED", "STEP", "TAGS"));
+      if (all.stream().anyMatch(Version::hasCommit)) {
+        columns.addAll(List.of("AUTHOR", "COMMIT"));
+      }
+      for (Version version : all) {
         Instant sealed = Instant.ofEpochMilli(version.getSealedUnixMs());
         Map<String, Object> document = new LinkedHashMap<>();
         document.put("name", version.getName());
@@ -46,17 +51,23 @@ final class VersionsCommand implements Callable<Integer> {
                 .map(Map.Entry::getKey)
                 .toList();
         document.put("tags", tagged);
+        if (version.hasCommit()) {
+          document.put("title", version.getCommit().getTitle());
+          document.put("description", version.getCommit().getDescription());
+          document.put("author", version.getCommit().getAuthor());
+        }
         documents.add(document);
-        rows.add(
+        List<String> row =
             List.of(
                 version.getName(),
                 sealed.truncatedTo(ChronoUnit.SECONDS).toString(),
                 version.getStep() == 0 ? "" : Output.count(version.getStep()),
-                String.join(", ", tagged)));
+                String.join(", ", tagged),
+                version.getCommit().getAuthor(),
+                version.getCommit().getTitle());
+        rows.add(row.subList(0, columns.size()));
       }
-      globals
-          .output()
-          .print(documents, () -> Output.table(List.of("VERSION", "SEALED", "STEP", "TAGS"), rows));
+      globals.output().print(documents, () -> Output.table(columns, rows));
     }
     return 0;
   }

@@ -162,7 +162,7 @@ class AccessTest {
   }
 
   /** Callers over HTTP have the rights of their own token, not those of the server's user. */
-  private static void servesOverHttp(LocalServer server, String token) throws Exception {
+  private void servesOverHttp(LocalServer server, String token) throws Exception {
     int port = LocalCluster.freePort();
     URI models = URI.create("http://127.0.0.1:%d/api/models".formatted(port));
     AutoCloseable listening =
@@ -174,7 +174,8 @@ class AccessTest {
                 TlsFiles.NONE,
                 "",
                 HttpListener.Pages.NONE,
-                HttpListener.Blocks.NONE);
+                HttpListener.Blocks.NONE,
+                new HttpListener.Disk(data.resolve("uploads"), () -> 0));
     try (HttpClient http = HttpClient.newHttpClient()) {
       HttpRequest.Builder request = HttpRequest.newBuilder(models);
       assertThat(http.send(request.build(), BodyHandlers.ofString()).statusCode()).isEqualTo(401);

@@ -59,7 +59,7 @@ class HubTest {
   private static AutoCloseable listening;
 
   @BeforeAll
-  static void listen() throws Exception {
+  static void listen(@TempDir Path uploads) throws Exception {
     int port = LocalCluster.freePort();
     remote = "127.0.0.1:" + port;
     InetSocketAddress address = new InetSocketAddress(InetAddress.getLoopbackAddress(), port);
@@ -72,7 +72,8 @@ class HubTest {
                 TlsFiles.NONE,
                 "",
                 HttpListener.Pages.NONE,
-                HttpListener.Blocks.NONE);
+                HttpListener.Blocks.NONE,
+                new HttpListener.Disk(uploads, () -> 0));
   }
 
   @AfterAll

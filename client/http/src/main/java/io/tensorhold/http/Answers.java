@@ -20,7 +20,7 @@ final class Answers {
     json(exchange, HttpResponseStatus.OK, content);
   }
 
-  private static void json(Exchange exchange, HttpResponseStatus status, Object content)
+  static void json(Exchange exchange, HttpResponseStatus status, Object content)
       throws IOException {
     exchange.send(status, "application/json; charset=utf-8", JSON.writeValueAsBytes(content));
   }
@@ -35,6 +35,12 @@ final class Answers {
           refuse(exchange, HttpResponseStatus.UNAUTHORIZED, "GatedRepo", e.getMessage());
       case "PERMISSION_DENIED" ->
           refuse(exchange, HttpResponseStatus.FORBIDDEN, "GatedRepo", e.getMessage());
+      case "FILE_UNKNOWN" ->
+          refuse(exchange, HttpResponseStatus.NOT_FOUND, "EntryNotFound", e.getMessage());
+      case "PARENT_COMMIT" ->
+          refuse(exchange, HttpResponseStatus.PRECONDITION_FAILED, e.reason(), e.getMessage());
+      case "DISK_FULL" ->
+          refuse(exchange, HttpResponseStatus.INSUFFICIENT_STORAGE, e.reason(), e.getMessage());
       case "REQUEST_TOO_LARGE" ->
           refuse(exchange, HttpResponseStatus.REQUEST_ENTITY_TOO_LARGE, e.reason(), e.getMessage());
       case "HOST_UNKNOWN" ->

@@ -1,6 +1,7 @@
 package io.tensorhold.http;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
 import io.tensorhold.client.SharedBytes;
@@ -198,6 +199,11 @@ final class ConsoleModels {
     String version = exchange.value("version");
     Reader reader =
         version.isEmpty() ? client.reader(Duration.ZERO) : client.versions(model).reader(version);
+    if (!version.isEmpty()) {
+      ModelVersions versions = client.versions(model);
+      return summary(
+          reader, versions.model(versions.get(version)).parameter(tensor.name()).tensor());
+    }
     return summary(reader, tensor.tensor());
   }
 

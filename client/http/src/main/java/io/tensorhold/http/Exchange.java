@@ -15,9 +15,11 @@ import io.netty.handler.codec.http.HttpResponseStatus;
 import io.netty.handler.codec.http.HttpVersion;
 import io.netty.handler.codec.http.LastHttpContent;
 import io.netty.handler.codec.http.QueryStringDecoder;
+import io.netty.handler.codec.http.QueryStringEncoder;
 import io.netty.handler.ssl.SslHandler;
 import io.tensorhold.client.TensorholdException;
 import java.io.IOException;
+import java.io.InputStream;
 import java.net.InetSocketAddress;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
@@ -32,6 +34,9 @@ import org.jspecify.annotations.Nullable;
 final class Exchange {
   /** An answer up to this size is not counted. */
   private static final int SHORT_BYTES = 4 << 10;
+
+  /** Of a form, such as one with the names of files. */
+  private static final int FORM_BYTES = 64 << 10;
 
   private static final int PATIENCE_SECONDS = 30;
 
@@ -106,9 +111,58 @@ final class Exchange {
     }
   }
 
+  /** A part of a resource, until it is closed. */
+  interface Taken extends AutoCloseable {
+    @Override
+    void close();
+  }
+
+  /**
+   * Waits until the request is one of the few that may do something, in place of {@link #work}.
+   *
+   * @param what too many, as in "files are being sent"
+   */
+  Taken take(Shares shares, String what) {
+    rest();
+    if (!shares.await(client, 1, PATIENCE_SECONDS)) {
+      throw new TensorholdException(
+          "UNAVAILABLE", "too many %s for this address: try again later".formatted(what));
+    }
+    return () -> shares.free(client, 1);
+  }
+
+  /** The body, which can be read once; reads fail beyond a number of bytes. */
+  InputStream body(long maxBytes) {
+    return body.open(maxBytes);
+  }
+
+  /** The URL of a path of this server, as the client reaches it, perhaps through a proxy. */
+  String url(String path) {
+    boolean tls =
+        channel.pipeline().get(SslHandler.class) != null
+            || "https".equalsIgnoreCase(header("X-Forwarded-Proto"));
+    String host = request.headers().get("X-Forwarded-Host", header(HttpHeaderNames.HOST));
+    String prefix = request.headers().get("X-Forwarded-Prefix", "");
+    return (tls ? "https://" : "http://") + String.valueOf(host).split(",", 2)[0] + prefix + path;
+  }
+
+  /** The URL of this request with another value of a parameter. */
+  String urlWith(String parameter, String value) {
+    QueryStringEncoder other = new QueryStringEncoder(url(rawPath()));
+    query
+        .parameters()
+        .forEach(
+            (name, values) ->
+                values.stream()
+                    .filter(_ -> !name.equals(parameter))
+                    .forEach(one -> other.addParam(name, one)));
+    other.addParam(parameter, value);
+    return other.toString();
+  }
+
   /** Reads the form in the body. */
   void readForm() throws IOException {
-    String text = new String(body.read(), StandardCharsets.UTF_8);
+    String text = new String(body(FORM_BYTES).readAllBytes(), StandardCharsets.UTF_8);
     try {
       form = new QueryStringDecoder(text, false).parameters();
     } catch (IllegalArgumentException e) {

@@ -1,5 +1,8 @@
 package io.tensorhold.http;
 
+import com.google.protobuf.ByteString;
+import io.tensorhold.client.TensorholdException;
+import io.tensorhold.wire.VisibleText;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.security.MessageDigest;
@@ -8,14 +11,29 @@ import java.util.HexFormat;
 
 /** SHA-256 of several things in a row. */
 final class Hash {
-  private final MessageDigest digest;
+  private final MessageDigest digest = digest("SHA-256");
 
-  Hash() {
+  /** A new digest of an algorithm that every JDK has. */
+  static MessageDigest digest(String algorithm) {
     try {
-      digest = MessageDigest.getInstance("SHA-256");
+      return MessageDigest.getInstance(algorithm);
     } catch (NoSuchAlgorithmException e) {
-      throw new IllegalStateException(e); // every JDK has it
+      throw new IllegalStateException(e);
     }
+  }
+
+  /** The SHA-256 that a client has written. */
+  static ByteString sha256(String digits) {
+    if (!digits.matches("\\p{XDigit}{64}")) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          "oid: value=%s allowed=64 hexadecimal digits".formatted(VisibleText.quote(digits)));
+    }
+    return ByteString.copyFrom(HexFormat.of().parseHex(digits));
+  }
+
+  static String hex(ByteString hash) {
+    return HexFormat.of().formatHex(hash.toByteArray());
   }
 
   Hash add(String text) {

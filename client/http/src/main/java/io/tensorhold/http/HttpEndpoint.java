@@ -6,7 +6,6 @@ import io.netty.channel.ChannelInitializer;
 import io.netty.channel.ChannelOption;
 import io.netty.channel.ChannelPipeline;
 import io.netty.channel.EventLoopGroup;
-import io.netty.channel.FixedRecvByteBufAllocator;
 import io.netty.channel.MultiThreadIoEventLoopGroup;
 import io.netty.channel.WriteBufferWaterMark;
 import io.netty.channel.nio.NioIoHandler;
@@ -46,8 +45,6 @@ public final class HttpEndpoint implements HttpListener {
   /** Of the first line of a request, and of its headers. */
   private static final int HEAD_BYTES = 16 << 10;
 
-  private static final int READ_BYTES = 8 << 10;
-
   /** What is handed to a socket at a time, of {@link Slices}. */
   private static final WriteBufferWaterMark WATER_MARK =
       new WriteBufferWaterMark(32 << 10, 64 << 10);
@@ -66,11 +63,13 @@ public final class HttpEndpoint implements HttpListener {
       TlsFiles tls,
       String clientAuthority,
       Pages pages,
-      Blocks blocks)
+      Blocks blocks,
+      Disk uploads)
       throws IOException {
     return new Listening(
         pages,
         blocks,
+        new Spool(uploads, System::nanoTime),
         address,
         tls.certificate() == null ? new HostNames(server, hosts, HostNames.resolver()) : null,
         new ClientOptions(List.of(server)).withTls(tls),
@@ -97,7 +96,9 @@ public final class HttpEndpoint implements HttpListener {
     private final EventLoopGroup loops =
         new MultiThreadIoEventLoopGroup(THREADS, NioIoHandler.newFactory());
     private final Limits limits = new Limits();
+    private final FileHashes hashes = new FileHashes();
     private final HubApi hub;
+    private final HubUploads uploads;
     private final Console console = new Console();
 
     /** Null: the server's certificate names it, and browsers check that. */
@@ -109,6 +110,7 @@ public final class HttpEndpoint implements HttpListener {
     Listening(
         Pages pages,
         Blocks blocks,
+        Spool spool,
         InetSocketAddress address,
         @Nullable HostNames names,
         ClientOptions cluster,
@@ -116,15 +118,18 @@ public final class HttpEndpoint implements HttpListener {
         throws IOException {
       this.pages = pages;
       this.names = names;
-      this.hub = new HubApi(blocks, limits);
+      Revisions revisions = new Revisions();
+      this.hub = new HubApi(revisions, hashes, blocks, limits);
+      this.uploads = new HubUploads(revisions, spool, limits);
+      var _ =
+          loops.scheduleAtFixedRate(
+              () -> Thread.startVirtualThread(spool::expire), 1, 1, TimeUnit.MINUTES);
       this.callers = new Callers(cluster);
       ServerBootstrap bootstrap =
           new ServerBootstrap()
               .group(loops)
               .channel(NioServerSocketChannel.class)
               .childOption(ChannelOption.AUTO_READ, false)
-              .childOption(
-                  ChannelOption.RECVBUF_ALLOCATOR, new FixedRecvByteBufAllocator(READ_BYTES))
               .childOption(ChannelOption.WRITE_BUFFER_WATER_MARK, WATER_MARK)
               .childHandler(
                   new ChannelInitializer<Channel>() {
@@ -153,12 +158,13 @@ public final class HttpEndpoint implements HttpListener {
         return;
       }
       var _ = channel.closeFuture().addListener(closed -> limits.connections.free(client, 1));
+      channel.config().setRecvByteBufAllocator(new ReadSize());
       ChannelPipeline pipeline = channel.pipeline();
       if (tls != null) {
         pipeline.addLast(tls.newHandler(channel.alloc()));
       }
       pipeline
-          .addLast(new HttpServerCodec(HEAD_BYTES, HEAD_BYTES, READ_BYTES))
+          .addLast(new HttpServerCodec(HEAD_BYTES, HEAD_BYTES, ReadSize.MAX_BYTES))
           .addLast(new FlowControlHandler()) // one request at a time
           .addLast(new HttpServerKeepAliveHandler())
           .addLast(new ChunkedWriteHandler())
@@ -172,11 +178,17 @@ public final class HttpEndpoint implements HttpListener {
 
     private boolean answerFor(Exchange exchange) {
       try {
-        if (!health(exchange) && !console.file(exchange)) {
+        if (!health(exchange) && !console.file(exchange) && !uploads.receive(exchange)) {
           exchange.work();
           Callers.Caller caller = callers.begin(exchange.token());
           try {
             requireOwnName(caller.client, exchange);
+            HubUploads.Change change = uploads.route(exchange);
+            if (change != null) {
+              callers.requireKnown(caller);
+              change.answer(caller.client);
+              return true;
+            }
             if (exchange.is(HttpMethod.POST) && hasForm(exchange.path())) {
               callers.requireKnown(caller);
               exchange.readForm();
@@ -191,9 +203,7 @@ public final class HttpEndpoint implements HttpListener {
         return refused(exchange, e);
       } catch (Requests.TooLargeException e) {
         return refused(
-            exchange,
-            new TensorholdException(
-                "REQUEST_TOO_LARGE", "bytes of a body: allowed=%d".formatted(Requests.BODY_BYTES)));
+            exchange, new TensorholdException("REQUEST_TOO_LARGE", String.valueOf(e.getMessage())));
       } catch (IOException e) {
         log.debug("HTTP {}", exchange.rawPath(), e);
       } catch (RuntimeException | Error e) {
@@ -282,6 +292,7 @@ public final class HttpEndpoint implements HttpListener {
     @Override
     public void close() {
       var _ = loops.shutdownGracefully(0, 5, TimeUnit.SECONDS).awaitUninterruptibly();
+      hashes.close();
       callers.close();
     }
   }

@@ -9,18 +9,10 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.http.Snapshot.Lying;
-import io.tensorhold.proto.v1.ListModelsResponse;
-import io.tensorhold.proto.v1.Version;
 import io.tensorhold.server.app.HttpListener;
 import java.io.IOException;
 import java.nio.ByteBuffer;
-import java.time.Instant;
-import java.time.format.DateTimeFormatter;
-import java.time.format.DateTimeFormatterBuilder;
-import java.util.ArrayList;
-import java.util.LinkedHashMap;
 import java.util.List;
-import java.util.Locale;
 import java.util.Map;
 
 /**
@@ -28,16 +20,11 @@ import java.util.Map;
  * repository, a version a revision.
  */
 final class HubApi {
-  private static final List<String> KINDS =
-      List.of("revision", "tree", "refs", "commits", "paths-info");
-  private static final int LISTED = 1000;
-  private static final DateTimeFormatter DATE =
-      new DateTimeFormatterBuilder().appendInstant(3).toFormatter(Locale.ROOT);
-
   /** Until a download asks the cluster again, which checks the rights of its caller. */
   private static final long ALLOWED_NANOS = 1_000_000_000;
 
-  private final Revisions revisions = new Revisions();
+  private final Revisions revisions;
+  private final HubListings listings;
   private final Pieces memory;
   private final HttpListener.Blocks blocks;
 
@@ -46,7 +33,9 @@ final class HubApi {
    *
    * @param blocks of this server, which are sent from where they lie
    */
-  HubApi(HttpListener.Blocks blocks, Limits limits) {
+  HubApi(Revisions revisions, FileHashes hashes, HttpListener.Blocks blocks, Limits limits) {
+    this.revisions = revisions;
+    this.listings = new HubListings(revisions, hashes);
     this.blocks = blocks;
     this.memory = new Pieces(limits);
   }
@@ -56,151 +45,36 @@ final class HubApi {
     List<String> path = exchange.path();
     int resolve = path.indexOf("resolve");
     if (path.size() >= 2 && path.getFirst().equals("api") && path.get(1).equals("models")) {
-      describe(client, exchange, path.subList(2, path.size()));
+      listings.answer(client, exchange, path.subList(2, path.size()));
+    } else if (exchange.rawPath().equals("/api/whoami-v2")) {
+      Answers.json(exchange, caller(client));
     } else if (resolve > 0 && path.size() > resolve + 2) {
-      String name = String.join("/", path.subList(0, resolve));
+      ModelHandle model = Repositories.model(client, String.join("/", path.subList(0, resolve)));
       String file = String.join("/", path.subList(resolve + 2, path.size()));
-      file(client, exchange, client.model(name), path.get(resolve + 1), file);
+      file(client, exchange, model, path.get(resolve + 1), file);
     } else {
       return false;
     }
     return true;
   }
 
-  private void describe(TensorholdClient client, Exchange exchange, List<String> rest)
-      throws IOException {
-    if (rest.isEmpty()) {
-      Answers.json(exchange, models(client, exchange));
-      return;
+  private static Map<String, Object> caller(TensorholdClient client) {
+    String name = Repositories.owner(client);
+    if (name.isEmpty()) {
+      throw new TensorholdException("UNAUTHENTICATED", "this cluster does not know the token");
     }
-    int kind = 1;
-    while (kind < rest.size() && !KINDS.contains(rest.get(kind))) {
-      kind++;
-    }
-    ModelHandle model = client.model(String.join("/", rest.subList(0, kind)));
-    String revision = kind + 1 < rest.size() ? rest.get(kind + 1) : Revisions.MAIN;
-    switch (kind < rest.size() ? rest.get(kind) : "revision") {
-      case "revision" ->
-          Answers.json(exchange, info(exchange, model, revisions.find(client, model, revision)));
-      case "refs" -> Answers.json(exchange, references(client, model));
-      case "commits" -> Answers.json(exchange, commits(client, model));
-      case "paths-info" -> {
-        Revision found = revisions.find(client, model, revision);
-        List<String> asked = exchange.values("paths");
-        Answers.json(
-            exchange, files(found).stream().filter(f -> asked.contains(f.get("path"))).toList());
-      }
-      default -> tree(exchange, revisions.find(client, model, revision), rest, kind + 2);
-    }
-  }
-
-  private static List<Map<String, Object>> models(TensorholdClient client, Exchange exchange) {
-    String part = String.join("", exchange.values("search"));
-    String owner = String.join("", exchange.values("author"));
-    return client.list(owner.isEmpty() ? "" : owner + "/", false).stream()
-        .map(ListModelsResponse.Entry::getName)
-        .filter(name -> name.contains(part))
-        .limit(LISTED)
-        .map(HubApi::named)
-        .toList();
-  }
-
-  private static Map<String, Object> named(String model) {
-    Map<String, Object> info = new LinkedHashMap<>();
-    info.put("id", model);
-    info.put("modelId", model);
-    info.put("private", false);
-    info.put("gated", false);
-    info.put("disabled", false);
-    info.put("tags", List.of());
-    return info;
-  }
-
-  private static Map<String, Object> info(Exchange exchange, ModelHandle model, Revision found) {
-    Map<String, Object> info = named(model.name());
-    info.put("sha", found.commit());
-    info.put("lastModified", date(found.unixMillis()));
-    boolean sizes = exchange.asks("blobs");
-    List<Map<String, Object>> siblings = new ArrayList<>();
-    for (ModelFile file : found.snapshot().files().values()) {
-      Map<String, Object> sibling = new LinkedHashMap<>();
-      sibling.put("rfilename", file.name());
-      if (sizes) {
-        sibling.put("size", file.bytes());
-        sibling.put("blobId", found.snapshot().etag(found.reader(), file));
-      }
-      siblings.add(sibling);
-    }
-    info.put("siblings", siblings);
-    return info;
-  }
-
-  /** As the Hub writes it, always with milliseconds: its older clients read no other. */
-  static String date(long unixMillis) {
-    return DATE.format(Instant.ofEpochMilli(unixMillis));
-  }
-
-  private static List<Map<String, Object>> files(Revision found) {
-    List<Map<String, Object>> files = new ArrayList<>();
-    for (ModelFile file : found.snapshot().files().values()) {
-      Map<String, Object> entry = new LinkedHashMap<>();
-      entry.put("type", "file");
-      entry.put("oid", found.snapshot().etag(found.reader(), file));
-      entry.put("size", file.bytes());
-      entry.put("path", file.name());
-      files.add(entry);
-    }
-    return files;
-  }
-
-  /** All files lie in the topmost folder. */
-  private static void tree(Exchange exchange, Revision found, List<String> rest, int folder)
-      throws IOException {
-    String place = folder < rest.size() ? String.join("/", rest.subList(folder, rest.size())) : "";
-    if (place.isEmpty()) {
-      Answers.json(exchange, files(found));
-    } else {
-      exchange.set("X-Repo-Commit", found.commit());
-      Answers.refuse(
-          exchange, HttpResponseStatus.NOT_FOUND, "EntryNotFound", "there is no folder " + place);
-    }
-  }
-
-  private Map<String, Object> references(TensorholdClient client, ModelHandle model) {
-    List<Map<String, String>> tags = new ArrayList<>();
-    revisions
-        .versions(client, model)
-        .forEach((commit, version) -> tags.add(reference("tags", version.getName(), commit)));
-    client
-        .versions(model)
-        .tags()
-        .keySet()
-        .forEach(
-            tag -> tags.add(reference("tags", tag, revisions.find(client, model, tag).commit())));
-    String present = revisions.find(client, model, Revisions.MAIN).commit();
+    Map<String, String> token = Map.of("displayName", name, "role", "fineGrained");
     return Map.of(
-        "branches", List.of(reference("heads", Revisions.MAIN, present)),
-        "converts", List.of(),
-        "tags", tags);
-  }
-
-  private static Map<String, String> reference(String kind, String name, String commit) {
-    return Map.of("name", name, "ref", "refs/" + kind + "/" + name, "targetCommit", commit);
-  }
-
-  /** The versions, latest first. */
-  private List<Map<String, Object>> commits(TensorholdClient client, ModelHandle model) {
-    List<Map<String, Object>> commits = new ArrayList<>();
-    for (Map.Entry<String, Version> one : revisions.versions(client, model).entrySet()) {
-      commits.addFirst(
-          Map.of(
-              "id", one.getKey(),
-              "title", one.getValue().getName(),
-              "message", "",
-              "authors", List.of(),
-              "date", date(one.getValue().getSealedUnixMs())));
-    }
-    return commits;
+        "type",
+        "user",
+        "name",
+        name,
+        "fullname",
+        name,
+        "orgs",
+        List.of(),
+        "auth",
+        Map.of("type", "access_token", "accessToken", token));
   }
 
   private void file(

@@ -16,4 +16,10 @@ final class Limits {
 
   /** Large pieces of files, for clients that take them quickly. */
   final Shares largePieces = new Shares(32);
+
+  /** Large files that are being received, each with two pieces in memory. */
+  final Shares uploads = new Shares(64);
+
+  /** Other requests of uploads; a commit holds 32 MiB outside of the heap. */
+  final Shares changes = new Shares(8);
 }

@@ -11,6 +11,7 @@ import io.tensorhold.client.checkpoint.SafetensorsLayout;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.BlockRange;
+import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.FileNames;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
@@ -33,7 +34,7 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
   /** Largest file of weights but for a tensor that is larger; what transformers writes too. */
   private static final long SHARD_BYTES = 5_000_000_000L;
 
-  private static final String GGUF_ENTRIES = "entries.gguf";
+  static final String GGUF_ENTRIES = "entries.gguf";
   private static final String GGUF = "model.gguf";
 
   /** Bytes that are no tensor's. */
@@ -46,10 +47,11 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
   /**
    * A tensor in the file.
    *
+   * @param name of the tensor, or an alias of it
    * @param codec what its bytes are encoded in
    * @param begin where they begin in the file
    */
-  record Part(Parameter tensor, Codec codec, long begin) {
+  record Part(String name, Parameter tensor, Codec codec, long begin) {
     long bytes() {
       return tensor.bytes(codec);
     }
@@ -87,7 +89,7 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     model.tensors().forEach(tensor -> tensors.put(tensor.name(), tensor));
     tensors.putAll(model.aliases()); // whole: a reader need not know what they are
     for (Map.Entry<String, Parameter> file : model.attachments().entrySet()) {
-      Part content = new Part(file.getValue(), Codec.RAW, 0);
+      Part content = new Part(file.getKey(), file.getValue(), Codec.RAW, 0);
       if (file.getKey().equals(GGUF_ENTRIES)) {
         files.put(GGUF, gguf(model, reader, content, tensors));
       } else if (FileNames.isInside(file.getKey())) { // earlier releases took any name
@@ -96,10 +98,26 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
             new ModelFile(file.getKey(), List.of(), List.of(content), content.bytes()));
       }
     }
-    if (!tensors.isEmpty() && !files.containsKey(GGUF)) {
+    List<UploadedFile> uploaded = model.uploadedWeights();
+    uploaded.forEach(file -> files.put(file.getName(), uploaded(model, file)));
+    if (uploaded.isEmpty()
+        && !tensors.isEmpty()
+        && !model.attachments().containsKey(GGUF_ENTRIES)) {
       addSafetensors(model, tensors, files);
     }
     return files;
+  }
+
+  private static ModelFile uploaded(ModelHandle model, UploadedFile file) {
+    List<Part> parts = new ArrayList<>();
+    long end = file.getHead().size();
+    for (String name : file.getTensorsList()) {
+      Parameter tensor = model.parameter(name);
+      parts.add(new Part(name, tensor, Codec.nativeOf(tensor.dtype()), end));
+      end = parts.getLast().end();
+    }
+    Own head = new Own(0, ByteBuffer.wrap(file.getHead().toByteArray()));
+    return new ModelFile(file.getName(), List.of(head), parts, end);
   }
 
   private static void addSafetensors(
@@ -119,7 +137,8 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
       long end = tensorsAt.header().limit();
       for (SafetensorsLayout.Extent extent : tensorsAt.extents()) {
         Parameter tensor = tensors.get(extent.spec().name());
-        parts.add(new Part(tensor, Codec.nativeOf(tensor.dtype()), extent.begin()));
+        parts.add(
+            new Part(extent.spec().name(), tensor, Codec.nativeOf(tensor.dtype()), extent.begin()));
         end = extent.begin() + extent.bytes();
       }
       List<Own> header = List.of(new Own(0, tensorsAt.header()));
@@ -148,7 +167,8 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     GgufLayout layout = GgufLayout.of(Path.of(model.name()), content, stored);
     List<Part> parts = new ArrayList<>(List.of(entries));
     for (GgufLayout.Extent extent : layout.extents()) {
-      parts.add(new Part(tensors.get(extent.spec().name()), extent.codec(), extent.begin()));
+      String name = extent.spec().name();
+      parts.add(new Part(name, tensors.get(name), extent.codec(), extent.begin()));
     }
     List<Own> own = List.of(new Own(0, layout.start()), new Own(entries.bytes(), layout.infos()));
     return new ModelFile(GGUF, own, parts, layout.bytes());
@@ -192,6 +212,6 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     while (last < parts.size() && parts.get(last).begin < to) {
       last++;
     }
-    return parts.subList(low, last);
+    return parts.subList(low, last).stream().filter(part -> part.bytes() > 0).toList();
   }
 }

@@ -11,8 +11,9 @@ import io.netty.handler.codec.http.HttpResponseStatus;
 import io.netty.handler.codec.http.HttpUtil;
 import io.netty.handler.codec.http.HttpVersion;
 import io.netty.handler.codec.http.LastHttpContent;
-import java.io.ByteArrayOutputStream;
 import java.io.IOException;
+import java.io.InputStream;
+import java.nio.ByteBuffer;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
@@ -30,15 +31,16 @@ import org.slf4j.LoggerFactory;
  * <p>Each request is answered in a thread of its own. The fields belong to the event loop.
  */
 final class Requests extends SimpleChannelInboundHandler<HttpObject> {
-  /** Largest body: a form with the names of files. */
-  static final int BODY_BYTES = 64 << 10;
+  /** So much of a body is read at a time. */
+  static final int PIECE_BYTES = 256 << 10;
 
   private static final Logger log = LoggerFactory.getLogger(Requests.class);
 
   /** For the head of a request, from the answer before it on. */
   private static final int HEAD_SECONDS = 60;
 
-  private static final int BODY_SECONDS = 20;
+  /** For a piece of a body: some 13 KB a second. */
+  private static final int PIECE_SECONDS = 20;
 
   /** For what is left of a body that nobody has read: closed at once, the answer could be lost. */
   private static final int REST_SECONDS = 5;
@@ -61,15 +63,20 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
     this.answer = answer;
   }
 
-  /** The body of a request. */
+  /**
+   * The body of a request, which is read a piece at a time. While the thread of the request waits
+   * for a piece, the event loop fills it.
+   */
   static final class Body {
     private final ChannelHandlerContext context;
     private final HttpRequest request;
     private final Runnable more;
-    private final ByteArrayOutputStream bytes = new ByteArrayOutputStream();
-    private final CompletableFuture<byte[]> whole = new CompletableFuture<>();
     private volatile boolean asked;
-    private boolean wanted;
+
+    /** The piece that is waited for, and what has come of it; null if none is. */
+    private @Nullable CompletableFuture<ByteBuffer> wanted;
+
+    private ByteBuffer piece = ByteBuffer.allocate(0);
     private boolean ended;
 
     private Body(ChannelHandlerContext context, HttpRequest request, Runnable more) {
@@ -78,20 +85,51 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
       this.more = more;
     }
 
-    /**
-     * Reads it.
-     *
-     * @throws TooLargeException beyond {@link #BODY_BYTES}
-     */
-    byte[] read() throws IOException {
-      asked = true;
-      context.executor().execute(this::begin);
-      try {
-        return whole.get(BODY_SECONDS, TimeUnit.SECONDS);
-      } catch (InterruptedException | ExecutionException | TimeoutException e) {
-        if (e.getCause() instanceof TooLargeException large) {
-          throw large;
+    /** Begins to read it; reads fail with {@link TooLargeException} beyond a number of bytes. */
+    InputStream open(long maxBytes) {
+      return new InputStream() {
+        private ByteBuffer read = ByteBuffer.allocate(0);
+        private long bytes;
+
+        @Override
+        public int read() throws IOException {
+          byte[] one = new byte[1];
+          return read(one, 0, 1) < 0 ? -1 : Byte.toUnsignedInt(one[0]);
         }
+
+        @Override
+        public int read(byte[] target, int offset, int length) throws IOException {
+          if (!read.hasRemaining() && length > 0) {
+            requireAllowed(HttpUtil.getContentLength(request, 0L));
+            read = next(maxBytes);
+            bytes += read.remaining();
+            requireAllowed(bytes);
+            if (!read.hasRemaining()) {
+              return -1;
+            }
+          }
+          int some = Math.min(length, read.remaining());
+          read.get(target, offset, some);
+          return some;
+        }
+
+        private void requireAllowed(long length) throws TooLargeException {
+          if (length > maxBytes) {
+            throw new TooLargeException(maxBytes);
+          }
+        }
+      };
+    }
+
+    /** The next piece, which is empty at the end; the one before it is no longer used. */
+    private ByteBuffer next(long maxBytes) throws IOException {
+      boolean first = !asked;
+      asked = true;
+      CompletableFuture<ByteBuffer> coming = new CompletableFuture<>();
+      context.executor().execute(() -> want(coming, first, maxBytes));
+      try {
+        return coming.get(PIECE_SECONDS, TimeUnit.SECONDS);
+      } catch (InterruptedException | ExecutionException | TimeoutException e) {
         throw new IOException("the request's body has not come", e);
       }
     }
@@ -101,45 +139,63 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
       return !asked && HttpUtil.is100ContinueExpected(request);
     }
 
-    private void begin() {
-      wanted = true;
-      if (HttpUtil.getContentLength(request, 0L) > BODY_BYTES) {
-        refuse();
-        return;
+    private void want(CompletableFuture<ByteBuffer> coming, boolean first, long maxBytes) {
+      if (first) {
+        long length = Math.min(maxBytes, HttpUtil.getContentLength(request, maxBytes));
+        int bytes = Math.clamp(length, 1, PIECE_BYTES);
+        ReadSize.set(context.channel(), bytes);
+        piece = ByteBuffer.allocate(bytes + ReadSize.MAX_BYTES);
+        if (HttpUtil.is100ContinueExpected(request)) {
+          var _ =
+              context.writeAndFlush(
+                  new DefaultFullHttpResponse(HttpVersion.HTTP_1_1, HttpResponseStatus.CONTINUE));
+        }
       }
-      if (HttpUtil.is100ContinueExpected(request)) {
-        var _ =
-            context.writeAndFlush(
-                new DefaultFullHttpResponse(HttpVersion.HTTP_1_1, HttpResponseStatus.CONTINUE));
+      wanted = coming;
+      piece.clear();
+      if (!context.channel().isActive()) {
+        fail("the client has gone");
+      } else {
+        goOn();
       }
-      more.run();
-    }
-
-    private void refuse() {
-      wanted = false;
-      whole.completeExceptionally(new TooLargeException());
     }
 
     private void add(HttpContent part) {
       ended = part instanceof LastHttpContent;
-      if (wanted && bytes.size() + part.content().readableBytes() > BODY_BYTES) {
-        refuse();
-      } else if (wanted) {
-        byte[] some = new byte[part.content().readableBytes()];
-        part.content().readBytes(some);
-        bytes.writeBytes(some);
-        if (ended) {
-          whole.complete(bytes.toByteArray());
-        } else {
-          more.run();
-        }
+      if (part.decoderResult().isFailure()) {
+        fail("the body is cut off or damaged");
+        var _ = context.close();
+      } else if (wanted != null) {
+        piece.put(part.content().nioBuffer());
+        goOn();
+      }
+    }
+
+    private void goOn() {
+      CompletableFuture<ByteBuffer> waiting = wanted;
+      if (waiting != null && (ended || piece.remaining() <= ReadSize.MAX_BYTES)) {
+        wanted = null;
+        waiting.complete(piece.flip());
+      } else {
+        more.run();
+      }
+    }
+
+    private void fail(String why) {
+      if (wanted != null) {
+        wanted.completeExceptionally(new IOException(why));
+        wanted = null;
       }
     }
   }
 
-  /** A body beyond the limit. */
+  /** A body beyond its limit. */
   static final class TooLargeException extends IOException {
     private static final long serialVersionUID = 1;
+
+    TooLargeException(long maxBytes) {
+      super("bytes of a body: allowed=" + maxBytes);
+    }
   }
 
   @Override
@@ -149,6 +205,7 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
 
   private void next(ChannelHandlerContext context) {
     body = null;
+    ReadSize.set(context.channel(), 0);
     within(context, HEAD_SECONDS);
     read(context);
   }
@@ -224,7 +281,7 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
       var _ = context.close();
       return;
     }
-    its.wanted = false;
+    its.wanted = null;
     within(context, REST_SECONDS);
     skip(context, its);
   }
@@ -244,7 +301,7 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
     inTime();
     Body present = body;
     if (present != null) {
-      present.whole.completeExceptionally(new IOException("the client has gone"));
+      present.fail("the client has gone");
     }
   }
 

@@ -1,11 +1,18 @@
 package io.tensorhold.http;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Reader;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.proto.v1.Version;
+import java.io.IOException;
+import java.io.OutputStream;
+import java.nio.ByteBuffer;
 import java.time.Duration;
+import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -25,14 +32,45 @@ final class Revisions {
   private static final Duration FRESH = Duration.ofSeconds(1);
 
   private static final int KEPT = 64;
+  private static final int PIECE_BYTES = 2 << 20;
 
   /**
    * A revision that a request named.
    *
    * @param commit its 40 digits
    * @param reader reads it with the rights of the request
+   * @param version null: the present state
    */
-  record Revision(String commit, Snapshot snapshot, Reader reader, long unixMillis) {}
+  record Revision(String commit, Snapshot snapshot, Reader reader, @Nullable Version version) {
+    long unixMillis() {
+      return version == null ? System.currentTimeMillis() : version.getSealedUnixMs();
+    }
+
+    /** The hashes that were stored with a file; none unless this is the upload that had it. */
+    UploadedFile hashes(ModelFile file) {
+      UploadedFile listed = snapshot.uploaded(file.name());
+      return version == null || !version.hasCommit()
+          ? UploadedFile.getDefaultInstance()
+          : listed.toBuilder().clearHead().clearTensors().build();
+    }
+
+    /** A file that is known to have a SHA-256, that of a path if it has; null if there is none. */
+    @Nullable ModelFile withSha256(ByteString sha256, String path) {
+      return snapshot.files().values().stream()
+          .filter(file -> hashes(file).getSha256().equals(sha256))
+          .max(Comparator.comparing(file -> file.name().equals(path)))
+          .orElse(null);
+    }
+
+    /** Reads a whole file. */
+    void writeTo(ModelFile file, OutputStream out) throws IOException {
+      ByteBuffer piece = ByteBuffer.allocate((int) Math.min(PIECE_BYTES, file.bytes()));
+      for (long at = 0; at < file.bytes(); at += piece.limit()) {
+        snapshot.read(reader, file, at, piece.clear().limit(file.piece(at, piece.capacity())));
+        out.write(piece.array(), 0, piece.limit());
+      }
+    }
+  }
 
   /** States that were asked for lately, by model and version; 0 is the present one. */
   private final Map<List<Long>, State> states =
@@ -57,10 +95,34 @@ final class Revisions {
   Map<String, Version> versions(TensorholdClient client, ModelHandle model) {
     Map<String, Version> byCommit = new LinkedHashMap<>();
     for (Version version : client.versions(model).list()) {
-      Hash hash = new Hash().add(cluster(client)).add(model.id()).add(version.getId());
-      byCommit.put(hash.hex(40), version);
+      byCommit.put(commit(client, version), version);
     }
     return byCommit;
+  }
+
+  /** The 40 digits of a version. */
+  String commit(TensorholdClient client, Version version) {
+    return new Hash().add(cluster(client)).add(version.getModelId()).add(version.getId()).hex(40);
+  }
+
+  /** A version of a model. */
+  Revision of(TensorholdClient client, ModelHandle model, Version version) {
+    ModelVersions versions = client.versions(model);
+    ModelHandle edition = versions.model(version);
+    Reader reader = client.versions(edition).reader(version.getName());
+    return new Revision(commit(client, version), sealed(edition, version, reader), reader, version);
+  }
+
+  /** What main is, without the 40 digits of a present state, which take a look at all blocks. */
+  Revision main(TensorholdClient client, ModelHandle model) {
+    Version tagged = client.versions(model).tags().get(MAIN);
+    return tagged == null ? present(client, model) : of(client, model, tagged);
+  }
+
+  /** The present state of a model, without those digits. */
+  static Revision present(TensorholdClient client, ModelHandle model) {
+    Reader reader = client.reader(Duration.ZERO);
+    return new Revision("", new Snapshot(model, 0, reader), reader, null);
   }
 
   /**
@@ -81,9 +143,7 @@ final class Revisions {
       Version version = one.getValue();
       boolean named = tagged != null ? version.equals(tagged) : name.equals(version.getName());
       if (name.equals(one.getKey()) || (named && (tagged != null || !name.equals(MAIN)))) {
-        Reader reader = client.versions(model).reader(version.getName());
-        return new Revision(
-            one.getKey(), sealed(model, version, reader), reader, version.getSealedUnixMs());
+        return of(client, model, version);
       }
     }
     State present = state(model.id(), 0);
@@ -95,7 +155,7 @@ final class Revisions {
         known = look(client, model, reader, present);
       }
       if (name.equals(MAIN) || name.equals(present.commit)) {
-        return new Revision(present.commit, known, reader, System.currentTimeMillis());
+        return new Revision(present.commit, known, reader, null);
       }
     }
     throw new TensorholdException(

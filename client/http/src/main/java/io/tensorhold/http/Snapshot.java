@@ -12,6 +12,7 @@ import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.BlockRange;
 import io.tensorhold.proto.v1.PullHeader;
 import io.tensorhold.proto.v1.PullRequest;
+import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.server.app.HttpListener;
 import io.tensorhold.wire.Crc32c;
 import io.tensorhold.wire.frame.Frame;
@@ -43,6 +44,7 @@ final class Snapshot {
   private final ModelHandle model;
   private final long version;
   private final Map<String, ModelFile> files;
+  private final Map<String, UploadedFile> uploaded = new HashMap<>();
 
   /** CRC-32C of each block of a tensor. */
   private final Map<Encoded, int[]> sums = new ConcurrentHashMap<>();
@@ -61,6 +63,7 @@ final class Snapshot {
   Snapshot(ModelHandle model, long version, Reader reader) {
     this.model = model;
     this.version = version;
+    model.model().getSpec().getFilesList().forEach(file -> uploaded.put(file.getName(), file));
     try {
       this.files = ModelFile.of(model, reader);
     } catch (IOException e) {
@@ -68,8 +71,17 @@ final class Snapshot {
     }
   }
 
+  ModelHandle model() {
+    return model;
+  }
+
   Map<String, ModelFile> files() {
     return files;
+  }
+
+  /** What the model's specification says of a file; nothing if it was not uploaded. */
+  UploadedFile uploaded(String path) {
+    return uploaded.getOrDefault(path, UploadedFile.getDefaultInstance());
   }
 
   /** A hash of the file's content, from the checksums that the servers keep. */

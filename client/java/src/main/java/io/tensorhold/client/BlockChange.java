@@ -30,6 +30,7 @@ public record BlockChange(Parameter parameter, int block, long bytes, float larg
   /** The blocks that differ, in the order of their parameters. */
   static List<BlockChange> between(
       ClusterConnection cluster, ModelHandle model, Version from, Version to) {
+    model.requireEditionOf(from);
     List<BlockChange> changes = new ArrayList<>();
     for (Parameter parameter : model.tensors()) {
       List<BlockHeader> changed = new ArrayList<>();

@@ -208,6 +208,7 @@ public final class EngineFolder implements AutoCloseable {
    * has the whole model if nobody knows any more what the engine has.
    */
   public Update update(Version to) throws IOException {
+    model.requireEditionOf(to);
     tidied.join();
     start = EngineWeights.state(checkpoint);
     if (!exact) {

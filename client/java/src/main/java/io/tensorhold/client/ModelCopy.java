@@ -62,8 +62,10 @@ public final class ModelCopy implements AutoCloseable {
    * Makes it a copy of another version of the model, later or earlier.
    *
    * @return bytes received
+   * @throws TensorholdException MODEL_UNKNOWN if an upload lies between them: make a new copy
    */
   public long update(Version to) {
+    model.requireEditionOf(to);
     long since = whole;
     whole = 0; // after a failure, blocks are of either version
     long bytes = pull(to, since, allBlocks());

@@ -13,12 +13,16 @@ import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.RenameModelRequest;
+import io.tensorhold.proto.v1.UploadedFile;
+import io.tensorhold.proto.v1.Version;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.SortedSet;
 import java.util.TreeSet;
 import java.util.concurrent.ConcurrentHashMap;
@@ -101,6 +105,15 @@ public final class ModelHandle {
     return new ModelHandle(cluster.readCatalog(stub -> stub.describeModel(request)));
   }
 
+  /**
+   * The edition of this model that has an id; if there is none, the model that has the name now.
+   */
+  ModelHandle edition(ClusterConnection cluster, long id) {
+    DescribeModelRequest request =
+        DescribeModelRequest.newBuilder().setName(name()).setEdition(id).build();
+    return new ModelHandle(cluster.readCatalog(stub -> stub.describeModel(request)));
+  }
+
   /** The models whose names begin with a prefix, in order. */
   static List<ListModelsResponse.Entry> list(
       ClusterConnection cluster, String prefix, boolean loading) {
@@ -127,6 +140,16 @@ public final class ModelHandle {
     RenameModelRequest request =
         RenameModelRequest.newBuilder().setModelId(id).setName(name).setAside(aside).build();
     return new ModelHandle(cluster.catalog(stub -> stub.renameModel(request)));
+  }
+
+  /** Refuses a version whose parameters are those of another edition. */
+  void requireEditionOf(Version version) {
+    if (version.getModelId() != id()) {
+      throw new TensorholdException(
+          "MODEL_UNKNOWN",
+          "version \"%s\" is of another model than \"%s\", or of another upload of it: go on with ModelVersions.model(version)"
+              .formatted(version.getName(), name()));
+    }
   }
 
   /** As the catalog describes it. */
@@ -204,6 +227,20 @@ public final class ModelHandle {
   /** Files that were loaded with it, in the order they were created: U8 of one dimension. */
   public Map<String, Parameter> attachments() {
     return Collections.unmodifiableMap(attachments);
+  }
+
+  /**
+   * The files that its tensors were uploaded in. Empty if they were not, or the model has other
+   * tensors than these files.
+   */
+  public List<UploadedFile> uploadedWeights() {
+    List<UploadedFile> files =
+        model.getSpec().getFilesList().stream().filter(file -> !file.getHead().isEmpty()).toList();
+    Set<String> names = new HashSet<>(parameters.keySet());
+    names.addAll(aliases.keySet());
+    boolean same =
+        files.stream().flatMap(file -> file.getTensorsList().stream()).allMatch(names::remove);
+    return same && names.isEmpty() ? files : List.of();
   }
 
   /**

@@ -39,6 +39,9 @@ import org.jspecify.annotations.Nullable;
  * float[] then = versions.reader("epoch-1").pullFloats(model.parameter("pooler.dense.weight"));
  * }</pre>
  *
+ * <p>Each upload over HTTP is an edition of the model, with parameters of its own. Versions and
+ * tags are those of all editions, and {@link #model} gives the edition of a version.
+ *
  * <p>Thread-safe; it lives as long as its client.
  */
 public final class ModelVersions {
@@ -57,12 +60,12 @@ public final class ModelVersions {
    * @throws TensorholdException VERSION_EXISTS if the name is in use
    */
   public Version seal(String name) {
+    return seal(SealVersionRequest.newBuilder().setName(name));
+  }
+
+  Version seal(SealVersionRequest.Builder asked) {
     SealVersionRequest request =
-        SealVersionRequest.newBuilder()
-            .setModelId(model.id())
-            .setName(name)
-            .setNonce(ThreadLocalRandom.current().nextLong() | 1)
-            .build();
+        asked.setModelId(model.id()).setNonce(ThreadLocalRandom.current().nextLong() | 1).build();
     return cluster.versions(stub -> stub.sealVersion(request));
   }
 
@@ -161,7 +164,8 @@ public final class ModelVersions {
 
   /** The blocks that differ between two named versions. */
   public List<BlockChange> diff(String from, String to) {
-    return BlockChange.between(cluster, model, get(from), get(to));
+    Version last = get(to);
+    return BlockChange.between(cluster, model(last), get(from), last);
   }
 
   /**
@@ -182,7 +186,8 @@ public final class ModelVersions {
    * A copy of a version's tensors in this process's memory, which can be updated to later versions.
    */
   public ModelCopy copy(String name) {
-    return new ModelCopy(cluster, model, get(name));
+    Version version = get(name);
+    return new ModelCopy(cluster, model(version), version);
   }
 
   /**
@@ -219,10 +224,15 @@ public final class ModelVersions {
   public UpdatedFile update(
       Path file, @Nullable String since, @Nullable String to, LongConsumer progress)
       throws IOException {
-    long from = since == null ? 0 : get(since).getId();
-    long state = to == null ? 0 : get(to).getId();
+    Version target = to == null ? null : get(to);
+    ModelHandle edition = target == null ? model : model(target);
+    Version had = since == null ? null : get(since);
+    long from = had == null || had.getModelId() != edition.id() ? 0 : had.getId();
+    long state = target == null ? 0 : target.getId();
     List<TensorSpec> tensors =
-        model.tensors().stream().map(p -> new TensorSpec(p.name(), p.dtype(), p.shape())).toList();
+        edition.tensors().stream()
+            .map(p -> new TensorSpec(p.name(), p.dtype(), p.shape()))
+            .toList();
     try (SafetensorsEdit edit = SafetensorsEdit.open(file, tensors)) {
       BlockUpdate.Copy copy =
           new BlockUpdate.Copy() {
@@ -237,7 +247,7 @@ public final class ModelVersions {
               edit.write(tensor.name(), offset, data);
             }
           };
-      UpdatedFile updated = new BlockUpdate(cluster, model, copy, from, state, progress).run();
+      UpdatedFile updated = new BlockUpdate(cluster, edition, copy, from, state, progress).run();
       edit.commit();
       return updated;
     }
@@ -283,9 +293,47 @@ public final class ModelVersions {
                                 .toList())));
   }
 
+  /**
+   * The model with the parameters that it has in a version. It is the one that these versions were
+   * opened with, unless the model was uploaded to.
+   *
+   * @throws TensorholdException VERSION_UNKNOWN if that edition is gone, or has another name now
+   */
+  public ModelHandle model(Version version) {
+    if (version.getModelId() == model.id()) {
+      return model;
+    }
+    ModelHandle edition = model.edition(cluster, version.getModelId());
+    if (edition.id() != version.getModelId()) {
+      throw new TensorholdException(
+          "VERSION_UNKNOWN",
+          "model \"%s\" no longer has the version \"%s\""
+              .formatted(model.name(), version.getName()));
+    }
+    return edition;
+  }
+
   /** A reader of the model as it was in a version, which never changes. */
   public Reader reader(String name) {
-    return new Reader(cluster, Duration.ZERO, get(name).getId());
+    Version version = get(name);
+    return new Reader(cluster, Duration.ZERO, version.getId(), model(version));
+  }
+
+  /**
+   * Begins the next edition of the model, which nobody sees until it is published.
+   *
+   * @param spec with the model's name, and any tensors and files
+   * @param base a version, of this model or another, with which it shares the blocks that are
+   *     equal; null: none
+   * @throws TensorholdException MODEL_EXISTS while another client is loading one
+   */
+  public NextEdition nextEdition(ModelSpec spec, @Nullable Version base) {
+    CreateModelRequest.Builder request =
+        base == null
+            ? CreateModelRequest.newBuilder().setSpec(spec)
+            : fork(base, spec.toBuilder(), true);
+    ModelHandle loading = ModelHandle.recreate(cluster, request.setEditionOf(model.id()));
+    return new NextEdition(cluster, loading, base == null ? 0 : base.getId());
   }
 
   /**
@@ -304,8 +352,8 @@ public final class ModelVersions {
 
   private ModelHandle fork(String version, String name, @Nullable Integer workers) {
     Version base = get(version);
-    ModelHandle present = ModelHandle.describe(cluster, model.name(), false);
-    if (present.id() != model.id()) {
+    ModelHandle present = model.edition(cluster, base.getModelId());
+    if (present.id() != base.getModelId()) {
       throw new TensorholdException(
           "MODEL_UNKNOWN",
           "the model \"%s\" was renamed, and another one has its name: open it again"
@@ -354,7 +402,7 @@ public final class ModelVersions {
       Version version, ModelSpec.Builder spec, boolean weightsOnly) {
     Base.Builder base =
         Base.newBuilder()
-            .setModelId(model.id())
+            .setModelId(version.getModelId())
             .setVersion(version.getId())
             .setWeightsOnly(weightsOnly);
     return CreateModelRequest.newBuilder().setSpec(spec).setBase(base);
@@ -421,6 +469,6 @@ public final class ModelVersions {
    * the model is BSP. Empty if there was no step.
    */
   public List<Long> madeSteps(Version version) {
-    return SealedRanks.ask(cluster, model, version);
+    return SealedRanks.ask(cluster, model(version), version);
   }
 }

@@ -28,8 +28,21 @@ public final class Reader {
   /** The version and staleness of all pulls. */
   private final PullRequest form;
 
+  /** The model as the version has it; null if no version is read. */
+  private final @Nullable ModelHandle edition;
+
   /** A reader of models as they are now, or of one as it was in a version. */
   Reader(ClusterConnection cluster, Duration maxStaleness, long version) {
+    this(cluster, maxStaleness, version, null);
+  }
+
+  /** The same, which takes the tensors of other editions of the model by their names. */
+  Reader(
+      ClusterConnection cluster,
+      Duration maxStaleness,
+      long version,
+      @Nullable ModelHandle edition) {
+    this.edition = edition;
     if (maxStaleness.isNegative()
         || (!maxStaleness.isZero() && maxStaleness.toMillis() == 0)
         || maxStaleness.toDays() > 1) {
@@ -54,8 +67,28 @@ public final class Reader {
     pull(parameter, codec, target, new CallerMemory());
   }
 
+  /** A tensor as the version has it. */
+  private Parameter inVersion(Parameter asked, @Nullable Codec codec) {
+    ModelHandle its = asked.model();
+    if (edition == null || its.id() == edition.id() || !its.name().equals(edition.name())) {
+      return asked;
+    }
+    Parameter file = edition.attachments().get(asked.name());
+    Parameter found = file == null ? edition.parameter(asked.name()) : file;
+    if (!found.shape().equals(asked.shape())
+        || found.dtype() != asked.dtype()
+        || (codec == null && found.codec() != asked.codec())) {
+      throw new TensorholdException(
+          "SHAPE_INVALID",
+          "the version has %s, and not %s: take the parameter from ModelVersions.model"
+              .formatted(found, asked));
+    }
+    return found;
+  }
+
   private void pull(
-      Parameter parameter, @Nullable Codec codec, MemorySegment target, CallerMemory memory) {
+      Parameter asked, @Nullable Codec codec, MemorySegment target, CallerMemory memory) {
+    Parameter parameter = inVersion(asked, codec);
     if (parameter.isView()) {
       pull(parameter, Slice.all(parameter.shape()), codec, target, memory);
       return;
@@ -78,11 +111,12 @@ public final class Reader {
   }
 
   private void pull(
-      Parameter parameter,
+      Parameter asked,
       Slice slice,
       @Nullable Codec codec,
       MemorySegment target,
       CallerMemory memory) {
+    Parameter parameter = inVersion(asked, codec);
     Codec sent = codec == null ? parameter.codec() : codec;
     long width = parameter.sliceWidth(sent);
     SortedMap<Integer, List<BlockPart.Run>> byBlock = BlockPart.runs(parameter, slice, width);

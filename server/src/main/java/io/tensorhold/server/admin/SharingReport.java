@@ -68,7 +68,9 @@ public final class SharingReport {
         Model model = stored.decode();
         report.reach(model, 0);
         for (Version version : catalog.versions(all -> all.of(model.getId()))) {
-          report.reach(model, version.getId());
+          if (version.getModelId() == model.getId()) { // and not of another edition
+            report.reach(model, version.getId());
+          }
         }
       }
     }

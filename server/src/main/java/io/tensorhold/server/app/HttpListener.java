@@ -7,7 +7,9 @@ import io.tensorhold.wire.TlsFiles;
 import io.tensorhold.wire.frame.Frame;
 import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.nio.file.Path;
 import java.util.ServiceLoader;
+import java.util.function.LongSupplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -24,6 +26,7 @@ public interface HttpListener {
    * @param clientAuthority authorities of the certificates that clients have to show; blank: none
    * @param pages of this server, for monitoring
    * @param blocks of this server
+   * @param uploads where uploaded files wait for their commit
    * @return stops it
    */
   AutoCloseable listen(
@@ -33,8 +36,16 @@ public interface HttpListener {
       TlsFiles tls,
       String clientAuthority,
       Pages pages,
-      Blocks blocks)
+      Blocks blocks,
+      Disk uploads)
       throws IOException;
+
+  /**
+   * A folder of the listener's own, which need not exist.
+   *
+   * @param available bytes that are free there beyond the server's reserve
+   */
+  record Disk(Path folder, LongSupplier available) {}
 
   /** Pages by path. */
   @FunctionalInterface

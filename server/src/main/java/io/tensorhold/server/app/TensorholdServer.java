@@ -226,7 +226,8 @@ public final class TensorholdServer implements AutoCloseable {
                     own,
                     config.tls().clientCa(),
                     pages::page,
-                    server.localPull()::pull));
+                    server.localPull()::pull,
+                    new HttpListener.Disk(data.files().uploads(), disk::available)));
       }
       controller.start();
       watch.start();

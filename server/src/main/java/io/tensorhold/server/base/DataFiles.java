@@ -14,6 +14,7 @@ import java.util.regex.Pattern;
  * ACCESS               empty; there if the cluster has access control
  * audit.log            changes and refusals under access control; audit.log.1 and so on are older
  * tmp/                 native libraries; emptied at each start
+ * uploads/             files that came over HTTP, until their commit; emptied at each start
  * catalog/             this server's replica of the catalog: see {@link Replica}
  * shards/NNN/          its replica of a shard
  * raft/UUID/           the log of a Raft group: see {@link GroupLog}
@@ -60,6 +61,10 @@ public record DataFiles(Path directory) {
 
   public Path nativeLibraries() {
     return directory.resolve("tmp");
+  }
+
+  public Path uploads() {
+    return directory.resolve("uploads");
   }
 
   public Replica catalog() {

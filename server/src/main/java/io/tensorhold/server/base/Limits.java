@@ -25,6 +25,12 @@ public final class Limits {
   /** Length of a chain of forks. */
   public static final int FORK_DEPTH = 64;
 
+  /** Number of parents of a parameter of an edition; a longer chain begins anew at its oldest. */
+  public static final int EDITION_DEPTH = 16;
+
+  /** Number of characters of a commit's title and description. */
+  public static final int COMMIT_CHARS = 16 << 10;
+
   /** Size of a model's metadata, keys and values together. */
   public static final int METADATA_BYTES = 1 << 20;
 

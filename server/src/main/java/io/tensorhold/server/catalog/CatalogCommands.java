@@ -12,6 +12,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.PauseEvictionRequest;
+import io.tensorhold.proto.v1.PublishModelRequest;
 import io.tensorhold.proto.v1.RenameModelRequest;
 import io.tensorhold.proto.v1.SetOptimizerRequest;
 import io.tensorhold.proto.v1.TagVersionRequest;
@@ -26,6 +27,7 @@ import io.tensorhold.server.catalog.log.CatalogModel;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.NewSession;
+import java.util.List;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -48,6 +50,7 @@ final class CatalogCommands {
   private final WorkerSessions workers;
   private final SessionNumbers sessions;
   private final ModelVersions versions;
+  private final Editions editions;
   private final Deletions deletions = new Deletions();
   private long lastModel;
   private long lastParameter;
@@ -83,6 +86,7 @@ final class CatalogCommands {
     this.workers = workers;
     this.sessions = sessions;
     this.versions = versions;
+    this.editions = new Editions(models, versions, workers);
   }
 
   /**
@@ -105,7 +109,7 @@ final class CatalogCommands {
     synchronized (lock) {
       return switch (command.getCommandCase()) {
         case FOUND -> Plan.of(reply -> members.found(command.getFound(), atIndex));
-        case PUBLISH -> publish(command.getPublish().getModelId(), atIndex);
+        case PUBLISH -> publish(command.getPublish(), atIndex);
         case DELETE -> delete(command.getDelete(), logged);
         case PAUSE_EVICTION -> pause(command.getPauseEviction());
         case FREED -> Plan.of(reply -> models.remove(command.getFreed().getModelId()));
@@ -121,7 +125,7 @@ final class CatalogCommands {
         case SEAL -> seal(command.getSeal(), logged);
         case SEALED -> versions.sealed(command.getSealed());
         case DROP_VERSION -> drop(command.getDropVersion());
-        case TAG_VERSION -> tag(command.getTagVersion(), logged);
+        case TAG_VERSION -> tag(command.getTagVersion(), atIndex, logged);
         case RENAME_MODEL -> rename(command.getRenameModel(), atIndex, logged);
         case VERSION_FREED ->
             Plan.of(reply -> versions.freed(command.getVersionFreed().getVersion()));
@@ -156,16 +160,19 @@ final class CatalogCommands {
     if (!logged) {
       ModelCheck.checkFileNames(spec);
     }
+    StoredModel named;
     StoredModel existing;
     synchronized (lock) {
-      existing = models.named(spec.getName());
+      named = request.getEditionOf() == 0 ? null : requireEdited(request, spec, logged);
+      existing = named == null ? models.named(spec.getName()) : models.loading(spec.getName());
     }
     if (existing != null) {
       boolean retry = request.getNonce() != 0 && existing.nonce() == request.getNonce();
       if (!retry) {
         requireReplaceable(existing, request, spec);
       }
-      if (retry || (request.getLoading() && Forks.matches(existing, spec, request.getBase()))) {
+      boolean resumable = request.getLoading() && named == null;
+      if (retry || (resumable && Forks.matches(existing, spec, request.getBase()))) {
         return Plan.of(reply -> reply.setModel(existing.stored()));
       }
     }
@@ -175,7 +182,8 @@ final class CatalogCommands {
                 spec,
                 base(request.getBase()),
                 request.getBase(),
-                members.formatLevel() >= FormatLevel.RELEASE_0_3)
+                members.formatLevel() >= FormatLevel.RELEASE_0_3,
+                named != null)
             : null;
     long id;
     long firstParameter;
@@ -190,7 +198,14 @@ final class CatalogCommands {
             .setCatalogIndex(atIndex)
             .setNonce(request.getNonce())
             .setOwner(owner);
-    if (request.hasBase()) {
+    if (named != null) {
+      made.setFirstEdition(named.firstEdition());
+    }
+    if (named != null && models.history(request.getBase().getModelId()) == named.firstEdition()) {
+      if (named.stored().hasBase()) { // to users it is the same model
+        made.setBase(named.base());
+      }
+    } else if (request.hasBase()) {
       made.setBase(request.getBase());
     }
     ModelSpec numbered =
@@ -204,21 +219,37 @@ final class CatalogCommands {
     }
     StoredModel model = StoredModel.of(made, numbered);
     synchronized (lock) {
-      models.owned().require(access.limits(owner), model, existing);
+      models.owned().require(access.limits(owner), model, named == null ? existing : named);
     }
     return new Plan(
         model.heldBytes(),
         reply -> {
           if (existing != null) {
-            models.put(existing.with(ModelState.DELETING));
-            workers.endAllOf(existing.id());
-            versions.dropAllOf(existing.id());
+            editions.delete(existing);
           }
           lastModel = id;
           lastParameter = firstParameter + spec.getParametersCount() - 1;
           models.put(model);
           reply.setModel(model.stored());
         });
+  }
+
+  /** The model that a request wants to create the next edition of. */
+  private StoredModel requireEdited(CreateModelRequest request, ModelSpec spec, boolean logged) {
+    if (!logged) {
+      members.requireLevel(FormatLevel.EDITIONS, "uploads");
+    }
+    StoredModel named = require(spec.getName(), false);
+    if (editions.find(named, request.getEditionOf()).id() != request.getEditionOf()) {
+      throw unknown(spec.getName(), request.getEditionOf());
+    }
+    if (!request.getLoading()
+        || named.tables()
+        || spec.getParametersList().stream().anyMatch(ParameterSpec::hasTable)) {
+      throw new Refusal(
+          Reason.REQUEST_INVALID, "edition_of needs loading, and models without tables");
+    }
+    return named;
   }
 
   /** A model can be replaced only while it is being loaded, by a request that may resume it. */
@@ -271,10 +302,14 @@ final class CatalogCommands {
     return model.decode().getSpec();
   }
 
-  private Plan publish(long id, long atIndex) {
+  private Plan publish(PublishModelRequest request, long atIndex) {
+    long id = request.getModelId();
     StoredModel model = models.get(id);
     if (model == null || model.state() == ModelState.DELETING) {
       throw unknown("id " + RefusedModel.shown(id));
+    }
+    if (model.next()) {
+      return editions.publish(model, request.getMain(), atIndex);
     }
     StoredModel ready =
         model.state() == ModelState.LOADING ? model.with(ModelState.READY, atIndex) : model;
@@ -292,21 +327,32 @@ final class CatalogCommands {
     }
     StoredModel model = require(request.getName(), request.getLoading());
     long id = request.getModelId();
+    if (request.getNextEdition()) {
+      if (!logged) {
+        members.requireLevel(FormatLevel.EDITIONS, "uploads");
+      }
+      StoredModel next = models.loading(model.name());
+      if (next == null || !next.next() || next.id() != id) {
+        throw unknown(model.name(), id);
+      }
+      return delete(request, List.of(next));
+    }
     boolean another = id != 0 && id != model.id();
     if (another && (!logged || members.formatLevel() >= FormatLevel.RELEASE_0_3)) {
-      throw unknown(
-          "the name %s and the id %s".formatted(quote(model.name()), RefusedModel.shown(id)));
+      throw unknown(model.name(), id);
     }
     if (!request.getFlatten()) {
-      Forks.requireUnused("the model " + quote(request.getName()), models.forksOf(model));
+      Forks.requireUnused("the model " + quote(request.getName()), editions.forksOf(model));
     }
+    return delete(request, models.editions(model));
+  }
+
+  private Plan delete(DeleteModelRequest request, List<StoredModel> all) {
     return Plan.of(
         reply -> {
-          models.put(model.with(ModelState.DELETING));
-          workers.endAllOf(model.id());
-          versions.dropAllOf(model.id());
-          deletions.add(request.getNonce(), model.id());
-          reply.setId(model.id());
+          all.forEach(editions::delete);
+          deletions.add(request.getNonce(), all.getFirst().id());
+          reply.setId(all.getFirst().id());
         });
   }
 
@@ -324,17 +370,13 @@ final class CatalogCommands {
     if (!logged) {
       members.requireLevel(FormatLevel.RELEASE_0_3, "renaming a model");
     }
-    StoredModel model = requireReady(request.getModelId());
+    StoredModel model = editions.named(requireReady(request.getModelId()));
     String name = request.getName();
     ModelCheck.checkName("model", name);
     StoredModel present = models.named(name);
     if (present == null || present.id() == model.id()) {
-      StoredModel renamed = present == null ? model.named(name, atIndex) : model;
-      return Plan.of(
-          reply -> {
-            putRenamed(renamed);
-            reply.setModel(renamed.stored());
-          });
+      return renaming(
+          List.of(), present == null ? editions.renamed(model, name, atIndex) : List.of(model));
     }
     String aside = request.getAside();
     if (aside.isEmpty() || present.state() != ModelState.READY) {
@@ -345,20 +387,19 @@ final class CatalogCommands {
     if (third != null && third.id() != model.id()) {
       throw exists(aside, "");
     }
-    StoredModel renamed = model.named(name, atIndex);
-    StoredModel former = present.named(aside, atIndex);
-    return Plan.of(
-        reply -> {
-          models.put(former);
-          putRenamed(renamed);
-          reply.setModel(renamed.stored());
-        });
+    return renaming(
+        editions.renamed(present, aside, atIndex), editions.renamed(model, name, atIndex));
   }
 
-  /** Streams keep a decision as long as the table of grants, which has the names of models. */
-  private void putRenamed(StoredModel renamed) {
-    models.put(renamed);
-    access = new AccessTable(access.rules());
+  private Plan renaming(List<StoredModel> aside, List<StoredModel> renamed) {
+    return Plan.of(
+        reply -> {
+          aside.forEach(models::put);
+          renamed.forEach(models::put);
+          // Streams keep a decision as long as the table of grants, which has the names of models.
+          access = new AccessTable(access.rules());
+          reply.setModel(renamed.getFirst().stored());
+        });
   }
 
   private static Refusal exists(String name, String how) {
@@ -387,13 +428,18 @@ final class CatalogCommands {
   }
 
   private Plan seal(CatalogCommand.Seal seal, boolean logged) {
-    if (requireVersioned(seal.getModelId(), logged).tables() && !logged) {
+    StoredModel model = requireVersioned(seal.getModelId(), logged);
+    if (model.tables() && !logged) {
       members.requireLevel(FormatLevel.RELEASE_0_2, "versions of tables");
+    }
+    if (seal.hasCommit() && !model.next()) {
+      throw new Refusal(Reason.REQUEST_INVALID, "a commit is for an edition that is being loaded");
     }
     Version former = versions.repeated(seal);
     return former == null
         ? new Plan(
-            ModelVersions.bytesOf(seal.getName()), reply -> reply.setVersion(versions.begin(seal)))
+            ModelVersions.bytesOf(seal.getName()) + 2L * seal.getCommit().getSerializedSize(),
+            reply -> reply.setVersion(versions.begin(seal)))
         : Plan.of(reply -> reply.setVersion(former));
   }
 
@@ -417,23 +463,28 @@ final class CatalogCommands {
     return model;
   }
 
-  private Plan tag(TagVersionRequest request, boolean logged) {
+  private Plan tag(TagVersionRequest request, long atIndex, boolean logged) {
     if (!logged) {
       members.requireLevel(FormatLevel.RELEASE_0_3, "tags of versions");
     }
     var _ = requireVersioned(request.getModelId(), logged);
-    return versions.tag(request);
+    return editions.tag(request, atIndex);
   }
 
   private Plan drop(CatalogCommand.DropVersion drop) {
-    if (drop.getUnsealed() == 0) {
-      Version version = versions.require(drop.getModelId(), drop.getName());
-      versions.requireUntagged(version);
-      if (!drop.getFlatten()) {
-        Forks.requireUnused("the version " + quote(drop.getName()), models.forksOf(version));
-      }
+    if (drop.getUnsealed() != 0) {
+      return Plan.of(reply -> reply.setVersion(versions.drop(drop)));
     }
-    return Plan.of(reply -> reply.setVersion(versions.drop(drop)));
+    Version version = versions.require(drop.getModelId(), drop.getName());
+    versions.requireUntagged(version);
+    if (!drop.getFlatten()) {
+      Forks.requireUnused("the version " + quote(drop.getName()), editions.forksOf(version));
+    }
+    return Plan.of(
+        reply -> {
+          reply.setVersion(versions.drop(drop));
+          editions.dropped(version);
+        });
   }
 
   private Plan takenOver(CatalogCommand.TakenOver done, long atIndex) {
@@ -456,6 +507,9 @@ final class CatalogCommands {
       members.requireLevel(FormatLevel.RELEASE_0_3, "a worker that has a model alone");
     }
     StoredModel model = requireReady(request.getModelId());
+    if (model.replaced()) {
+      throw StoredModel.replacedRefusal(model.name());
+    }
     WorkerSession former = workers.repeated(request);
     int rank =
         former == null ? workers.rank(request, model, sessions.untagged(how)) : former.getRank();
@@ -489,6 +543,15 @@ final class CatalogCommands {
           .with("state", "LOADING");
     }
     return model;
+  }
+
+  /** The model of a name, or the edition of it that has an id. */
+  StoredModel require(String name, boolean loading, long edition) {
+    return editions.find(require(name, loading), edition);
+  }
+
+  private static Refusal unknown(String name, long id) {
+    return unknown("the name %s and the id %s".formatted(quote(name), RefusedModel.shown(id)));
   }
 
   private static Refusal unknown(String what) {

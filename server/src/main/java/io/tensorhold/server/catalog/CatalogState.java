@@ -37,7 +37,7 @@ public final class CatalogState {
   private final ClusterMembers members = new ClusterMembers();
   private final ModelTable models = new ModelTable();
   private final WorkerSessions workers = new WorkerSessions();
-  private final ModelVersions versions = new ModelVersions();
+  private final ModelVersions versions = new ModelVersions(models::history);
   private final SessionNumbers sessions = new SessionNumbers();
   private final CatalogCommands commands =
       new CatalogCommands(this, members, models, workers, sessions, versions);
@@ -97,9 +97,14 @@ public final class CatalogState {
    * @throws Refusal MODEL_UNKNOWN
    */
   public Model find(String name, boolean loading) {
+    return find(name, loading, 0);
+  }
+
+  /** The same of the edition that has an id, if the model has that. */
+  public Model find(String name, boolean loading, long edition) {
     StoredModel model;
     synchronized (this) {
-      model = commands.require(name, loading);
+      model = commands.require(name, loading, edition);
     }
     return model.decode();
   }
@@ -112,6 +117,11 @@ public final class CatalogState {
   /** The model that has a name now, in any state; null if there is none. */
   public synchronized @Nullable StoredModel named(String name) {
     return models.named(name);
+  }
+
+  /** The model or edition that is being loaded under a name; null if there is none. */
+  public synchronized @Nullable StoredModel loading(String name) {
+    return models.loading(name);
   }
 
   /** A page of the list of those models whose names meet a condition. */

@@ -32,6 +32,7 @@ final class Forks {
   private final ModelSpec model;
   private final Base base;
   private final boolean files;
+  private final boolean edition;
   private final Map<String, ParameterSpec> named = new HashMap<>();
   private boolean found;
 
@@ -39,12 +40,15 @@ final class Forks {
    * The fork of a model at a version.
    *
    * @param files whether an attached file may have another length than in the base
+   * @param edition whether it is one of {@link Editions}, which share what they can and need
+   *     nothing
    */
-  Forks(ModelSpec fork, ModelSpec model, Base base, boolean files) {
+  Forks(ModelSpec fork, ModelSpec model, Base base, boolean files, boolean edition) {
     this.fork = fork;
     this.model = model;
     this.base = base;
     this.files = files;
+    this.edition = edition;
     model.getParametersList().forEach(parameter -> named.put(parameter.getName(), parameter));
   }
 
@@ -82,6 +86,7 @@ final class Forks {
   void inherit(ParameterSpec.Builder parameter) {
     ParameterSpec parent = named.get(parameter.getName());
     if (parent == null
+        || (edition && !alike(parameter, parent))
         || (files
             && parameter.getAttachment()
             && parent.getAttachment()
@@ -92,6 +97,12 @@ final class Forks {
     requireSameForm(parameter, parent);
     if (!base.getWeightsOnly()) {
       requireSameOptimizer(parameter, parent);
+    }
+    if (edition && parent.getParentsCount() >= Limits.EDITION_DEPTH) {
+      // Its loader assigns all of it. What has never changed, as a frozen layer, stays shared.
+      parameter.setPlacedAs(parent.getPlacedAs());
+      parameter.addParents(parent.getParentsList().getLast().toBuilder().setWeightsOnly(true));
+      return;
     }
     if (parent.getParentsCount() >= Limits.FORK_DEPTH) {
       throw Refusal.limit(
@@ -114,7 +125,7 @@ final class Forks {
 
   /** Refuses a model that shares no parameter with its base; call it after {@link #inherit}. */
   void requireInherited() {
-    if (!found) {
+    if (!found && !edition) {
       throw new Refusal(
               Reason.REQUEST_INVALID,
               "the model has no parameter in common with its base %s, by name"
@@ -123,14 +134,16 @@ final class Forks {
     }
   }
 
+  private static boolean alike(ParameterSpec.Builder parameter, ParameterSpec parent) {
+    return parameter.getDtypeValue() == parent.getDtypeValue()
+        && parameter.getDimsList().equals(parent.getDimsList())
+        && parameter.getCodecValue() == parent.getCodecValue()
+        && parameter.getBlockElements() == parent.getBlockElements()
+        && rows(parameter.getTable(), parent).equals(rows(parent.getTable(), parent));
+  }
+
   private void requireSameForm(ParameterSpec.Builder parameter, ParameterSpec parent) {
-    boolean alike =
-        parameter.getDtypeValue() == parent.getDtypeValue()
-            && parameter.getDimsList().equals(parent.getDimsList())
-            && parameter.getCodecValue() == parent.getCodecValue()
-            && parameter.getBlockElements() == parent.getBlockElements()
-            && rows(parameter.getTable(), parent).equals(rows(parent.getTable(), parent));
-    if (!alike) {
+    if (!alike(parameter, parent)) {
       throw new Refusal(
               Reason.SHAPE_INVALID,
               "%s is %s, and in the base %s it is %s"

@@ -27,8 +27,11 @@ public final class FormatLevel {
    */
   public static final int RELEASE_0_3 = 3;
 
+  /** Models have editions, and versions have commits. */
+  public static final int EDITIONS = 4;
+
   /** The highest that this release knows. */
-  public static final int LATEST = RELEASE_0_3;
+  public static final int LATEST = EDITIONS;
 
   private FormatLevel() {}
 }

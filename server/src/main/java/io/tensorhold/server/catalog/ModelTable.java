@@ -36,8 +36,11 @@ final class ModelTable {
 
   private final Map<Long, StoredModel> models = new ConcurrentHashMap<>();
 
-  /** Models that are not DELETING. */
+  /** Models that are not DELETING; of editions the one that has the name. */
   private final TreeMap<String, StoredModel> names = new TreeMap<>();
+
+  /** Ids of the other editions that are not DELETING, by their first one's. */
+  private final Map<Long, TreeSet<Long>> unnamed = new HashMap<>();
 
   private final TreeSet<Long> deleting = new TreeSet<>();
 
@@ -56,6 +59,28 @@ final class ModelTable {
 
   @Nullable StoredModel named(String name) {
     return names.get(name);
+  }
+
+  /** All editions of a model that has a name, that one first. */
+  List<StoredModel> editions(StoredModel named) {
+    return Stream.concat(
+            Stream.of(named),
+            models(unnamed.getOrDefault(named.firstEdition(), new TreeSet<>())).stream())
+        .toList();
+  }
+
+  /** The model, or the next edition, that is being loaded under a name; null if there is none. */
+  @Nullable StoredModel loading(String name) {
+    StoredModel model = names.get(name);
+    TreeSet<Long> others = model == null ? null : unnamed.get(model.firstEdition());
+    StoredModel newest = others == null ? model : models.get(others.last());
+    return newest != null && newest.state() == ModelState.LOADING ? newest : null;
+  }
+
+  /** Under which id the versions of a model are listed: editions share one once published. */
+  long history(long id) {
+    StoredModel model = models.get(id);
+    return model == null || model.next() ? id : model.firstEdition();
   }
 
   OwnedModels owned() {
@@ -80,6 +105,8 @@ final class ModelTable {
     owned.add(model);
     if (model.state() == ModelState.DELETING) {
       deleting.add(model.id());
+    } else if (model.replaced() || model.next()) {
+      unnamed.computeIfAbsent(model.firstEdition(), first -> new TreeSet<>()).add(model.id());
     } else {
       names.put(model.name(), model);
     }
@@ -101,6 +128,7 @@ final class ModelTable {
     owned.remove(gone);
     deleting.remove(gone.id());
     names.remove(gone.name(), gone);
+    unlink(unnamed, gone.firstEdition(), gone.id());
     for (Parent parent : gone.parents()) {
       unlink(byVersion, parent.getVersion(), gone.id());
       unlink(byParent, parent.getParameterId(), gone.id());

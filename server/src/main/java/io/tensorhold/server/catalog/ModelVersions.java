@@ -19,6 +19,8 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.TreeMap;
+import java.util.function.LongUnaryOperator;
+import java.util.function.Predicate;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
@@ -27,6 +29,9 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>A version is SEALING while the shards seal it, one by one, and SEALED when all have. It is
  * visible only then; one that is never sealed is deleted like any other.
+ *
+ * <p>{@link Editions} of a model have their versions and tags in common: the id of any stands for
+ * all of them, but in {@link #dropAllOf} and {@link #anyOther}.
  */
 public final class ModelVersions {
   /** Heap of a version's objects, with its entries in maps. */
@@ -38,8 +43,22 @@ public final class ModelVersions {
   /** Versions that are not SEALED. */
   private final TreeMap<Long, Version> unsettled = new TreeMap<>();
 
+  private final LongUnaryOperator history;
   private long last;
   private long heldBytes;
+
+  /**
+   * No versions yet.
+   *
+   * @param history see {@link ModelTable#history}
+   */
+  ModelVersions(LongUnaryOperator history) {
+    this.history = history;
+  }
+
+  private @Nullable ModelEntry entry(long modelId) {
+    return models.get(history.applyAsLong(modelId));
+  }
 
   /**
    * The versions of one model by number, and those that are not deleted by name. Tags point to
@@ -89,22 +108,65 @@ public final class ModelVersions {
     if (former != null) {
       put(former, VersionState.VERSION_DELETING);
     }
-    ModelEntry others = models.get(seal.getModelId());
-    return put(
+    Version.Builder version =
         Version.newBuilder()
             .setId(++last)
             .setModelId(seal.getModelId())
             .setName(seal.getName())
             .setSealedUnixMs(seal.getUnixMs())
             .setNonce(seal.getNonce())
-            .setNumber(1 + (others == null ? 0 : others.all.lastEntry().getValue().getNumber()))
-            .build(),
-        VersionState.SEALING);
+            .setNumber(nextNumber(seal.getModelId()));
+    if (seal.hasCommit()) {
+      version.setCommit(seal.getCommit());
+    }
+    return put(version.build(), VersionState.SEALING);
+  }
+
+  private long nextNumber(long modelId) {
+    ModelEntry others = entry(modelId);
+    return 1 + (others == null ? 0 : others.all.lastEntry().getValue().getNumber());
+  }
+
+  /**
+   * Refuses a version of another edition that the model can't have as its latest.
+   *
+   * @throws Refusal VERSION_EXISTS, LIMIT
+   */
+  void requireNext(long modelId, Version version) {
+    var _ =
+        repeated(
+            CatalogCommand.Seal.newBuilder()
+                .setModelId(modelId)
+                .setName(version.getName())
+                .build());
+    ModelEntry model = entry(modelId);
+    if (model != null
+        && (model.all.lastKey() > version.getId() || model.names.containsKey(version.getName()))) {
+      throw new Refusal(
+          Reason.VERSION_EXISTS, "another version of the model was sealed meanwhile: begin again");
+    }
+  }
+
+  /** Lists the version of an edition that was just published, as the latest and with a tag. */
+  void add(Version version, String tag) {
+    link(version.toBuilder().setNumber(nextNumber(version.getModelId())).build());
+    tag(version.getModelId(), tag, version.getId());
+  }
+
+  /** Whether the edition of a version has another one that is not deleted. */
+  boolean anyOther(Version version) {
+    return Objects.requireNonNull(entry(version.getModelId())).names.values().stream()
+        .anyMatch(
+            one -> one.getModelId() == version.getModelId() && one.getId() != version.getId());
   }
 
   /** Estimated bytes of the heap for a version of this name. */
   static long bytesOf(String name) {
     return OBJECT_BYTES + 2L * name.length();
+  }
+
+  private static long bytesOf(Version version) {
+    return bytesOf(version.getName()) + 2L * version.getCommit().getSerializedSize();
   }
 
   long heldBytes() {
@@ -168,13 +230,13 @@ public final class ModelVersions {
   }
 
   private void tag(long model, String tag, long version) {
-    if (Objects.requireNonNull(models.get(model)).tags.put(tag, version) == null) {
+    if (Objects.requireNonNull(entry(model)).tags.put(tag, version) == null) {
       heldBytes += bytesOf(tag);
     }
   }
 
   private void untag(long model, String tag) {
-    if (Objects.requireNonNull(models.get(model)).tags.remove(tag) != null) {
+    if (Objects.requireNonNull(entry(model)).tags.remove(tag) != null) {
       heldBytes -= bytesOf(tag);
     }
   }
@@ -202,7 +264,7 @@ public final class ModelVersions {
 
   /** The tags of a model, and the numbers of the versions that they point to. */
   public Map<String, Long> tags(long modelId) {
-    ModelEntry model = models.get(modelId);
+    ModelEntry model = entry(modelId);
     return model == null ? Map.of() : Collections.unmodifiableMap(model.tags);
   }
 
@@ -215,8 +277,9 @@ public final class ModelVersions {
   private void link(Version version) {
     unlink(version.getId());
     versions.put(version.getId(), version);
-    heldBytes += bytesOf(version.getName());
-    ModelEntry model = models.computeIfAbsent(version.getModelId(), id -> new ModelEntry());
+    heldBytes += bytesOf(version);
+    ModelEntry model =
+        models.computeIfAbsent(history.applyAsLong(version.getModelId()), id -> new ModelEntry());
     model.all.put(version.getId(), version);
     if (version.getState() != VersionState.SEALED) {
       unsettled.put(version.getId(), version);
@@ -231,13 +294,13 @@ public final class ModelVersions {
     if (gone == null) {
       return;
     }
-    heldBytes -= bytesOf(gone.getName());
+    heldBytes -= bytesOf(gone);
     unsettled.remove(id);
-    ModelEntry model = models.get(gone.getModelId());
+    ModelEntry model = Objects.requireNonNull(entry(gone.getModelId()));
     model.all.remove(id);
     model.names.remove(gone.getName(), gone);
     if (model.all.isEmpty() && model.tags.isEmpty()) {
-      models.remove(gone.getModelId());
+      models.remove(history.applyAsLong(gone.getModelId()));
     }
   }
 
@@ -245,18 +308,21 @@ public final class ModelVersions {
     unlink(version);
   }
 
-  /** Removes the versions of a deleted model, which its shards delete with it. */
+  /** Removes the versions of a model that is about to be deleted: its shards delete them too. */
   void dropAllOf(long modelId) {
-    ModelEntry model = models.get(modelId);
+    ModelEntry model = entry(modelId);
     if (model != null) {
-      List.copyOf(model.tags.keySet()).forEach(tag -> untag(modelId, tag));
-      List.copyOf(model.all.keySet()).forEach(this::unlink);
+      Predicate<Long> own = id -> model.all.get(id).getModelId() == modelId;
+      List.copyOf(model.tags.keySet()).stream()
+          .filter(tag -> own.test(model.tags.get(tag)))
+          .forEach(tag -> untag(modelId, tag));
+      model.all.keySet().stream().filter(own).toList().forEach(this::unlink);
     }
   }
 
   /** The version of a name, SEALED or SEALING, and not of a tag; null if there is none. */
   private @Nullable Version find(long modelId, String name) {
-    ModelEntry model = models.get(modelId);
+    ModelEntry model = entry(modelId);
     return model == null ? null : model.names.get(name);
   }
 
@@ -304,7 +370,7 @@ public final class ModelVersions {
 
   /** Sealed versions with larger numbers; consume it before the lock is released. */
   public Stream<Version> after(long modelId, long number) {
-    ModelEntry model = models.get(modelId);
+    ModelEntry model = entry(modelId);
     return model == null
         ? Stream.empty()
         : model.all.tailMap(number, false).values().stream()
@@ -319,13 +385,14 @@ public final class ModelVersions {
   void write(CatalogSnapshot.Builder snapshot) {
     snapshot.addAllVersions(versions.values()).setLastVersion(last);
     new TreeMap<>(models)
+        .values()
         .forEach(
-            (id, model) ->
+            model ->
                 model.tags.forEach(
                     (tag, version) ->
                         snapshot.addTags(
                             CatalogTag.newBuilder()
-                                .setModelId(id)
+                                .setModelId(model.all.get(version).getModelId())
                                 .setName(tag)
                                 .setVersion(version))));
   }

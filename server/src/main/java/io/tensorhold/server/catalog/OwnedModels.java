@@ -36,7 +36,8 @@ public final class OwnedModels {
   }
 
   private void count(StoredModel model, int sign) {
-    if (!model.owner().isEmpty() && model.state() != ModelState.DELETING) {
+    boolean named = !model.replaced() && !model.next(); // other editions are as versions are
+    if (!model.owner().isEmpty() && model.state() != ModelState.DELETING && named) {
       Total now = totals.getOrDefault(model.owner(), Total.NONE).with(model, sign);
       if (now.models == 0) {
         totals.remove(model.owner());

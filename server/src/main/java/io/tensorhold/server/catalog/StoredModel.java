@@ -11,7 +11,10 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Parent;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogModel;
+import io.tensorhold.wire.VisibleText;
 import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -121,6 +124,7 @@ public final class StoredModel {
             .setState(model.getState())
             .setCatalogIndex(model.getCatalogIndex())
             .setEvictionPaused(model.getEvictionPaused())
+            .setReplaced(model.getReplaced())
             .setNonce(model.getNonce());
     return (model.hasBase() ? whole.setBase(model.getBase()) : whole).build();
   }
@@ -174,6 +178,12 @@ public final class StoredModel {
     return new StoredModel(model.toBuilder().setEvictionPaused(paused).build(), summary);
   }
 
+  /** The edition, READY, with or without its name. */
+  StoredModel replaced(boolean replaced, long catalogIndex) {
+    return new StoredModel(model.toBuilder().setReplaced(replaced).build(), summary)
+        .with(ModelState.READY, catalogIndex);
+  }
+
   StoredModel named(String name, long catalogIndex) {
     return with(spec().toBuilder().setName(name).build(), catalogIndex);
   }
@@ -195,6 +205,30 @@ public final class StoredModel {
   /** Its name; another model may have the name of a deleted one. */
   public String name() {
     return summary.name;
+  }
+
+  /** Id of the first of the {@link Editions} that share its name, which may be gone. */
+  long firstEdition() {
+    return model.getFirstEdition() == 0 ? id() : model.getFirstEdition();
+  }
+
+  /** Whether another edition has its name now. */
+  boolean replaced() {
+    return model.getReplaced();
+  }
+
+  /** What a push or a worker gets from an edition that no longer has its name. */
+  public static Refusal replacedRefusal(String name) {
+    return new Refusal(
+            Reason.MODEL_UNKNOWN,
+            "the model %s has another edition since it was opened, by an upload or its tag main: open it again"
+                .formatted(VisibleText.quote(name)))
+        .with("model", name);
+  }
+
+  /** Whether it is an edition that is being loaded, and is to get the name. */
+  boolean next() {
+    return model.getFirstEdition() != 0 && state() == ModelState.LOADING;
   }
 
   /** LOADING, READY or DELETING. */

@@ -13,8 +13,8 @@ import java.util.Map;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A decoded model of the catalog, with its parameters by id. Metadata and aliases are left out:
- * only clients read them. Immutable.
+ * A decoded model of the catalog, with its parameters by id. Metadata, aliases and files are left
+ * out: only clients read them. Immutable.
  *
  * @param model with the hyper-parameters that it was created with
  * @param hyper its present hyper-parameters
@@ -23,7 +23,7 @@ public record CachedModel(
     Model model, Map<Long, ParameterRecord> records, StepNeeds needs, ModelHyper hyper) {
   static CachedModel of(StoredModel stored) {
     Model.Builder slim = stored.created().toBuilder();
-    slim.getSpecBuilder().clearMetadata().clearAliases();
+    slim.getSpecBuilder().clearMetadata().clearAliases().clearFiles();
     Model model = slim.build();
     return new CachedModel(
         model,

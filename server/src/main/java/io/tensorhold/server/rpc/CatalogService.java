@@ -145,8 +145,7 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
 
   @Override
   public void describeModel(DescribeModelRequest request, StreamObserver<Model> reply) {
-    errors.respond(
-        reply, () -> current().thenApply(current -> find(request.getName(), request.getLoading())));
+    errors.respond(reply, () -> current().thenApply(current -> find(request)));
   }
 
   @Override
@@ -165,9 +164,10 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
                     }));
   }
 
-  private Model find(String name, boolean loading) {
+  private Model find(DescribeModelRequest request) {
+    String name = request.getName();
     try {
-      return catalog.state().find(name, loading);
+      return catalog.state().find(name, request.getLoading(), request.getEdition());
     } catch (Refusal unknown) {
       if (loaders.isLoading(name)) {
         throw unknown.with("loader", "alive");

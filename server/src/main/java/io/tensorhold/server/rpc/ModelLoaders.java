@@ -223,8 +223,7 @@ final class ModelLoaders {
   }
 
   private @Nullable StoredModel loadingModel(String name) {
-    StoredModel model = catalog.state().named(name);
-    return model == null || model.state() != ModelState.LOADING ? null : model;
+    return catalog.state().loading(name);
   }
 
   /** The request so that it replaces what a loader that has ended has left. */

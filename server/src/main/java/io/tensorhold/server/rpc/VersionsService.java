@@ -2,6 +2,7 @@ package io.tensorhold.server.rpc;
 
 import com.google.protobuf.ByteString;
 import io.grpc.stub.StreamObserver;
+import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.DeleteVersionRequest;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.GetSealedStepsRequest;
@@ -17,6 +18,7 @@ import io.tensorhold.proto.v1.TagVersionRequest;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.proto.v1.VersionsGrpc;
 import io.tensorhold.server.admin.SharingReport;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelCheck;
@@ -27,6 +29,7 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardLog;
+import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.SealCoordinator;
@@ -63,8 +66,28 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
         reply,
         () -> {
           checkName("version", request.getName());
-          return node.catalog().fence().thenApplyAsync(led -> seal(request), server.executor());
+          SealVersionRequest signed = request.hasCommit() ? withAuthor(request) : request;
+          return node.catalog().fence().thenApplyAsync(led -> seal(signed), server.executor());
         });
+  }
+
+  private SealVersionRequest withAuthor(SealVersionRequest request) {
+    Commit said = request.getCommit();
+    long length = (long) said.getTitle().length() + said.getDescription().length();
+    if (length > Limits.COMMIT_CHARS) {
+      throw Refusal.limit(
+          "commit-chars",
+          length,
+          Limits.COMMIT_CHARS,
+          "characters of a commit's title and description: value=%d limit=%d");
+    }
+    boolean known = node.catalog().state().access().enforced();
+    Commit.Builder commit =
+        Commit.newBuilder()
+            .setTitle(said.getTitle())
+            .setDescription(said.getDescription())
+            .setAuthor(known ? Call.current().caller().name() : "");
+    return request.toBuilder().setCommit(commit).build();
   }
 
   private static void checkName(String what, String name) {

@@ -118,10 +118,10 @@ class StartTest {
   @Test
   void newerFormat() throws IOException {
     Files.writeString(
-        folder.resolve("IDENTITY"), "format=4\nserver-id=a\ncluster-id=b\nshards=1\n");
+        folder.resolve("IDENTITY"), "format=5\nserver-id=a\ncluster-id=b\nshards=1\n");
     assertThatThrownBy(() -> start(folder))
         .isInstanceOf(StartFailure.class)
-        .hasMessageContaining("has format 4; this server knows up to 3");
+        .hasMessageContaining("has format 5; this server knows up to 4");
   }
 
   /** Earlier releases open earlier formats alone, and would misread what comes with later ones. */
@@ -135,7 +135,7 @@ class StartTest {
     }
     try (TensorholdServer again = start(folder)) {
       assertThat(again.clusterId()).isNotEmpty();
-      while (!Files.readString(identity).contains("format=3")) {
+      while (!Files.readString(identity).contains("format=4")) {
         TimeUnit.MILLISECONDS.sleep(50);
       }
     }

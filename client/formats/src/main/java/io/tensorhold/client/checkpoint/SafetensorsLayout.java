@@ -108,6 +108,27 @@ public final class SafetensorsLayout {
         start + end);
   }
 
+  /**
+   * The layout of a file that exists, which is checked whole.
+   *
+   * @param metadata takes that of the file, but for keys that it has
+   */
+  public static SafetensorsLayout read(Path path, Map<String, String> metadata) throws IOException {
+    try (OpenFile file = OpenFile.open(path)) {
+      SafetensorsHeader parsed = SafetensorsHeader.parse(file, HeapBudget.ofHeap(path));
+      parsed.metadata().forEach(metadata::putIfAbsent);
+      ByteBuffer header = ByteBuffer.allocate(Math.toIntExact(parsed.dataStart()));
+      file.read(0, header);
+      List<Extent> extents = new ArrayList<>();
+      for (SafetensorsHeader.Located tensor : parsed.tensors()) {
+        TensorEntry entry = tensor.entry();
+        TensorSpec spec = new TensorSpec(entry.name(), entry.dtype(), entry.shape());
+        extents.add(new Extent(spec, parsed.dataStart() + tensor.begin(), entry.bytes()));
+      }
+      return new SafetensorsLayout(header.clear(), extents, file.size());
+    }
+  }
+
   /** The file's first bytes, up to the first tensor. */
   public ByteBuffer header() {
     return header.asReadOnlyBuffer();

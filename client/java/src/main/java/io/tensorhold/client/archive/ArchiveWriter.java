@@ -152,6 +152,9 @@ final class ArchiveWriter {
     if (tagged == null || !model.tables().isEmpty()) { // models with tables have no such readers
       return null;
     }
+    if (tagged.getModelId() != model.id()) { // uploaded since the backup began
+      return null;
+    }
     try {
       return main(model, present, tagged);
     } catch (TensorholdException e) {

@@ -1,7 +1,9 @@
 package io.tensorhold.client.archive;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.proto.v1.Version;
 import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
@@ -45,6 +47,11 @@ record SavedState(ModelHandle model, @Nullable String version, String name) {
         at <= 0
             || client.list(text, false).stream().anyMatch(model -> model.getName().equals(text));
     ModelHandle model = client.model(whole ? text : text.substring(0, at));
-    return new SavedState(model, whole ? null : text.substring(at + 1), model.name());
+    if (whole) {
+      return new SavedState(model, null, model.name());
+    }
+    ModelVersions versions = client.versions(model);
+    Version version = versions.get(text.substring(at + 1));
+    return new SavedState(versions.model(version), text.substring(at + 1), model.name());
   }
 }

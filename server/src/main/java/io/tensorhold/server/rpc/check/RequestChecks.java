@@ -9,6 +9,7 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelHyper;
+import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.shard.command.BlockPush.Operation;
@@ -47,10 +48,15 @@ public abstract class RequestChecks<H extends Message> {
 
   /** The model of a push, once this server's catalog has caught up to the push. */
   final CachedModel model(PushHeader push) {
-    return server
-        .node()
-        .catalogCache()
-        .model(push.getModelId(), push.getCatalogIndex(), push.getLoading());
+    CachedModel cached =
+        server
+            .node()
+            .catalogCache()
+            .model(push.getModelId(), push.getCatalogIndex(), push.getLoading());
+    if (cached.model().getReplaced()) {
+      throw StoredModel.replacedRefusal(cached.model().getSpec().getName());
+    }
+    return cached;
   }
 
   /**

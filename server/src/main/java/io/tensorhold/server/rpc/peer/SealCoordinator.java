@@ -76,6 +76,9 @@ public final class SealCoordinator {
         .setName(request.getName())
         .setNonce(request.getNonce())
         .setUnixMs(System.currentTimeMillis());
+    if (request.hasCommit()) {
+      begin.getSealBuilder().setCommit(request.getCommit());
+    }
     Version version = append(begin);
     if (version.getState() == VersionState.SEALED) {
       return version;

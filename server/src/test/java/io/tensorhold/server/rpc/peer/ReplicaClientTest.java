@@ -82,6 +82,7 @@ class ReplicaClientTest {
 
     raise(FormatLevel.LATEST);
     assertThatThrownBy(() -> poll(true, 0)).hasMessageContaining("runs an earlier release");
-    assertThat(poll(true, 3).formatLevel()).isEqualTo(3);
+    assertThatThrownBy(() -> poll(true, 3)).hasMessageContaining("runs an earlier release");
+    assertThat(poll(true, 4).formatLevel()).isEqualTo(4);
   }
 }

@@ -1,0 +1,241 @@
+package io.tensorhold.http;
+
+import com.google.protobuf.ByteString;
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.Parameter;
+import io.tensorhold.client.TensorholdException;
+import io.tensorhold.client.checkpoint.CheckpointException;
+import io.tensorhold.client.checkpoint.FolderLayout;
+import io.tensorhold.client.checkpoint.SafetensorsLayout;
+import io.tensorhold.http.CommitRequest.Change;
+import io.tensorhold.http.CommitRequest.Deleted;
+import io.tensorhold.http.CommitRequest.Known;
+import io.tensorhold.http.CommitRequest.Sent;
+import io.tensorhold.http.Revisions.Revision;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.proto.v1.UploadedFile;
+import io.tensorhold.wire.VisibleText;
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.Arrays;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.SortedMap;
+import java.util.TreeMap;
+
+/**
+ * The model that a commit leads to, and where the bytes of each parameter are. The files of the
+ * weights become tensors, and all others attachments. A file that stays as it is keeps its
+ * parameters, with their codecs.
+ */
+final class CommitPlan {
+  /** Where the bytes of a parameter are. */
+  sealed interface Source {}
+
+  /** In the revision that the commit builds on. */
+  record Stored(Parameter parameter) implements Source {}
+
+  /** In a file of the spool. */
+  record Spooled(Path file, long begin) implements Source {}
+
+  private final Revision before;
+  private final CommitRequest request;
+  private final Spool spool;
+
+  /** Files that stay, and those that come; no path is in both. */
+  private final Map<String, ModelFile> kept;
+
+  private final Map<String, Spool.File> sent = new HashMap<>();
+  private final ModelSpec.Builder spec;
+  private final Map<String, Source> sources = new HashMap<>();
+
+  /**
+   * Applies the changes of a request to a revision.
+   *
+   * @throws TensorholdException if one can't be made, or the weights are damaged
+   */
+  CommitPlan(Revision before, CommitRequest request, Spool spool, String name) throws IOException {
+    this.before = before;
+    this.request = request;
+    this.spool = spool;
+    this.kept = new HashMap<>(before.snapshot().files());
+    // The Hub takes any numbers, and nothing computes with these.
+    this.spec = ModelSpec.newBuilder().setName(name).setAllowNonfinite(true);
+    for (Change change : request.changes()) {
+      apply(change);
+    }
+    SortedMap<String, Boolean> paths = new TreeMap<>();
+    kept.keySet().forEach(path -> paths.put(path, false));
+    sent.keySet().forEach(path -> paths.put(path, false));
+    requireNoFileAsFolder(paths);
+    List<String> weights = FolderLayout.weightsAmong(paths.keySet());
+    weights.forEach(path -> paths.put(path, true));
+    boolean sameWeights = weights.stream().allMatch(path -> staysAs(path, true));
+    for (Map.Entry<String, Boolean> file : paths.entrySet()) {
+      String path = file.getKey();
+      // Parts that stay may have aliases of tensors in those that go: these become tensors.
+      boolean stays = staysAs(path, file.getValue()) && (sameWeights || !hasAlias(kept.get(path)));
+      spec.addFiles(stays ? keep(kept.get(path)) : add(path, file.getValue()));
+    }
+    if (!weights.isEmpty()) {
+      spec.putAllMetadata(
+          sameWeights
+              ? model().model().getSpec().getMetadataMap()
+              : FolderLayout.metadataOf(weights.getFirst()));
+    }
+  }
+
+  ModelSpec spec() {
+    return spec.build();
+  }
+
+  Source source(Parameter parameter) {
+    return sources.get(parameter.name());
+  }
+
+  /** The card that the repository has after the commit. */
+  ModelCard card() throws IOException {
+    Spool.File file = sent.get(ModelCard.FILE);
+    if (file == null) {
+      return kept.containsKey(ModelCard.FILE) ? ModelCard.of(before) : ModelCard.NONE;
+    }
+    try (InputStream in = Files.newInputStream(file.path())) {
+      return ModelCard.parse(in.readNBytes(ModelCard.HEAD_BYTES));
+    }
+  }
+
+  private ModelHandle model() {
+    return before.snapshot().model();
+  }
+
+  private void apply(Change change) throws IOException {
+    String path = change.path();
+    switch (change) {
+      case Sent file -> {
+        kept.remove(path);
+        sent.put(path, file.file());
+      }
+      case Known known -> {
+        ModelFile same = before.withSha256(known.sha256(), path);
+        if (same == null) {
+          throw new TensorholdException(
+              "REQUEST_INVALID",
+              ("%s was not sent to this server within the last hour, or since its start: upload it"
+                      + " again. Behind a load balancer, all requests must reach one server")
+                  .formatted(VisibleText.quote(path)));
+        }
+        if (same.name().equals(path)) {
+          sent.remove(path);
+          kept.put(path, same);
+        } else {
+          kept.remove(path);
+          sent.put(path, copy(same));
+        }
+      }
+      case Deleted gone -> {
+        boolean any = false;
+        for (Map<String, ?> files : List.of(kept, sent)) {
+          any |=
+              files
+                  .keySet()
+                  .removeIf(one -> gone.folder() ? one.startsWith(path + "/") : one.equals(path));
+        }
+        if (!any) {
+          throw new TensorholdException(
+              "FILE_UNKNOWN",
+              "model \"%s\" has no %s %s to delete"
+                  .formatted(
+                      spec.getName(), gone.folder() ? "folder" : "file", VisibleText.quote(path)));
+        }
+      }
+    }
+  }
+
+  /** Nobody could download both. */
+  private static void requireNoFileAsFolder(SortedMap<String, ?> paths) {
+    for (String path : paths.keySet()) {
+      SortedMap<String, ?> inside = paths.subMap(path + "/", path + (char) ('/' + 1));
+      if (!inside.isEmpty()) {
+        throw new TensorholdException(
+            "NAME_INVALID",
+            "%s would be a file, and the folder of %s: delete one of them"
+                .formatted(VisibleText.quote(path), VisibleText.quote(inside.firstKey())));
+      }
+    }
+  }
+
+  /** Whether a file stays, and is stored in the form that it is to have. */
+  private boolean staysAs(String path, boolean weights) {
+    return kept.containsKey(path) && model().attachments().containsKey(path) != weights;
+  }
+
+  private boolean hasAlias(ModelFile file) {
+    return file.parts().stream().anyMatch(part -> model().aliases().containsKey(part.name()));
+  }
+
+  private UploadedFile keep(ModelFile file) {
+    UploadedFile.Builder listed = before.hashes(file).toBuilder().setName(file.name());
+    if (!model().attachments().containsKey(file.name())) {
+      listed.setHead(ByteString.copyFrom(file.own().getFirst().bytes().duplicate().rewind()));
+      file.parts().forEach(part -> listed.addTensors(part.name()));
+    }
+    ModelSpec had = model().model().getSpec();
+    for (ModelFile.Part part : file.parts()) {
+      if (model().aliases().containsKey(part.name())) {
+        had.getAliasesList().stream()
+            .filter(alias -> alias.getName().equals(part.name()))
+            .forEach(spec::addAliases);
+      } else {
+        long index = part.tensor().id() - had.getParameters(0).getId();
+        spec.addParameters(had.getParameters((int) index));
+        sources.put(part.name(), new Stored(part.tensor()));
+      }
+    }
+    return listed.build();
+  }
+
+  private UploadedFile add(String path, boolean weights) throws IOException {
+    Spool.File file = sent.containsKey(path) ? sent.get(path) : copy(kept.get(path));
+    UploadedFile.Builder listed = FileHashes.of(file).toBuilder().setName(path);
+    if (!weights) {
+      spec.addParameters(
+          ParameterSpec.newBuilder()
+              .setName(path)
+              .setDtypeValue(DType.U8.id())
+              .addDims(file.bytes())
+              .setAttachment(true));
+      sources.put(path, new Spooled(file.path(), 0));
+      return listed.build();
+    }
+    Map<String, String> metadata = new HashMap<>(spec.getMetadataMap());
+    SafetensorsLayout layout;
+    try {
+      layout = SafetensorsLayout.read(file.path(), metadata);
+    } catch (CheckpointException e) {
+      throw new TensorholdException(
+          "REQUEST_INVALID", String.valueOf(e.getMessage()).replace(file.path().toString(), path));
+    }
+    spec.putAllMetadata(metadata);
+    for (SafetensorsLayout.Extent tensor : layout.extents()) {
+      spec.addParameters(
+          ParameterSpec.newBuilder()
+              .setName(tensor.spec().name())
+              .setDtypeValue(tensor.spec().dtype().id())
+              .addAllDims(Arrays.stream(tensor.spec().shape().dims()).boxed().toList()));
+      sources.put(tensor.spec().name(), new Spooled(file.path(), tensor.begin()));
+      listed.addTensors(tensor.spec().name());
+    }
+    return listed.setHead(ByteString.copyFrom(layout.header())).build();
+  }
+
+  /** Takes a stored file as if it had been sent, since it gets another name or form. */
+  private Spool.File copy(ModelFile file) throws IOException {
+    spool.requireSpace(file.bytes());
+    return request.keep(spool.write(out -> before.writeTo(file, out)));
+  }
+}

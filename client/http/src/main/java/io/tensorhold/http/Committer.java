@@ -1,0 +1,219 @@
+package io.tensorhold.http;
+
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.NextEdition;
+import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Reason;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
+import io.tensorhold.http.Revisions.Revision;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.BackupVersion;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.HashSet;
+import java.util.Set;
+import java.util.stream.Collectors;
+import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * Makes commits: each is the next edition of a model, which is written while nobody sees it, and
+ * published if main is still what it was built on. Otherwise it is built again. Thread-safe.
+ */
+final class Committer {
+  private static final Logger log = LoggerFactory.getLogger(Committer.class);
+
+  /** For commits of the same model through other servers. */
+  private static final Duration PATIENCE = Duration.ofMinutes(10);
+
+  private static final Duration PAUSE = Duration.ofMillis(500);
+
+  private final Revisions revisions;
+  private final Spool spool;
+
+  /** Callers may share a client, and so a lease: the catalog does not keep them apart. */
+  private final Set<String> committing = new HashSet<>();
+
+  Committer(Revisions revisions, Spool spool) {
+    this.revisions = revisions;
+    this.spool = spool;
+  }
+
+  /** Refuses models that have more than files: a commit would lose that. */
+  static void requireFiles(ModelHandle model) {
+    ModelSpec spec = model.model().getSpec();
+    String more = "";
+    if (!model.tables().isEmpty()) {
+      more = "has tables";
+    } else if (!spec.getOptimizer().getKind().isEmpty()
+        || spec.getParametersList().stream().anyMatch(p -> !p.getOptimizer().getKind().isEmpty())) {
+      more = "has an optimizer";
+    } else if (model.attachments().containsKey(ModelFile.GGUF_ENTRIES)) {
+      more = "was loaded from GGUF";
+    }
+    if (!more.isEmpty()) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          "model \"%s\" %s, which a commit would not keep: upload under another name"
+              .formatted(model.name(), more));
+    }
+  }
+
+  /** Makes a commit; returns its version. */
+  Version commit(TensorholdClient client, String name, CommitRequest request)
+      throws IOException, InterruptedException {
+    synchronized (committing) {
+      while (!committing.add(name)) {
+        committing.wait();
+      }
+    }
+    try {
+      long end = System.nanoTime() + PATIENCE.toNanos();
+      while (true) {
+        try {
+          return attempt(client, client.model(name), request);
+        } catch (TensorholdException e) {
+          boolean overtaken = e.is(Reason.MODEL_EXISTS) || e.is(Reason.VERSION_EXISTS);
+          if (!overtaken || System.nanoTime() - end > 0) {
+            throw e;
+          }
+          Thread.sleep(PAUSE);
+        }
+      }
+    } finally {
+      synchronized (committing) {
+        committing.remove(name);
+        committing.notifyAll();
+      }
+    }
+  }
+
+  private Version attempt(TensorholdClient client, ModelHandle model, CommitRequest request)
+      throws IOException {
+    requireFiles(model);
+    ModelVersions versions = client.versions(model);
+    Version main = versions.tags().get(Revisions.MAIN);
+    if (main != null && main.getModelId() != model.id()) {
+      throw new TensorholdException("VERSION_EXISTS", "another commit was made meanwhile");
+    }
+    if (!request.parent().isEmpty()) {
+      requireParent(client, model, main, request.parent());
+    }
+    if (main != null || model.model().getSpec().getParametersCount() == 0) {
+      return publish(client, model, main, main, request);
+    }
+    Version present = versions.seal(unusedName(versions, "before-commit-", 1));
+    try {
+      return publish(client, model, present, null, request);
+    } catch (Throwable e) {
+      try {
+        if (!versions.tags().containsKey(Revisions.MAIN)) { // else it may be published after all
+          versions.delete(present.getName());
+        }
+      } catch (TensorholdException left) {
+        e.addSuppressed(left);
+      }
+      throw e;
+    }
+  }
+
+  private void requireParent(
+      TensorholdClient client, ModelHandle model, @Nullable Version main, String parent) {
+    revisions.changed(model);
+    String commit =
+        main == null
+            ? revisions.find(client, model, Revisions.MAIN).commit()
+            : revisions.commit(client, main);
+    if (!commit.regionMatches(true, 0, parent, 0, parent.length())) {
+      throw new TensorholdException(
+          "PARENT_COMMIT",
+          "main of \"%s\" is the commit %s by now, and not %s"
+              .formatted(model.name(), commit, parent));
+    }
+  }
+
+  /**
+   * Writes and publishes the edition.
+   *
+   * @param former the version that it builds on; null: the model is empty
+   * @param main the version with that tag; null: none has it
+   */
+  private Version publish(
+      TensorholdClient client,
+      ModelHandle model,
+      @Nullable Version former,
+      @Nullable Version main,
+      CommitRequest request)
+      throws IOException {
+    Revision before =
+        former == null ? Revisions.present(client, model) : revisions.of(client, model, former);
+    CommitPlan plan = new CommitPlan(before, request, spool, model.name());
+    ModelSpec spec = plan.spec();
+    Version tuned = model.tensors().isEmpty() ? baseModel(client, plan.card(), spec) : null;
+    ModelVersions versions = client.versions(model);
+    NextEdition next = versions.nextEdition(spec, tuned == null ? former : tuned);
+    try {
+      try (EditionWriter writer = new EditionWriter(client, next.model(), before.reader())) {
+        for (Parameter parameter : EditionWriter.all(next.model())) {
+          CommitPlan.Source source = plan.source(parameter);
+          if (tuned != null || source instanceof CommitPlan.Spooled || !next.inherits(parameter)) {
+            writer.write(parameter, source);
+          }
+        }
+        writer.finish();
+      }
+      return next.publish(unusedName(versions, "commit-", 0), request.commit(), main);
+    } finally {
+      try {
+        next.close();
+      } catch (TensorholdException e) { // the next commit replaces it
+        log.info("a commit of {} is not cleaned up: {}", model.name(), e.getMessage());
+      }
+    }
+  }
+
+  /** The model that a card calls its base, if it is here and has tensors of the same names. */
+  private static @Nullable Version baseModel(
+      TensorholdClient client, ModelCard card, ModelSpec spec) {
+    Set<String> names =
+        spec.getParametersList().stream().map(one -> one.getName()).collect(Collectors.toSet());
+    for (String name : card.values("base_model")) {
+      try {
+        ModelHandle base = Repositories.model(client, name);
+        if (base.tables().isEmpty()
+            && base.tensors().stream().anyMatch(tensor -> names.contains(tensor.name()))) {
+          ModelVersions versions = client.versions(base);
+          return versions.tags().getOrDefault(Revisions.MAIN, latest(versions));
+        }
+      } catch (TensorholdException e) {
+        log.debug("the base {} of {} can't be used", name, spec.getName(), e);
+      }
+    }
+    return null;
+  }
+
+  private static @Nullable Version latest(ModelVersions versions) {
+    return versions.list().reversed().stream()
+        .filter(version -> !BackupVersion.is(version.getName()))
+        .findFirst()
+        .orElse(null);
+  }
+
+  /** A name with the number of the next version, or of one some further on. */
+  private static String unusedName(ModelVersions versions, String prefix, int ahead) {
+    Set<String> taken = new HashSet<>(versions.tags().keySet());
+    long number = 1;
+    for (Version version : versions.list()) {
+      taken.add(version.getName());
+      number = version.getNumber() + 1;
+    }
+    while (taken.contains(prefix + (number + ahead))) {
+      number++;
+    }
+    return prefix + (number + ahead);
+  }
+}

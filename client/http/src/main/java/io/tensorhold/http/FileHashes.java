@@ -1,0 +1,150 @@
+package io.tensorhold.http;
+
+import com.google.protobuf.ByteString;
+import io.tensorhold.client.TensorholdException;
+import io.tensorhold.http.Revisions.Revision;
+import io.tensorhold.proto.v1.UploadedFile;
+import java.io.IOException;
+import java.io.OutputStream;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.security.DigestOutputStream;
+import java.security.MessageDigest;
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * The hashes by which the Hub names files: SHA-256 of large ones, which it keeps in git-lfs, and
+ * git's own of the others. Those of an upload were stored with it. Others take a reading of the
+ * file, and are then kept in memory. Thread-safe.
+ */
+final class FileHashes implements AutoCloseable {
+  /** The largest file that is not in git-lfs. */
+  static final long GIT_BYTES = 10 << 20;
+
+  /** So much is read for one answer; the rest afterwards, so that no download waits for it. */
+  static final long AWAITED_BYTES = 512 << 20;
+
+  private static final Logger log = LoggerFactory.getLogger(FileHashes.class);
+  private static final int KEPT = 8192;
+  private static final int MAX_QUEUED = 256;
+
+  private final ExecutorService background =
+      Executors.newSingleThreadExecutor(Thread.ofPlatform().daemon().name("http-hashes").factory());
+
+  /** By commit and path. Not by ETag, which consists of checksums that anybody can match. */
+  private final Map<List<String>, UploadedFile> known = new LinkedHashMap<>(16, 0.75f, true);
+
+  private final Set<List<String>> queued = new HashSet<>();
+
+  /** Of a file that has just come. */
+  static UploadedFile of(Spool.File file) throws IOException {
+    return file.bytes() > GIT_BYTES
+        ? UploadedFile.newBuilder().setSha256(file.sha256()).build()
+        : of(file.bytes(), out -> Files.copy(file.path(), out));
+  }
+
+  private static UploadedFile of(long bytes, Spool.Content content) throws IOException {
+    boolean large = bytes > GIT_BYTES;
+    MessageDigest digest = Hash.digest(large ? "SHA-256" : "SHA-1");
+    if (!large) {
+      digest.update(("blob " + bytes + "\0").getBytes(StandardCharsets.US_ASCII));
+    }
+    content.writeTo(new DigestOutputStream(OutputStream.nullOutputStream(), digest));
+    ByteString hash = ByteString.copyFrom(digest.digest());
+    UploadedFile.Builder hashed = UploadedFile.newBuilder();
+    return (large ? hashed.setSha256(hash) : hashed.setGitSha1(hash)).build();
+  }
+
+  /** The hash that the Hub's clients compare a file of their own with; empty if it is unknown. */
+  static String oid(UploadedFile hashes) {
+    return Hash.hex(hashes.getSha256().concat(hashes.getGitSha1()));
+  }
+
+  /**
+   * What a listing says of each file, by path.
+   *
+   * @param id name of the field with git's hash
+   * @param sha256 name of the field with the other, in {@code lfs}
+   */
+  Map<String, Map<String, Object>> fields(
+      Revision revision, Collection<ModelFile> files, String id, String sha256) throws IOException {
+    Map<String, Map<String, Object>> all = new HashMap<>();
+    List<ModelFile> smallFirst = new ArrayList<>(files);
+    smallFirst.sort(java.util.Comparator.comparingLong(ModelFile::bytes));
+    long allowed = AWAITED_BYTES;
+    for (ModelFile file : smallFirst) {
+      UploadedFile hashes = known(revision, file);
+      if (oid(hashes).isEmpty() && file.bytes() <= allowed) {
+        allowed -= file.bytes();
+        hashes = read(revision, file);
+      }
+      Map<String, Object> fields = new LinkedHashMap<>(Map.of("size", file.bytes()));
+      if (!hashes.getSha256().isEmpty()) {
+        byte[] pointer =
+            "version https://git-lfs.github.com/spec/v1\noid sha256:%s\nsize %s\n"
+                .formatted(oid(hashes), Long.toString(file.bytes()))
+                .getBytes(StandardCharsets.US_ASCII);
+        fields.put(id, oid(of(pointer.length, out -> out.write(pointer))));
+        fields.put(
+            "lfs",
+            Map.of(sha256, oid(hashes), "size", file.bytes(), "pointerSize", pointer.length));
+      } else if (!hashes.getGitSha1().isEmpty()) {
+        fields.put(id, oid(hashes));
+      } else {
+        fields.put(id, revision.snapshot().etag(revision.reader(), file));
+        readLater(revision, file);
+      }
+      all.put(file.name(), fields);
+    }
+    return all;
+  }
+
+  private synchronized UploadedFile known(Revision revision, ModelFile file) {
+    return known.getOrDefault(List.of(revision.commit(), file.name()), revision.hashes(file));
+  }
+
+  private UploadedFile read(Revision revision, ModelFile file) throws IOException {
+    UploadedFile hashes = of(file.bytes(), out -> revision.writeTo(file, out));
+    synchronized (this) {
+      known.put(List.of(revision.commit(), file.name()), hashes);
+      if (known.size() > KEPT) {
+        known.remove(known.keySet().iterator().next());
+      }
+    }
+    return hashes;
+  }
+
+  private synchronized void readLater(Revision revision, ModelFile file) {
+    List<String> key = List.of(revision.commit(), file.name());
+    if (queued.size() < MAX_QUEUED && queued.add(key)) {
+      background.execute(
+          () -> {
+            try {
+              var _ = read(revision, file);
+            } catch (IOException | TensorholdException e) { // the next listing tries again
+              log.debug("{} is not hashed", file.name(), e);
+            } finally {
+              synchronized (this) {
+                queued.remove(key);
+              }
+            }
+          });
+    }
+  }
+
+  @Override
+  public void close() {
+    background.shutdownNow();
+  }
+}

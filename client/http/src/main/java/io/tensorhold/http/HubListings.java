@@ -1,0 +1,250 @@
+package io.tensorhold.http;
+
+import io.netty.handler.codec.http.HttpResponseStatus;
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.Reason;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
+import io.tensorhold.http.Revisions.Revision;
+import io.tensorhold.proto.v1.Commit;
+import io.tensorhold.proto.v1.ListModelsResponse;
+import io.tensorhold.proto.v1.Version;
+import java.io.IOException;
+import java.time.Instant;
+import java.time.format.DateTimeFormatter;
+import java.time.format.DateTimeFormatterBuilder;
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.SortedSet;
+import java.util.TreeSet;
+import java.util.function.Function;
+import java.util.stream.Stream;
+
+/** What the Hub says under {@code /api/models}: repositories, their files and their revisions. */
+final class HubListings {
+  private static final List<String> KINDS =
+      List.of("revision", "tree", "refs", "commits", "paths-info", "auth-check");
+  private static final int PAGE = 1000;
+  private static final String CURSOR = "cursor";
+  private static final DateTimeFormatter DATE =
+      new DateTimeFormatterBuilder().appendInstant(3).toFormatter(Locale.ROOT);
+
+  private final Revisions revisions;
+  private final FileHashes hashes;
+
+  HubListings(Revisions revisions, FileHashes hashes) {
+    this.revisions = revisions;
+    this.hashes = hashes;
+  }
+
+  /** Answers for the rest of a path. */
+  void answer(TensorholdClient client, Exchange exchange, List<String> rest) throws IOException {
+    if (rest.isEmpty()) {
+      Answers.json(exchange, models(client, exchange));
+      return;
+    }
+    int kind = 1;
+    while (kind < rest.size() && !KINDS.contains(rest.get(kind))) {
+      kind++;
+    }
+    ModelHandle model = Repositories.model(client, String.join("/", rest.subList(0, kind)));
+    String revision = kind + 1 < rest.size() ? rest.get(kind + 1) : Revisions.MAIN;
+    switch (kind < rest.size() ? rest.get(kind) : "revision") {
+      case "revision" ->
+          Answers.json(exchange, info(exchange, model, revisions.find(client, model, revision)));
+      case "refs" -> Answers.json(exchange, references(client, model));
+      case "commits" -> Answers.json(exchange, commits(client, exchange, model));
+      case "auth-check" -> {
+        if (revision.equals("write")) {
+          Repositories.requireWritable(client, model.name());
+        }
+        Answers.json(exchange, Map.of());
+      }
+      case "paths-info" -> {
+        Revision found = revisions.find(client, model, revision);
+        SortedSet<String> asked = paths(found);
+        asked.retainAll(exchange.values("paths"));
+        Answers.json(exchange, entries(found, asked));
+      }
+      default -> {
+        String folder =
+            String.join("/", rest.subList(Math.min(kind + 2, rest.size()), rest.size()));
+        tree(exchange, revisions.find(client, model, revision), folder.replaceFirst("/$", ""));
+      }
+    }
+  }
+
+  /** The first page of a list, with a link to the next if there are more. */
+  private static <T> List<T> page(Exchange exchange, Stream<T> rest, Function<T, String> cursor) {
+    int asked = exchange.number("limit");
+    int size = asked == 0 ? PAGE : Math.min(asked, PAGE);
+    List<T> page = rest.limit(size + 1L).toList();
+    if (page.size() <= size) {
+      return page;
+    }
+    String next = exchange.urlWith(CURSOR, cursor.apply(page.get(size - 1)));
+    exchange.set("Link", "<%s>; rel=\"next\"".formatted(next));
+    return page.subList(0, size);
+  }
+
+  private List<Map<String, Object>> models(TensorholdClient client, Exchange exchange) {
+    String part = String.join("", exchange.values("search")).toLowerCase(Locale.ROOT);
+    String owner = String.join("", exchange.values("author"));
+    String after = exchange.value(CURSOR);
+    List<String> tags = new ArrayList<>(exchange.values("filter"));
+    tags.addAll(exchange.values("pipeline_tag"));
+    Stream<String> found =
+        client.list(owner.isEmpty() ? "" : owner + "/", false).stream()
+            .map(ListModelsResponse.Entry::getName)
+            .filter(name -> name.compareTo(after) > 0)
+            .filter(name -> name.toLowerCase(Locale.ROOT).contains(part))
+            .filter(name -> tags.isEmpty() || tags(client, name).containsAll(tags));
+    return page(exchange, found, name -> name).stream().map(name -> named(name, tags)).toList();
+  }
+
+  /** None for a model that is no repository, or no longer there. */
+  private List<String> tags(TensorholdClient client, String name) {
+    try {
+      return tags(revisions.main(client, client.model(name)));
+    } catch (TensorholdException e) {
+      if (!e.is(Reason.MODEL_UNKNOWN) && !e.is(Reason.REQUEST_INVALID)) {
+        throw e;
+      }
+      return List.of();
+    }
+  }
+
+  private static List<String> tags(Revision found) {
+    return ModelCard.of(found).tags(found.snapshot().files().keySet());
+  }
+
+  private static Map<String, Object> named(String model, List<String> tags) {
+    Map<String, Object> info = new LinkedHashMap<>();
+    info.put("id", model);
+    info.put("modelId", model);
+    info.put("private", false);
+    info.put("gated", false);
+    info.put("disabled", false);
+    info.put("tags", tags);
+    return info;
+  }
+
+  private Map<String, Object> info(Exchange exchange, ModelHandle model, Revision found)
+      throws IOException {
+    Map<String, Object> info = named(model.name(), tags(found));
+    info.put("sha", found.commit());
+    info.put("lastModified", date(found.unixMillis()));
+    Collection<ModelFile> files = found.snapshot().files().values();
+    Map<String, Map<String, Object>> fields =
+        exchange.asks("blobs") ? hashes.fields(found, files, "blobId", "sha256") : Map.of();
+    List<Map<String, Object>> siblings = new ArrayList<>();
+    for (ModelFile file : files) {
+      Map<String, Object> sibling = new LinkedHashMap<>(Map.of("rfilename", file.name()));
+      sibling.putAll(fields.getOrDefault(file.name(), Map.of()));
+      siblings.add(sibling);
+    }
+    info.put("siblings", siblings);
+    return info;
+  }
+
+  /** As the Hub writes it, always with milliseconds: its older clients read no other. */
+  static String date(long unixMillis) {
+    return DATE.format(Instant.ofEpochMilli(unixMillis));
+  }
+
+  /** Those of all files and folders. */
+  private static SortedSet<String> paths(Revision found) {
+    SortedSet<String> paths = new TreeSet<>();
+    for (String file : found.snapshot().files().keySet()) {
+      for (int end = file.length(); end > 0; end = file.lastIndexOf('/', end - 1)) {
+        paths.add(file.substring(0, end));
+      }
+    }
+    return paths;
+  }
+
+  private List<Map<String, Object>> entries(Revision found, Collection<String> paths)
+      throws IOException {
+    Map<String, ModelFile> files = found.snapshot().files();
+    List<ModelFile> listed = paths.stream().filter(files::containsKey).map(files::get).toList();
+    Map<String, Map<String, Object>> fields = hashes.fields(found, listed, "oid", "oid");
+    List<Map<String, Object>> entries = new ArrayList<>();
+    for (String path : paths) {
+      Map<String, Object> entry = new LinkedHashMap<>();
+      entry.put("type", files.containsKey(path) ? "file" : "directory");
+      entry.put("path", path);
+      entry.put("oid", new Hash().add(found.commit()).add(path).hex(40));
+      entry.put("size", 0);
+      entry.putAll(fields.getOrDefault(path, Map.of()));
+      entries.add(entry);
+    }
+    return entries;
+  }
+
+  private void tree(Exchange exchange, Revision found, String folder) throws IOException {
+    String prefix = folder.isEmpty() ? "" : folder + "/";
+    List<String> inside = paths(found).stream().filter(path -> path.startsWith(prefix)).toList();
+    if (inside.isEmpty() && !folder.isEmpty()) {
+      exchange.set("X-Repo-Commit", found.commit());
+      Answers.refuse(
+          exchange, HttpResponseStatus.NOT_FOUND, "EntryNotFound", "there is no folder " + folder);
+      return;
+    }
+    boolean recursive = exchange.asks("recursive");
+    String after = exchange.value(CURSOR);
+    Stream<String> rest =
+        inside.stream()
+            .filter(path -> recursive || path.indexOf('/', prefix.length()) < 0)
+            .filter(path -> path.compareTo(after) > 0);
+    Answers.json(exchange, entries(found, page(exchange, rest, path -> path)));
+  }
+
+  private Map<String, Object> references(TensorholdClient client, ModelHandle model) {
+    List<Map<String, String>> tags = new ArrayList<>();
+    revisions
+        .versions(client, model)
+        .forEach((commit, version) -> tags.add(reference("tags", version.getName(), commit)));
+    client
+        .versions(model)
+        .tags()
+        .forEach(
+            (tag, version) -> tags.add(reference("tags", tag, revisions.commit(client, version))));
+    String present = revisions.find(client, model, Revisions.MAIN).commit();
+    return Map.of(
+        "branches", List.of(reference("heads", Revisions.MAIN, present)),
+        "converts", List.of(),
+        "tags", tags);
+  }
+
+  private static Map<String, String> reference(String kind, String name, String commit) {
+    return Map.of("name", name, "ref", "refs/" + kind + "/" + name, "targetCommit", commit);
+  }
+
+  /** The versions, latest first. */
+  private List<Map<String, Object>> commits(
+      TensorholdClient client, Exchange exchange, ModelHandle model) {
+    String cursor = exchange.value(CURSOR);
+    long before = cursor.matches("\\d{1,18}") ? Long.parseLong(cursor) : Long.MAX_VALUE;
+    Stream<Version> rest =
+        client.versions(model).list().reversed().stream().filter(one -> one.getId() < before);
+    List<Map<String, Object>> commits = new ArrayList<>();
+    for (Version version : page(exchange, rest, one -> Long.toString(one.getId()))) {
+      Commit said = version.getCommit();
+      commits.add(
+          Map.of(
+              "id", revisions.commit(client, version),
+              "title", version.hasCommit() ? said.getTitle() : version.getName(),
+              "message", said.getDescription(),
+              "authors",
+                  said.getAuthor().isEmpty()
+                      ? List.of()
+                      : List.of(Map.of("user", said.getAuthor())),
+              "date", date(version.getSealedUnixMs())));
+    }
+    return commits;
+  }
+}

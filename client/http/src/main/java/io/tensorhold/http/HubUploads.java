@@ -1,0 +1,298 @@
+package io.tensorhold.http;
+
+import com.fasterxml.jackson.core.JacksonException;
+import com.fasterxml.jackson.databind.DeserializationFeature;
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import com.google.protobuf.ByteString;
+import io.netty.handler.codec.http.HttpHeaderNames;
+import io.netty.handler.codec.http.HttpMethod;
+import io.netty.handler.codec.http.HttpResponseStatus;
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.Reason;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
+import io.tensorhold.http.Revisions.Revision;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.Version;
+import java.io.IOException;
+import java.io.InterruptedIOException;
+import java.io.OutputStream;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * What the Hugging Face Hub answers to those who write models. A client asks how to send each file,
+ * sends the large ones by the links of git-lfs's batch API, and then the commit with the small
+ * ones.
+ */
+final class HubUploads {
+  private static final ObjectMapper JSON =
+      new ObjectMapper().enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS);
+  private static final List<String> BATCH = List.of("info", "lfs", "objects", "batch");
+  private static final List<String> KINDS = List.of("preupload", "commit", "tag", "branch");
+  private static final String LINKS = "uploads";
+
+  /** Of a list of files: clients name 256 at a time, each with its first 512 bytes. */
+  private static final int LIST_BYTES = 384 << 10;
+
+  private final Revisions revisions;
+  private final Spool spool;
+  private final Committer committer;
+  private final Limits limits;
+
+  /** Answers a request of a caller who has shown a token, if that is needed. */
+  interface Change {
+    void answer(TensorholdClient client) throws IOException;
+  }
+
+  HubUploads(Revisions revisions, Spool spool, Limits limits) {
+    this.revisions = revisions;
+    this.spool = spool;
+    this.committer = new Committer(revisions, spool);
+    this.limits = limits;
+  }
+
+  /** Takes a large file, if the request has one. Its link is all the permission that it needs. */
+  boolean receive(Exchange exchange) throws IOException {
+    List<String> path = exchange.path();
+    if (!exchange.is(HttpMethod.PUT) || path.size() != 2 || !path.getFirst().equals(LINKS)) {
+      return false;
+    }
+    try (var _ = exchange.take(limits.uploads, "files are being received")) {
+      spool.receive(path.get(1), exchange::body);
+    }
+    Answers.json(exchange, Map.of());
+    return true;
+  }
+
+  /** What answers a request; null if it is not for this. */
+  @Nullable Change route(Exchange exchange) {
+    Change change = find(exchange);
+    return change == null
+        ? null
+        : client -> {
+          try (var _ = exchange.take(limits.changes, "uploads are being prepared or committed")) {
+            change.answer(client);
+          } catch (JacksonException e) {
+            throw new TensorholdException("REQUEST_INVALID", "the body: " + e.getOriginalMessage());
+          }
+        };
+  }
+
+  private @Nullable Change find(Exchange exchange) {
+    List<String> path = exchange.path();
+    int n = path.size();
+    boolean ofModel = n >= 5 && path.subList(0, 2).equals(List.of("api", "models"));
+    if (ofModel && path.get(n - 2).equals("xet-write-token")) {
+      return _ -> refuseXet(exchange);
+    }
+    boolean post = exchange.is(HttpMethod.POST);
+    if (!post && !exchange.is(HttpMethod.DELETE)) {
+      return null;
+    }
+    if (ofModel && KINDS.contains(path.get(n - 2))) {
+      String id = String.join("/", path.subList(2, n - 2));
+      return client -> change(client, exchange, writable(client, id), path.get(n - 2));
+    }
+    if (post && n > 4 && path.subList(n - 4, n).equals(BATCH) && path.get(n - 5).endsWith(".git")) {
+      String id = String.join("/", path.subList(0, n - 4)).replaceFirst("\\.git$", "");
+      return client -> links(client, exchange, writable(client, id));
+    }
+    return switch ((post ? "POST " : "DELETE ") + exchange.rawPath()) {
+      case "POST /api/repos/create" -> client -> create(client, exchange);
+      case "DELETE /api/repos/delete" -> client -> delete(client, exchange);
+      case "POST /api/validate-yaml" -> _ -> acceptCard(exchange);
+      default -> null;
+    };
+  }
+
+  private static ModelHandle writable(TensorholdClient client, String id) {
+    ModelHandle model = Repositories.model(client, id);
+    Repositories.requireWritable(client, model.name());
+    return model;
+  }
+
+  /** A page of another site can send forms and text without asking, but no JSON. */
+  private static void requireJson(Exchange exchange) {
+    String type = String.valueOf(exchange.header(HttpHeaderNames.CONTENT_TYPE));
+    if (!type.matches("application/[\\w.+-]*json *(;.*)?")) {
+      throw new TensorholdException(
+          "REQUEST_INVALID", "Content-Type: value=%s allowed=one of JSON".formatted(type));
+    }
+  }
+
+  private static JsonNode json(Exchange exchange) throws IOException {
+    requireJson(exchange);
+    return JSON.readTree(exchange.body(LIST_BYTES));
+  }
+
+  /** Clients that have hf_xet installed take no other way for large files, whatever they hear. */
+  private static void refuseXet(Exchange exchange) throws IOException {
+    Answers.refuse(
+        exchange,
+        HttpResponseStatus.BAD_REQUEST,
+        "REQUEST_INVALID",
+        "this server takes large files by git-lfs, not by Xet: set HF_HUB_DISABLE_XET=1");
+  }
+
+  /** Any card is stored as it is. */
+  private static void acceptCard(Exchange exchange) throws IOException {
+    var _ = exchange.body(4 * FileHashes.GIT_BYTES).transferTo(OutputStream.nullOutputStream());
+    Answers.json(exchange, Map.of("errors", List.of(), "warnings", List.of()));
+  }
+
+  /** The repository that a body names. */
+  private static String named(TensorholdClient client, Exchange exchange) throws IOException {
+    JsonNode body = json(exchange);
+    String type = body.path("type").asText("model");
+    if (!type.equals("model") || body.path("name").asText("").isEmpty()) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          "a repository needs a name; type: value=%s allowed=model".formatted(type));
+    }
+    String owner = body.path("organization").asText("");
+    return (owner.isEmpty() ? Repositories.owner(client) : owner)
+        + "/"
+        + body.path("name").asText();
+  }
+
+  private static void create(TensorholdClient client, Exchange exchange) throws IOException {
+    String id = named(client, exchange);
+    Map<String, String> answer = new HashMap<>(Map.of("name", id, "url", exchange.url("/" + id)));
+    try {
+      var _ = client.create(ModelSpec.newBuilder().setName(Repositories.name(id)).build());
+      Answers.json(exchange, answer);
+    } catch (TensorholdException e) {
+      if (!e.is(Reason.MODEL_EXISTS)) {
+        throw e;
+      }
+      answer.put("error", String.valueOf(e.getMessage())); // exist_ok=True goes on with the URL
+      Answers.json(exchange, HttpResponseStatus.CONFLICT, answer);
+    }
+  }
+
+  private static void delete(TensorholdClient client, Exchange exchange) throws IOException {
+    client.delete(Repositories.model(client, named(client, exchange)).name(), false);
+    Answers.json(exchange, Map.of());
+  }
+
+  private void change(TensorholdClient client, Exchange exchange, ModelHandle model, String kind)
+      throws IOException {
+    String revision = exchange.path().getLast();
+    if (kind.equals("tag")) {
+      tag(client, exchange, model, revision);
+      return;
+    }
+    if (!revision.equals(Revisions.MAIN)
+        || exchange.asks("create_pr")
+        || !exchange.is(HttpMethod.POST)) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          "models have one branch, main, and no pull requests: commit there and tag the commit,"
+              + " or upload under another name");
+    }
+    Committer.requireFiles(model);
+    switch (kind) {
+      case "preupload" -> modes(client, exchange, model);
+      case "commit" -> commit(client, exchange, model);
+      default -> conflict(exchange, "the branch main exists");
+    }
+  }
+
+  private static void conflict(Exchange exchange, String message) throws IOException {
+    Answers.refuse(exchange, HttpResponseStatus.CONFLICT, "VERSION_EXISTS", message);
+  }
+
+  private void tag(TensorholdClient client, Exchange exchange, ModelHandle model, String revision)
+      throws IOException {
+    ModelVersions versions = client.versions(model);
+    if (exchange.is(HttpMethod.DELETE)) {
+      versions.deleteTag(revision);
+    } else {
+      String tag = json(exchange).path("tag").asText("");
+      Version version = revisions.find(client, model, revision).version();
+      if (version == null) {
+        throw new TensorholdException(
+            "REQUEST_INVALID",
+            "%s of \"%s\" is no version yet: seal one".formatted(revision, model.name()));
+      }
+      if (tag.equals(Revisions.MAIN) || versions.tags().containsKey(tag)) {
+        conflict(exchange, "the tag %s exists: delete it first".formatted(tag));
+        return;
+      }
+      versions.tag(version.getName(), tag);
+    }
+    Answers.json(exchange, Map.of());
+  }
+
+  /** The commit that main is; null if it is none, or one of a model that was loaded. */
+  private @Nullable Revision uploaded(TensorholdClient client, ModelHandle model) {
+    Version main = client.versions(model).tags().get(Revisions.MAIN);
+    return main == null || !main.hasCommit() ? null : revisions.of(client, model, main);
+  }
+
+  /** How each file is to be sent, and the hash of what is there, so that equal ones are not. */
+  private void modes(TensorholdClient client, Exchange exchange, ModelHandle model)
+      throws IOException {
+    Revision main = uploaded(client, model);
+    List<Map<String, Object>> files = new ArrayList<>();
+    for (JsonNode asked : json(exchange).path("files")) {
+      String path = CommitRequest.checked(asked.path("path").asText(""));
+      String mode = asked.path("size").asLong() > FileHashes.GIT_BYTES ? "lfs" : "regular";
+      Map<String, Object> file =
+          new HashMap<>(Map.of("path", path, "uploadMode", mode, "shouldIgnore", false));
+      ModelFile there = main == null ? null : main.snapshot().files().get(path);
+      if (main != null && there != null && !FileHashes.oid(main.hashes(there)).isEmpty()) {
+        file.put("oid", FileHashes.oid(main.hashes(there)));
+      }
+      files.add(file);
+    }
+    Answers.json(exchange, Map.of("files", files));
+  }
+
+  /** A link for each large file that is neither in the spool nor in the repository. */
+  private void links(TensorholdClient client, Exchange exchange, ModelHandle model)
+      throws IOException {
+    JsonNode body = json(exchange);
+    if (!body.path("operation").asText("").equals("upload")) {
+      throw new TensorholdException("REQUEST_INVALID", "operation: allowed=upload");
+    }
+    Revision main = uploaded(client, model);
+    List<Map<String, Object>> objects = new ArrayList<>();
+    long all = 0;
+    for (JsonNode asked : body.path("objects")) {
+      ByteString sha256 = Hash.sha256(asked.path("oid").asText(""));
+      long bytes = asked.path("size").asLong();
+      Map<String, Object> object = new HashMap<>(Map.of("oid", Hash.hex(sha256), "size", bytes));
+      Spool.Key key = new Spool.Key(model.name(), sha256);
+      if (!spool.has(key) && (main == null || main.withSha256(sha256, "") == null)) {
+        all += Math.clamp(bytes, 0, Long.MAX_VALUE / 2);
+        spool.requireSpace(all);
+        String link = exchange.url("/" + LINKS + "/" + spool.link(key, bytes));
+        object.put("actions", Map.of("upload", Map.of("href", link)));
+      }
+      objects.add(object);
+    }
+    Answers.json(exchange, Map.of("transfer", "basic", "objects", objects));
+  }
+
+  private void commit(TensorholdClient client, Exchange exchange, ModelHandle model)
+      throws IOException {
+    requireJson(exchange);
+    try (CommitRequest request = new CommitRequest(spool, model.name())) {
+      request.read(exchange.body(Long.MAX_VALUE));
+      String commit = revisions.commit(client, committer.commit(client, model.name(), request));
+      request.committed();
+      String url = exchange.url("/" + Repositories.id(model.name()) + "/commit/" + commit);
+      Answers.json(exchange, Map.of("success", true, "commitOid", commit, "commitUrl", url));
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+      throw new InterruptedIOException("the server stops");
+    }
+  }
+}

@@ -1,0 +1,87 @@
+package io.tensorhold.http;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.MissingNode;
+import com.fasterxml.jackson.dataformat.yaml.YAMLMapper;
+import io.tensorhold.http.Revisions.Revision;
+import java.io.IOException;
+import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/** What the YAML at the top of a repository's README.md says of the model. */
+record ModelCard(JsonNode fields) {
+  static final String FILE = "README.md";
+  static final ModelCard NONE = new ModelCard(MissingNode.getInstance());
+
+  /** So much of the file is read. */
+  static final int HEAD_BYTES = 64 << 10;
+
+  private static final YAMLMapper YAML = new YAMLMapper();
+  private static final Pattern TOP = Pattern.compile("\\s*+---\\R(.*?)\\R---", Pattern.DOTALL);
+
+  /** Tags that follow from a file's being there. */
+  private static final Map<String, String> LIBRARIES =
+      Map.of(
+          "config.json", "transformers",
+          "adapter_config.json", "peft",
+          "modules.json", "sentence-transformers",
+          "model_index.json", "diffusers");
+
+  /** The card at the beginning of a file; {@link #NONE} if that has no valid one. */
+  static ModelCard parse(byte[] head) {
+    Matcher top = TOP.matcher(new String(head, StandardCharsets.UTF_8));
+    try {
+      return top.lookingAt() ? new ModelCard(YAML.readTree(top.group(1))) : NONE;
+    } catch (IOException e) {
+      return NONE;
+    }
+  }
+
+  static ModelCard of(Revision revision) {
+    ModelFile file = revision.snapshot().files().get(FILE);
+    if (file == null) {
+      return NONE;
+    }
+    ByteBuffer head = ByteBuffer.allocate((int) Math.min(HEAD_BYTES, file.bytes()));
+    revision.snapshot().read(revision.reader(), file, 0, head);
+    return parse(head.array());
+  }
+
+  /** The text of a field, or the texts of its list. */
+  List<String> values(String field) {
+    JsonNode node = fields.path(field);
+    List<String> values = new ArrayList<>();
+    for (JsonNode one : node.isArray() ? node : List.of(node)) {
+      if (one.isTextual()) {
+        values.add(one.asText());
+      }
+    }
+    return values;
+  }
+
+  /** The tags by which the Hub finds a repository with this card and some files. */
+  List<String> tags(Set<String> files) {
+    Set<String> tags = new LinkedHashSet<>();
+    for (String file : files) {
+      if (file.endsWith(".safetensors") || file.endsWith(".gguf") || file.endsWith(".onnx")) {
+        tags.add(file.substring(file.lastIndexOf('.') + 1));
+      } else if (LIBRARIES.containsKey(file)) {
+        tags.add(LIBRARIES.get(file));
+      }
+    }
+    for (String field : List.of("library_name", "pipeline_tag", "tags", "language")) {
+      tags.addAll(values(field));
+    }
+    values("datasets").forEach(name -> tags.add("dataset:" + name));
+    values("base_model").forEach(name -> tags.add("base_model:" + name));
+    values("license").forEach(name -> tags.add("license:" + name));
+    return List.copyOf(tags);
+  }
+}

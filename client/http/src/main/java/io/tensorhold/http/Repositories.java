@@ -1,0 +1,57 @@
+package io.tensorhold.http;
+
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.Reason;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
+import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.server.catalog.Principal;
+
+/**
+ * The names of models as the Hub's clients have them. Those that upload need OWNER/NAME, so the
+ * owner {@code _} stands for none: {@code _/bert} is the model {@code bert}.
+ */
+final class Repositories {
+  private static final String NOBODY = "_";
+
+  private Repositories() {}
+
+  /** The model of a repository. */
+  static ModelHandle model(TensorholdClient client, String id) {
+    try {
+      return client.model(id);
+    } catch (TensorholdException e) {
+      if (e.is(Reason.MODEL_UNKNOWN) && !name(id).equals(id)) {
+        return client.model(name(id));
+      }
+      throw e;
+    }
+  }
+
+  /** The name that a new model of a repository gets. */
+  static String name(String id) {
+    return id.startsWith(NOBODY + "/") ? id.substring(NOBODY.length() + 1) : id;
+  }
+
+  /** The repository of a model, with an owner. */
+  static String id(String model) {
+    return model.contains("/") ? model : NOBODY + "/" + model;
+  }
+
+  /** Who owns a repository that a caller creates without naming an owner. */
+  static String owner(TensorholdClient client) {
+    var who = client.access().whoAmI();
+    return who.getEnforced() ? who.getIdentity().getName() : NOBODY;
+  }
+
+  /** Refuses a caller who may not upload to a model. */
+  static void requireWritable(TensorholdClient client, String model) {
+    Principal caller = Console.caller(client);
+    if (!caller.may(Permission.MANAGE, model)) {
+      throw new TensorholdException(
+          "PERMISSION_DENIED",
+          "%s may not upload to \"%s\": that takes a grant to manage it"
+              .formatted(caller.name(), model));
+    }
+  }
+}

@@ -1,0 +1,69 @@
+package io.tensorhold.http;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import com.google.protobuf.ByteString;
+import io.tensorhold.server.app.HttpListener;
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.concurrent.atomic.AtomicLong;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+class SpoolTest {
+  private static final byte[] CONTENT = {1, 2, 3};
+  private static final ByteString SHA256 =
+      ByteString.copyFrom(Hash.digest("SHA-256").digest(CONTENT));
+
+  private final AtomicLong now = new AtomicLong();
+  private final AtomicLong free = new AtomicLong(1 << 30);
+
+  @TempDir private Path folder;
+
+  private Spool spool() throws IOException {
+    return new Spool(new HttpListener.Disk(folder, free::get), now::get);
+  }
+
+  private static Spool.Key sent(Spool spool, String repository) throws IOException {
+    Spool.Key key = new Spool.Key(repository, SHA256);
+    spool.receive(spool.link(key, CONTENT.length), _ -> new ByteArrayInputStream(CONTENT));
+    return key;
+  }
+
+  @Test
+  void filesOfIdleRepositoriesGoOnceNoCommitReadsThem() throws IOException {
+    Files.write(folder.resolve("of an earlier process"), CONTENT);
+    Spool spool = spool();
+    Spool.Key idle = sent(spool, "idle");
+    Spool.Key busy = sent(spool, "busy");
+    try (Spool.File read = spool.open(idle)) {
+      now.addAndGet(Spool.IDLE.toNanos());
+      var _ = spool.link(new Spool.Key("busy", ByteString.EMPTY), 1);
+      now.incrementAndGet();
+      spool.expire();
+      assertThat(spool.has(idle)).isFalse();
+      assertThat(spool.has(busy)).isTrue();
+      assertThat(read.path()).hasBinaryContent(CONTENT);
+    }
+    assertThat(folder.toFile().list()).hasSize(1);
+  }
+
+  @Test
+  void fileEndsWhenTheDiskFillsUp() throws IOException {
+    Spool spool = spool();
+    Spool.Content endless =
+        out -> {
+          for (int i = 0; i < 40; i++) {
+            out.write(new byte[1 << 20]);
+            free.set(0);
+          }
+        };
+    assertThatThrownBy(() -> spool.write(endless)).hasMessageContaining("disk.reserve");
+    assertThat(folder).isEmptyDirectory();
+    free.set(2L * CONTENT.length);
+    assertThat(spool.has(sent(spool, "next"))).isTrue();
+  }
+}
