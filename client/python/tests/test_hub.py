@@ -65,10 +65,11 @@ show(first)
 net = Model.from_pretrained("pushed-base")
 net.bert.embeddings.requires_grad_(False)
 data = [{"input_ids": torch.tensor([i, 2 * i]), "labels": i % 2} for i in range(20)]
-arguments = TrainingArguments(sys.argv[1], max_steps=10, save_steps=5, per_device_train_batch_size=2,
-                              push_to_hub=True, hub_model_id="team/pushed", hub_always_push=True,
+arguments = TrainingArguments(sys.argv[1], max_steps=10, save_steps=10, per_device_train_batch_size=2,
+                              push_to_hub=True, hub_model_id="team/pushed",
                               disable_tqdm=True, report_to="none", use_cpu=True)
 trainer = Trainer(net, arguments, train_dataset=data)
+trainer.push_to_hub("Untrained")
 trainer.train()
 trainer.push_to_hub("Trained")
 show(net)
@@ -77,7 +78,6 @@ api = HfApi()
 commits = api.list_repo_commits("team/pushed")
 print("is", [commit.title for commit in commits])
 show(Model.from_pretrained("team/pushed", revision=commits[-1].commit_id))
-show(Model.from_pretrained(sys.argv[1] + "/checkpoint-5"))
 for name in ("pushed-base", "team/pushed"):
     snapshot_download(name)
     checked = api.verify_repo_checksums(name)
@@ -172,15 +172,15 @@ def test_from_pretrained_takes_versions_and_files_of_gguf(server, client, name, 
 def test_trainer_pushes_to_the_store(server, client, tmp_path):
     lines = _run(UPLOADS, server, tmp_path, str(tmp_path / "out"))
     said = [line.removeprefix("is ") for line in lines if line.startswith("is ")]
-    untrained, trained, fetched, titles, oldest, fifth, *verified = said
+    untrained, trained, fetched, titles, oldest, *verified = said
     assert fetched == trained != untrained
-    assert oldest == fifth != trained
-    assert titles == str(["Trained", *(f"Training in progress, step {n}" for n in (10, 5))])
+    assert oldest == untrained
+    assert titles == str(["Trained", "Training in progress, step 10", "Untrained"])
     assert verified == ["True [] []"] * 2
 
     # The client reads all commits through one handle, and copies follow them.
     versions = client.versions("team/pushed")
-    saved = load_file(tmp_path / "out/checkpoint-5/model.safetensors")
+    saved = pull_state_dict(client, "pushed-base")
     last = load_file(tmp_path / "out/model.safetensors")
     pulled = pull_state_dict(client, "team/pushed", version="commit-1")
     torch.testing.assert_close(pulled, saved, rtol=0, atol=0)
