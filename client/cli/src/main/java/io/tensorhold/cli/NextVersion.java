@@ -128,7 +128,7 @@ final class NextVersion {
     List<String> kept = new ArrayList<>();
     for (Parameter file : model.attachments().values()) {
       TensorEntry now = read.get(file.name());
-      if (FolderLayout.isDocumentation(file.name())
+      if (FolderLayout.isOptional(file.name())
           && (now == null || !now.shape().equals(file.shape()))) {
         read.remove(file.name());
         kept.add(file.name());

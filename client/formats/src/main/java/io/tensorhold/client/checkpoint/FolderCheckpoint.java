@@ -1,5 +1,7 @@
 package io.tensorhold.client.checkpoint;
 
+import java.nio.charset.StandardCharsets;
+import java.util.regex.Pattern;
 import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonToken;
 import io.tensorhold.numerics.DType;
@@ -21,6 +23,15 @@ import java.util.Map;
  * FolderLayout#ADAPTER_OF} says which.
  */
 final class FolderCheckpoint implements Checkpoint {
+  /** With one of these, a folder is a model that people publish, and not somebody's project. */
+  private static final List<String> PUBLISHED =
+      List.of("config.json", "modules.json", FolderLayout.ADAPTER_CONFIG);
+
+  private static final int MOST_NAMED = 20;
+
+  /** As of the name of any parameter. */
+  private static final int MAX_PATH_BYTES = 512;
+
   private final Checkpoint weights;
   private final ReferencedFiles files;
   private final TensorTable attachments;
@@ -49,6 +60,9 @@ final class FolderCheckpoint implements Checkpoint {
       }
       whole.leftOut.addAll(weights.leftOut());
       whole.leftOut.addAll(found.leftOut());
+      if (found.names().stream().anyMatch(PUBLISHED::contains)) {
+        whole.attachOthers(folder, name);
+      }
       if (name.startsWith(FolderLayout.ADAPTER + ".")) {
         whole.metadata.put(FolderLayout.WEIGHTS, FolderLayout.ADAPTER);
         whole.readAdapterConfig();
@@ -59,6 +73,50 @@ final class FolderCheckpoint implements Checkpoint {
     } catch (Throwable e) {
       whole.close();
       throw e;
+    }
+  }
+
+  /** Takes small files of any kind while there is room, and names all that is not loaded. */
+  private void attachOthers(Path folder, String checkpoint) {
+    // The checkpoint's own: its parts and index, external data of ONNX, and files of its tables.
+    Pattern own =
+        Pattern.compile(
+            Pattern.quote(checkpoint.replaceFirst("(-\\d+-of-\\d+)?\\..*", ""))
+                + "(-\\d+-of-\\d+)?"
+                + Pattern.quote(checkpoint.replaceFirst("^[^.]*", "").replace(".index.json", ""))
+                + ".*|.*\\.distcp");
+    OtherFiles others =
+        OtherFiles.of(
+            folder,
+            path ->
+                attachments.contains(path)
+                    || own.matcher(path).matches()
+                    || metadata.containsValue(path));
+    List<String> rest = new ArrayList<>(others.leftOut());
+    for (String path : others.small()) {
+      if (!tryToAttach(path)) {
+        rest.add(path);
+      }
+    }
+    if (!rest.isEmpty()) {
+      leftOut.add(
+          String.join(", ", rest.subList(0, Math.min(MOST_NAMED, rest.size())))
+              + (rest.size() > MOST_NAMED ? " and %d more".formatted(rest.size() - MOST_NAMED) : ""));
+    }
+  }
+
+  /** No load fails for a file that the model does not need. */
+  private boolean tryToAttach(String path) {
+    if (attachments.entries().size() >= FolderFiles.MOST
+        || path.getBytes(StandardCharsets.UTF_8).length > MAX_PATH_BYTES
+        || weights.tensors().stream().anyMatch(tensor -> tensor.name().equals(path))) {
+      return false;
+    }
+    try {
+      attach(path);
+      return true;
+    } catch (IOException unreadableOrElsewhere) {
+      return false;
     }
   }
 

@@ -35,7 +35,7 @@ record FolderFiles(List<String> names, List<String> leftOut) {
   private static final List<String> WEIGHTS = List.of(".safetensors", ".bin");
   private static final String TEMPLATES = "additional_chat_templates";
 
-  private static final int MOST = 64;
+  static final int MOST = 64;
   private static final long MOST_BYTES = 256 << 20;
 
   /** Those beside a checkpoint in a folder. */
@@ -129,6 +129,15 @@ record FolderFiles(List<String> names, List<String> leftOut) {
       bytes += Files.size(folder.resolve(name));
     }
     return bytes;
+  }
+
+  /** Whether libraries may read a file of that path, as they do configurations and vocabularies. */
+  static boolean isRead(String path) {
+    String[] parts = path.split("/");
+    if (parts.length > 1) {
+      return parts.length == 2 && (parts[0].equals(TEMPLATES) || ModelFolder.isModule(parts[0]));
+    }
+    return ends(path, ENDINGS) || ends(path, FURTHER) || CODE.matcher(path).matches();
   }
 
   private static boolean isFurther(String name) {

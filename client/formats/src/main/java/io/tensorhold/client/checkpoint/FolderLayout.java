@@ -96,6 +96,11 @@ public record FolderLayout(String weights, Map<String, String> metadata) {
     return weights.equals(MODEL) ? Map.of() : Map.of(WEIGHTS, weights);
   }
 
+  /** Whether a model computes the same without a file that travels along, by its name. */
+  public static boolean isOptional(String file) {
+    return isDocumentation(file) || !FolderFiles.isRead(file);
+  }
+
   /** Whether a file that travels along is for people alone, by its name. */
   public static boolean isDocumentation(String file) {
     return DOCUMENTATION.matcher(file).matches();

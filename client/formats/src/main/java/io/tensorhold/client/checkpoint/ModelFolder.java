@@ -110,6 +110,13 @@ final class ModelFolder {
             .toList());
   }
 
+  /** Whether a path is that of a model, or of an optimizer's state, which is as large. */
+  static boolean isWeights(String path) {
+    String name = path.substring(path.lastIndexOf('/') + 1).toLowerCase(Locale.ROOT);
+    return !name.equals("training_args.bin")
+        && Stream.concat(ENDINGS.stream(), Stream.of(".h5", ".msgpack")).anyMatch(name::endsWith);
+  }
+
   private static boolean isTrainingState(String name) {
     return TRAINING_STATE.matcher(name.toLowerCase(Locale.ROOT)).matches();
   }
@@ -182,10 +189,14 @@ final class ModelFolder {
 
   /** Folders of sentence-transformers' modules: {@code 1_Pooling}, {@code 2_Dense}. */
   static List<String> modules(Path folder) {
-    return Stream.of(list(folder)).filter(name -> MODULE.matcher(name).matches()).sorted().toList();
+    return Stream.of(list(folder)).filter(ModelFolder::isModule).sorted().toList();
   }
 
-  private static String[] list(Path path) {
+  static boolean isModule(String folder) {
+    return MODULE.matcher(folder).matches();
+  }
+
+  static String[] list(Path path) {
     String[] names = new File(path.toString()).list();
     return names == null ? new String[0] : names;
   }

@@ -95,7 +95,7 @@ class ModelFolderTest {
       large.write(ByteBuffer.allocate(1), 257 << 20); // sparse
     }
     try (Checkpoint checkpoint = Checkpoint.open(folder)) {
-      assertThat(checkpoint.leftOut()).singleElement().asString().contains("2_Dense");
+      assertThat(checkpoint.leftOut()).isNotEmpty().allMatch(line -> line.contains("2_Dense"));
     }
     Path saved = Path.of("src/test/saved/pytorch");
     try (Checkpoint attribute = Checkpoint.open(saved.resolve("tensor-attribute.pt"));
@@ -115,20 +115,26 @@ class ModelFolderTest {
             "README.md",
             "additional_chat_templates/tools.jinja",
             "config.json",
+            "eval/plots/loss.png",
             "modeling_own.py",
             "modules.json",
-            "source.spm");
+            "source.spm",
+            "train.py",
+            "training_args.bin");
     for (String name : files) {
       write(folder, name, name.getBytes(StandardCharsets.UTF_8));
     }
     write(folder, ".env", new byte[] {1});
-    write(folder, "train.py", new byte[] {1});
-    write(folder, "data/train.jsonl", new byte[] {1});
+    write(folder, "optimizer.pt", new byte[] {1});
+    write(folder, "onnx/config.json", new byte[] {1});
+    write(folder, "data/train.jsonl", new byte[11 << 20]);
+    Files.createSymbolicLink(folder.resolve("elsewhere"), Path.of("pom.xml").toAbsolutePath());
     try (Checkpoint checkpoint = Checkpoint.open(folder)) {
       assertThat(checkpoint.attachments().stream().map(TensorEntry::name))
           .containsExactlyInAnyOrderElementsOf(
               Stream.concat(files.stream(), Stream.of("2_Dense/model.safetensors")).toList());
-      assertThat(checkpoint.leftOut()).isEmpty();
+      assertThat(checkpoint.leftOut())
+          .containsExactly("optimizer.pt, data/train.jsonl, onnx/, elsewhere");
       for (TensorEntry file : checkpoint.attachments()) {
         ByteBuffer read = ByteBuffer.allocate((int) file.bytes());
         checkpoint.read(file, 0, read);
@@ -136,10 +142,11 @@ class ModelFolderTest {
       }
     }
     Files.delete(folder.resolve("config.json")); // somebody's project, then
+    Files.move(folder.resolve("modules.json"), folder.resolve("own.json"));
     try (Checkpoint checkpoint = Checkpoint.open(folder)) {
       assertThat(checkpoint.attachments().stream().map(TensorEntry::name))
-          .contains("modules.json")
-          .doesNotContain("modeling_own.py", "README.md");
+          .contains("own.json")
+          .doesNotContain("modeling_own.py", "README.md", "train.py");
     }
   }
 
