@@ -101,6 +101,8 @@
     <!-- A test's code runs for seconds, in which the JVM's second compiler takes more time than it gives back. Kernels are
          the scalar ones then: modules that compute empty this, and Python's tests have a server with SIMD kernels. -->
     <surefire.jit>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</surefire.jit>
+    <!-- Most of the compiler's time. ./build replaces it, and ./build test then compiles everything again. -->
+    <errorprone.flag>-Xplugin:ErrorProne -XepExcludedPaths:.*/target/generated.* -XepDisableWarningsInGeneratedCode</errorprone.flag>
     <lint.flags>-Xlint:all,-incubating,-processing,-classfile,-serial,-exports,-requires-automatic</lint.flags>
   </properties>
 
@@ -245,7 +247,7 @@
             <arg>--add-modules=jdk.incubator.vector</arg>
             <arg>-XDcompilePolicy=simple</arg>
             <arg>--should-stop=ifError=FLOW</arg>
-            <arg>-Xplugin:ErrorProne -XepExcludedPaths:.*/target/generated.* -XepDisableWarningsInGeneratedCode</arg>
+            <arg>${errorprone.flag}</arg>
           </compilerArgs>
           <annotationProcessorPaths>
             <path>
