@@ -330,9 +330,38 @@ def pretrained(mib=256):
     print(json.dumps({**result, "server_cpu_s": round(statistics.median(costs[2:]), 2)}))
 
 
+def peak_mib(process):
+    lines = Path(f"/proc/{process}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM")) >> 10
+
+
+def upload(mib=1024):
+    os.environ |= {"HF_HUB_DISABLE_PROGRESS_BARS": "1", "HF_HUB_DISABLE_XET": "1"}
+    import huggingface_hub
+
+    with Run() as run:
+        server = run.server(256)
+        hub = huggingface_hub.HfApi(endpoint=f"http://{run.http}")
+        file = run.folder / "model.safetensors"
+        write_model(file, mib)
+        idle = peak_mib(server.pid)
+        times = {"cp": [], "hash": [], "send": [], "commit": []}
+        for i in range(3):  # one as a warm-up
+            name = hub.create_repo(f"bench/model{i}").repo_id
+            times["cp"].append(seconds(copied, file, run.folder / "copy"))
+            begin = time.monotonic()
+            added = [huggingface_hub.CommitOperationAdd(file.name, file)]
+            times["hash"].append(time.monotonic() - begin)
+            times["send"].append(seconds(hub.preupload_lfs_files, name, added))
+            times["commit"].append(seconds(hub.create_commit, name, added, commit_message="Upload"))
+            hub.delete_repo(name)
+        result = {"bench": "http upload", "mib": mib, "idle_mib": idle, "peak_mib": peak_mib(server.pid)}
+    print(json.dumps(result | {f"{name}_s": round(statistics.mean(all_[1:]), 2) for name, all_ in times.items()}))
+
+
 if __name__ == "__main__":
     what, *arguments = sys.argv[1:] or ["files"]
     if what == "engine":
         engine(*arguments)
     else:
-        {"files": files, "follow": follow, "pretrained": pretrained}[what](*map(int, arguments))
+        {"files": files, "follow": follow, "pretrained": pretrained, "upload": upload}[what](*map(int, arguments))
