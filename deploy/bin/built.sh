@@ -2,17 +2,20 @@
 # one builds, and the others wait for it.
 tensorhold_built() {
   ! tensorhold_current "$1" || return 0
+  tensorhold_lock "$1"
+  if ! tensorhold_current "$1"; then
+    echo "tensorhold: building (once; a few minutes on a fresh machine)" >&2
+    TENSORHOLD_BUILDING=1 "$1/build" >&2
+  fi
+  exec 9>&-
+}
+tensorhold_lock() { # until descriptor 9 is closed
   mkdir -p "$1/client/cli/target"
   exec 9>"$1/client/cli/target/.building"
   if command -v flock >/dev/null && ! flock -n 9; then # macOS has none
     echo "tensorhold: waiting for another process that builds" >&2
     flock 9
   fi
-  if ! tensorhold_current "$1"; then
-    echo "tensorhold: building (once; a few minutes on a fresh machine)" >&2
-    "$1/build" >&2
-  fi
-  exec 9>&-
 }
 tensorhold_current() {
   local stamp=$1/client/cli/target/lib/.built
