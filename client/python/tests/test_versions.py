@@ -200,15 +200,19 @@ def test_versions_that_nobody_watches_any_more_are_let_go(client, name, monkeypa
     versions = client.versions(name)
     old = versions.seal("old")
     versions.seal("new")
-    watched = [versions.watch(old)]
-    assert next(watched[0]).name == "new"
+    watched = [versions.watch(old), versions.watch(old)]
+    assert [next(one).name for one in watched] == ["new", "new"]
 
     async def let_go():
-        watched.clear()
+        watched.pop()
+        collector = threading.Thread(target=watched.pop)  # as one that the loop has just started
+        collector.start()
+        collector.join(60)
+        return collector.is_alive()
 
     failures = []
     monkeypatch.setattr(sys, "unraisablehook", failures.append)
-    client._loop.run(let_go())  # in the client's own thread, as its garbage collection
+    assert not client._loop.run(let_go())  # in the client's own thread, as its garbage collection
     assert failures == []
 
 

@@ -230,9 +230,8 @@ class LoopThread:
                 yield value
         finally:
             if self.process == os.getpid() and not self.loop.is_closed():
-                end = self.start(_end(values))
-                if not self.is_current():  # which may collect what nobody iterates any more
-                    end.result()
+                # No waiting: garbage is collected in any thread, also one that the loop waits for.
+                self.start(_end(values))
 
 
 def _failed() -> bool:
