@@ -65,7 +65,7 @@ show(first)
 net = Model.from_pretrained("pushed-base")
 net.bert.embeddings.requires_grad_(False)
 data = [{"input_ids": torch.tensor([i, 2 * i]), "labels": i % 2} for i in range(20)]
-arguments = TrainingArguments(sys.argv[1], max_steps=10, save_steps=10, per_device_train_batch_size=2,
+arguments = TrainingArguments(sys.argv[1], max_steps=10, save_steps=10,
                               push_to_hub=True, hub_model_id="team/pushed",
                               disable_tqdm=True, report_to="none", use_cpu=True)
 trainer = Trainer(net, arguments, train_dataset=data)

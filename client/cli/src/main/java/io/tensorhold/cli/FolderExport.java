@@ -21,9 +21,11 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.TreeSet;
 import java.util.UUID;
 import java.util.function.LongConsumer;
 import java.util.regex.Pattern;
+import java.util.stream.Stream;
 
 /** Writes files of a model into a folder as they came, each under its name once it is whole. */
 final class FolderExport {
@@ -45,9 +47,7 @@ final class FolderExport {
     this.model = model;
     this.folder = folder;
     this.progress = progress;
-    this.weights =
-        FolderLayout.of(model.model().getSpec().getMetadataMap(), model.attachments().keySet())
-            .weights();
+    this.weights = weights(model);
   }
 
   /** Writes all attachments, but those that readers would take for a part of the weights. */
@@ -59,7 +59,7 @@ final class FolderExport {
       if (name.equals(GgufExport.ENTRIES) || (uploaded && isAsWeights(name))) {
         continue;
       }
-      if (uploaded && name.startsWith(".") && !HARMLESS.contains(name)) {
+      if (uploaded && isHidden(name)) {
         hidden.add(quote(name));
         continue;
       }
@@ -72,6 +72,27 @@ final class FolderExport {
     if (!hidden.isEmpty()) {
       Output.error("left out: hidden files: " + String.join(", ", hidden));
     }
+  }
+
+  private static boolean isHidden(String path) {
+    return Stream.of(path.split("/"))
+        .anyMatch(part -> part.startsWith(".") && !HARMLESS.contains(part));
+  }
+
+  /** Paths of the files that an export of a model to a folder has, but for its tables. */
+  static Set<String> files(ModelHandle model) {
+    Set<String> files = new TreeSet<>(model.attachments().keySet());
+    model.uploadedWeights().forEach(file -> files.add(file.getName()));
+    if (model.uploadedWeights().isEmpty() && !model.tensors().isEmpty()) {
+      files.add(weights(model) + ".safetensors");
+    }
+    files.removeIf(path -> !FileNames.isInside(path) || isHidden(path));
+    return files;
+  }
+
+  private static String weights(ModelHandle model) {
+    return FolderLayout.of(model.model().getSpec().getMetadataMap(), model.attachments().keySet())
+        .weights();
   }
 
   private boolean isAsWeights(String name) {
@@ -111,7 +132,8 @@ final class FolderExport {
 
   private void write(String name, ByteString head, List<Parameter> parts, LongConsumer told)
       throws IOException {
-    if (!FileNames.isInside(name) || (!head.isEmpty() && !isAsWeights(name))) {
+    if (!FileNames.isInside(name)
+        || (!head.isEmpty() && !name.matches("[^./][^/]*\\.safetensors"))) {
       throw notBeside(name);
     }
     Path file = folder.resolve(name);

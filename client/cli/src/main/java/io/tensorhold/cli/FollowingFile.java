@@ -4,10 +4,13 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.checkpoint.FolderLayout;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.FileNames;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Map;
+import java.util.Set;
+import java.util.TreeSet;
 import org.jspecify.annotations.Nullable;
 
 /** A .safetensors file, or a folder with one, that has the whole model. */
@@ -69,6 +72,10 @@ final class FollowingFile implements FollowingCopy {
   private void write(Version now) throws IOException {
     Path file = Files.isDirectory(path) ? path.resolve(weights()) : path;
     ModelExporter exporter = new ModelExporter(versions.reader(now.getName()), model, bytes -> {});
+    if (!file.equals(path) && (model.model().getEditions() > 0 || Files.exists(written()))) {
+      writeCommit(exporter);
+      return;
+    }
     if (!file.equals(path)) {
       exporter.writeAttachments(path);
     }
@@ -80,6 +87,33 @@ final class FollowingFile implements FollowingCopy {
     boolean there = last != null && versions.list().contains(last); // it may be deleted by now
     versions.update(file, there ? last.getName() : null, now.getName(), bytes -> {});
     tables.write(versions.reader(now.getName()), model);
+  }
+
+  /** Lists what this command has written to a folder, once commits can delete files. */
+  private Path written() {
+    return path.resolve(".tensorhold-files");
+  }
+
+  /** Writes all files, and deletes those of earlier versions that this one has not. */
+  private void writeCommit(ModelExporter exporter) throws IOException {
+    Set<String> now = FolderExport.files(model);
+    Set<String> all = new TreeSet<>(now);
+    all.addAll(
+        Files.exists(written())
+            ? Files.readAllLines(written())
+            : FolderExport.files(versions.model(versions.list().getFirst())));
+    Files.write(written(), all);
+    for (String gone : all.stream().filter(one -> !now.contains(one)).toList()) {
+      Path file = path.resolve(gone);
+      if (FileNames.isInside(gone) && Files.isRegularFile(file)) {
+        Files.delete(file);
+        while (!file.getParent().equals(path) && file.getParent().toFile().delete()) {
+          file = file.getParent(); // it was empty, and may be a file's name now
+        }
+      }
+    }
+    exporter.write(path, 0);
+    Files.write(written(), now);
   }
 
   @Override

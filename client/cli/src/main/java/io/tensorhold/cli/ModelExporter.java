@@ -128,9 +128,14 @@ final class ModelExporter {
       Map<String, String> tables = ModelTables.names(model, ending);
       ModelTables.write(reader, model, target, tables);
       metadata.putAll(tables);
+      if (specs.isEmpty() && model.model().getSpec().getFilesCount() > 0) {
+        throw noTensors();
+      }
       long most = shardBytes == 0 ? Long.MAX_VALUE : shardBytes;
       FolderLayout layout = FolderLayout.of(metadata, model.attachments().keySet());
       copy(ShardedSafetensorsWriter.create(target, most, specs, aliases, layout));
+    } else if (specs.isEmpty() && model.model().getSpec().getFilesCount() > 0) {
+      throw noTensors();
     } else if (name.endsWith(".safetensors")) {
       copy(SafetensorsWriter.create(target, specs, aliases, metadata));
     } else if (name.endsWith(".pt") || name.endsWith(".pth") || name.endsWith(".bin")) {
@@ -143,6 +148,12 @@ final class ModelExporter {
               + ": unknown kind of file; known are *.safetensors, *.pt, *.pth, *.bin, *.gguf,"
               + " *.onnx, and a folder that is there or, with --shard-size, will be");
     }
+  }
+
+  private CliFailure noTensors() {
+    return new CliFailure(
+        "%s was uploaded without weights in safetensors: its files can only be written to a folder, as they are"
+            .formatted(model.name()));
   }
 
   /** Copies the tensors that have bytes of their own, in their own dtypes. */

@@ -124,7 +124,10 @@ class UploadHistoriesTest {
             String part = any(PARTS);
             added.put(part, weights(part));
           }
-          case 2 -> added.put("model.safetensors.index.json", random(20, random.nextInt(2)));
+          case 2 ->
+              added.put(
+                  "model.safetensors.index.json",
+                  UploadedFiles.index(PARTS.subList(random.nextInt(2), 2)));
           default ->
               added.put(any(OTHERS), random(any(List.of(0, 7, 2000, 300_000)), random.nextInt(2)));
         }

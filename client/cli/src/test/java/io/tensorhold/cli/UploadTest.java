@@ -13,6 +13,7 @@ import com.fasterxml.jackson.databind.JsonNode;
 import io.tensorhold.cli.UploadedFiles.Tensor;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
@@ -20,12 +21,16 @@ import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.proto.v1.Version;
 import io.tensorhold.server.app.HttpListener;
 import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.TlsFiles;
+import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
+import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -40,6 +45,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.zip.CRC32C;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
@@ -95,7 +101,7 @@ class UploadTest {
     assertThat(hub.download(name, "main").get(WEIGHTS)).isEqualTo(model(18).get(WEIGHTS));
     assertSame("first", hub.download(name, "commit-1"), model(0));
 
-    byte[] card = text("---\nbase_model: team/frozen\ntags: [tuned]\n---\n");
+    byte[] card = text("---\nbase_model: team/frozen\ntags: [tuned]\nloss: .nan\n---\n");
     Map<String, byte[]> tuned = new TreeMap<>(model(99));
     hub.commit(created("team/tuned"), Map.of("README.md", card)).json();
     hub.commit("team/tuned", tuned).json();
@@ -159,13 +165,21 @@ class UploadTest {
                     "--count=3",
                     "--run=cp $TENSORHOLD_OUT/config.json %s-$TENSORHOLD_VERSION".formatted(told)));
     awaitFile(Path.of(told + "-commit-1"), watch);
-    hub.commit(name, model(2)).json();
+    Map<String, byte[]> other =
+        Map.of("config.json", text("2"), "bin/pytorch_model.bin", text("2"));
+    hub.commit(name, other, WEIGHTS).json();
     awaitFile(Path.of(told + "-commit-2"), watch);
+    assertSame("without safetensors", visible(copy), other);
     client.versions(client.model(name)).tag("commit-1", "main");
     assertThat(watch.get(1, TimeUnit.MINUTES).lines())
         .containsExactly("commit-1", "commit-2", "commit-1");
-    done("verify", copy.resolve(WEIGHTS).toString(), "--model", name + "@commit-1");
-    assertThat(Path.of(told + "-commit-2")).hasBinaryContent(model(2).get("config.json"));
+    assertSame("back", visible(copy), model(1));
+  }
+
+  private static Map<String, byte[]> visible(Path folder) throws IOException {
+    Map<String, byte[]> files = UploadedFiles.in(folder);
+    files.keySet().removeIf(path -> path.startsWith("."));
+    return files;
   }
 
   private static void awaitFile(Path file, Future<?> writer) throws Exception {
@@ -192,29 +206,89 @@ class UploadTest {
     assertThat(made.get("commitUrl").asText()).contains("/_/plain/commit/");
     assertThat(client.model("plain").parameter("tied").codec()).isEqualTo(Codec.Q8_0);
     assertThat(client.model("plain").aliases()).containsOnlyKeys("tied");
-    assertSame("before", hub.download("plain", "before-commit-2"), before);
+    assertSame("before", hub.download("plain", "before-commit-1"), before);
     before.put("README.md", text("card"));
-    assertSame("after", hub.download("plain", "commit-2"), before);
+    assertSame("after", hub.download("plain", "commit-1"), before);
   }
 
   @Test
-  void nothingIsPushedToWhatACommitHasReplaced() throws Exception {
-    String name = created("team/pushed");
-    hub.commit(name, model(1)).json();
-    ModelHandle opened = client.model(name);
-    try (Worker worker = client.joinAlone(opened, "writer")) {
-      assertThat(hub.commit(worker.model().name(), model(2)).said()).contains("400", "has workers");
-    }
-    assertSame("refused", hub.download(name, "main"), model(1));
-    hub.commit(name, model(2)).json();
-    try (Session session = client.openSession("late")) {
-      MemorySegment values = MemorySegment.ofArray(new float[4]);
-      assertThatThrownBy(
-              () -> session.push(opened.parameter("head"), Operation.ADD, Codec.F32, values).join())
-          .hasMessageContaining("open it again");
+  void noPushIsLostToACommit() throws Exception {
+    String name = "team/pushed";
+    ModelHandle model = client.create(new NewModel(name).tensor("w", 1));
+    client.versions(model).tag(client.versions(model).seal("zero").getName(), "main");
+    MemorySegment one = MemorySegment.ofArray(new float[] {1});
+    try (Session session = client.openSession("pusher")) {
+      session.push(model.parameter("w"), Operation.ADD, Codec.F32, one).join();
+      try (Worker worker = client.joinAlone(model, "writer")) {
+        assertThat(hub.commit(worker.model().name(), model(2)).said())
+            .contains("400", "has workers");
+      }
+      hub.commit(name, Map.of("README.md", text("card"))).json();
+
+      ModelVersions versions = client.versions(model);
+      assertThat(versions.list())
+          .map(Version::getName)
+          .containsExactly("zero", "before-commit-1", "commit-1");
+      assertThat(versions.reader("before-commit-1").pullFloats(model.parameter("w")))
+          .containsExactly(1);
+      assertThat(versions.reader("main").pullFloats(model.parameter("w"))).containsExactly(0);
+      for (ModelHandle edition : List.of(model, client.model(name))) {
+        assertThatThrownBy(
+                () -> session.push(edition.parameter("w"), Operation.ADD, Codec.F32, one).join())
+            .hasMessageContaining("changes by commits alone");
+      }
     }
     client.create(AccessTest.model("team/trained"));
     assertThat(hub.commit("team/trained", model(1)).said()).contains("has an optimizer");
+  }
+
+  @Test
+  void theIndexSaysWhichPartsAreTheWeights() throws Exception {
+    String name = created("team/parts");
+    for (int parts = 2; parts <= 3; parts++) {
+      Map<String, byte[]> files = new TreeMap<>();
+      for (int i = 1; i <= parts; i++) {
+        files.put(
+            "model-0000%d-of-0000%d.safetensors".formatted(i, parts),
+            safetensors(new Tensor("w" + i, "I32", 1, parts)));
+      }
+      files.put(WEIGHTS + ".index.json", UploadedFiles.index(List.copyOf(files.keySet())));
+      hub.commit(name, files).json();
+      byte[] pulled = new byte[4];
+      client.pull(client.model(name).parameter("w1"), null, MemorySegment.ofArray(pulled));
+      assertThat(pulled).isEqualTo(random(4, parts));
+    }
+  }
+
+  @Test
+  void whatNamesACommitNeverNamesAnother() throws Exception {
+    String name = created("team/pinned");
+    hub.commit(name, Map.of("x", withChecksum("one"))).json();
+    String second =
+        hub.commit(name, Map.of("x", withChecksum("two"))).json().get("commitOid").asText();
+    ModelVersions versions = client.versions(client.model(name));
+    versions.tag("commit-1", second);
+    assertSame("pinned", hub.download(name, second), Map.of("x", withChecksum("two")));
+    List<String> etags = new ArrayList<>();
+    for (String version : List.of("commit-1", "commit-2")) {
+      var answer = hub.get("/%s/resolve/%s/x".formatted(name, version)).response();
+      etags.add(answer.headers().firstValue("ETag").orElseThrow());
+    }
+    assertThat(etags).doesNotHaveDuplicates();
+
+    versions.tag("commit-1", "main");
+    assertThat(hub.get("/api/models/" + name + "/commits/main").json()).hasSize(1);
+    versions.delete("commit-2");
+    hub.commit(name, Map.of("x", text("three"))).json();
+    assertThat(client.versions(client.model(name)).get("main").getName()).isEqualTo("commit-3");
+  }
+
+  /** All such files of a length have one CRC-32C. */
+  private static byte[] withChecksum(String content) {
+    CRC32C checksum = new CRC32C();
+    checksum.update(text(content));
+    ByteBuffer file = ByteBuffer.allocate(content.length() + 4).order(ByteOrder.LITTLE_ENDIAN);
+    return file.put(text(content)).putInt((int) checksum.getValue()).array();
   }
 
   @Test
@@ -228,6 +302,10 @@ class UploadTest {
     assertThat(hub.create(name).said()).isEqualTo("409");
     assertThat(hub.commit(name, Map.of(WEIGHTS, Arrays.copyOf(weights, 5000))).said())
         .startsWith("400 model.safetensors: truncated");
+    byte[] padded =
+        ByteBuffer.allocate(5 * MIB).order(ByteOrder.LITTLE_ENDIAN).putLong(4 * MIB).array();
+    assertThat(hub.commit(name, Map.of(WEIGHTS, padded)).said())
+        .contains("headers", "limit=3145728");
     assertThat(hub.commit(name, Map.of("../x", text("x"))).said()).contains("400", "without ..");
     assertThat(hub.commit(name, Map.of("config.json/x", text("x"))).said()).contains("folder of");
     assertThat(hub.commit(name, Map.of(), "none").said()).startsWith("404");
@@ -359,6 +437,9 @@ class UploadTest {
       assertThat(ann.create("ann/other").said()).startsWith("403");
       assertThat(bob.batch("ann/bert", new byte[1]).said()).contains("403", "grant to manage");
       assertThat(bob.commit("ann/bert", Map.of("x", new byte[1])).said()).startsWith("403");
+      assertThat(folder.resolve("audit.log"))
+          .content()
+          .containsPattern("\"bob\".*PERMISSION_DENIED");
       assertThat(bob.get("/api/models/ann/bert/auth-check").said()).isEqualTo("200");
       assertThat(bob.get("/api/models/ann/bert/auth-check/write").said()).startsWith("403");
       assertThat(bob.get("/api/models/ann/bert/commits/main").json().findValuesAsText("user"))

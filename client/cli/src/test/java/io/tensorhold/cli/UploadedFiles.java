@@ -59,6 +59,13 @@ final class UploadedFiles {
     return file.array();
   }
 
+  static byte[] index(List<String> parts) {
+    StringJoiner map =
+        new StringJoiner(", ", "{\"metadata\": {\"a\": \"b\"}, \"weight_map\": {", "}}");
+    parts.forEach(part -> map.add("\"%s\": \"%1$s\"".formatted(part)));
+    return text(map.toString());
+  }
+
   /** All files in a folder, by their paths. */
   static Map<String, byte[]> in(Path folder) throws IOException {
     Map<String, byte[]> files = new TreeMap<>();

@@ -1,5 +1,9 @@
 package io.tensorhold.http;
 
+import com.fasterxml.jackson.core.JacksonException;
+import com.fasterxml.jackson.core.JsonParser;
+import com.fasterxml.jackson.core.JsonStreamContext;
+import com.fasterxml.jackson.core.JsonToken;
 import com.google.protobuf.ByteString;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
@@ -19,12 +23,16 @@ import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.VisibleText;
 import java.io.IOException;
 import java.io.InputStream;
+import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.SortedMap;
 import java.util.TreeMap;
 
@@ -34,6 +42,9 @@ import java.util.TreeMap;
  * parameters, with their codecs.
  */
 final class CommitPlan {
+  /** Of all files of the weights: some 25,000 tensors. */
+  private static final int HEAD_BYTES = 3 << 20;
+
   /** Where the bytes of a parameter are. */
   sealed interface Source {}
 
@@ -73,9 +84,18 @@ final class CommitPlan {
     kept.keySet().forEach(path -> paths.put(path, false));
     sent.keySet().forEach(path -> paths.put(path, false));
     requireNoFileAsFolder(paths);
-    List<String> weights = FolderLayout.weightsAmong(paths.keySet());
+    Set<String> weights = Set.of();
+    String called = "";
+    for (String candidate : FolderLayout.names()) {
+      if (weights.isEmpty()) {
+        called = candidate;
+        weights = weights(candidate + ".safetensors", paths.keySet());
+      }
+    }
     weights.forEach(path -> paths.put(path, true));
-    boolean sameWeights = weights.stream().allMatch(path -> staysAs(path, true));
+    long former = before.snapshot().files().values().stream().filter(this::hasTensors).count();
+    boolean sameWeights =
+        weights.size() == former && weights.stream().allMatch(path -> staysAs(path, true));
     for (Map.Entry<String, Boolean> file : paths.entrySet()) {
       String path = file.getKey();
       // Parts that stay may have aliases of tensors in those that go: these become tensors.
@@ -86,7 +106,7 @@ final class CommitPlan {
       spec.putAllMetadata(
           sameWeights
               ? model().model().getSpec().getMetadataMap()
-              : FolderLayout.metadataOf(weights.getFirst()));
+              : FolderLayout.metadataOf(called));
     }
   }
 
@@ -125,7 +145,7 @@ final class CommitPlan {
         if (same == null) {
           throw new TensorholdException(
               "REQUEST_INVALID",
-              ("%s was not sent to this server within the last hour, or since its start: upload it"
+              ("%s is not in main, and was not sent to this server within the last hour: upload it"
                       + " again. Behind a load balancer, all requests must reach one server")
                   .formatted(VisibleText.quote(path)));
         }
@@ -156,6 +176,36 @@ final class CommitPlan {
     }
   }
 
+  /**
+   * The files that transformers would load: one of this name, or else those that its index names.
+   * None if one is missing. Parts of earlier uploads may lie beside them.
+   */
+  private Set<String> weights(String whole, Set<String> paths) throws IOException {
+    String index = whole + ".index.json";
+    if (paths.contains(whole) || !paths.contains(index)) {
+      return paths.contains(whole) ? Set.of(whole) : Set.of();
+    }
+    Spool.File file = sent.containsKey(index) ? sent.get(index) : copy(kept.get(index));
+    Set<String> parts = new HashSet<>();
+    try (JsonParser json = CommitRequest.JSON.createParser(file.path().toFile())) {
+      while (json.nextToken() != null) {
+        JsonStreamContext map = json.getParsingContext().getParent();
+        if (json.currentToken() == JsonToken.VALUE_STRING
+            && map != null
+            && "weight_map".equals(map.getCurrentName())) {
+          String part = json.getText();
+          if (!paths.contains(part) || !part.matches("[^./][^/]*\\.safetensors")) {
+            return Set.of();
+          }
+          parts.add(part);
+        }
+      }
+    } catch (JacksonException e) {
+      throw new TensorholdException("REQUEST_INVALID", index + ": " + e.getOriginalMessage());
+    }
+    return parts;
+  }
+
   /** Nobody could download both. */
   private static void requireNoFileAsFolder(SortedMap<String, ?> paths) {
     for (String path : paths.keySet()) {
@@ -171,7 +221,12 @@ final class CommitPlan {
 
   /** Whether a file stays, and is stored in the form that it is to have. */
   private boolean staysAs(String path, boolean weights) {
-    return kept.containsKey(path) && model().attachments().containsKey(path) != weights;
+    return kept.containsKey(path)
+        && (weights ? hasTensors(kept.get(path)) : model().attachments().containsKey(path));
+  }
+
+  private boolean hasTensors(ModelFile file) {
+    return file.name().endsWith(".safetensors") && !model().attachments().containsKey(file.name());
   }
 
   private boolean hasAlias(ModelFile file) {
@@ -214,6 +269,7 @@ final class CommitPlan {
     }
     Map<String, String> metadata = new HashMap<>(spec.getMetadataMap());
     SafetensorsLayout layout;
+    requireSmallHead(path, file);
     try {
       layout = SafetensorsLayout.read(file.path(), metadata);
     } catch (CheckpointException e) {
@@ -231,6 +287,22 @@ final class CommitPlan {
       listed.addTensors(tensor.spec().name());
     }
     return listed.setHead(ByteString.copyFrom(layout.header())).build();
+  }
+
+  /** Heads are parsed on the heap, and kept in the catalog. */
+  private void requireSmallHead(String path, Spool.File file) throws IOException {
+    byte[] length;
+    try (InputStream in = Files.newInputStream(file.path())) {
+      length = Arrays.copyOf(in.readNBytes(Long.BYTES), Long.BYTES);
+    }
+    long bytes = ByteBuffer.wrap(length).order(ByteOrder.LITTLE_ENDIAN).getLong();
+    long others = spec.getFilesList().stream().mapToLong(one -> one.getHead().size()).sum();
+    if (bytes > HEAD_BYTES - others && bytes < file.bytes()) { // else it is damaged
+      throw new TensorholdException(
+          "LIMIT",
+          "bytes of the headers of safetensors files, up to %s: value=%d limit=%d; tensorhold load takes more"
+              .formatted(path, others + bytes, HEAD_BYTES));
+    }
   }
 
   /** Takes a stored file as if it had been sent, since it gets another name or form. */

@@ -103,15 +103,17 @@ final class Committer {
     if (!request.parent().isEmpty()) {
       requireParent(client, model, main, request.parent());
     }
-    if (main != null || model.model().getSpec().getParametersCount() == 0) {
-      return publish(client, model, main, main, request);
+    if (model.model().getReadOnly() || model.model().getSpec().getParametersCount() == 0) {
+      return publish(client, model, main == null ? latest(versions, model) : main, main, request);
     }
-    Version present = versions.seal(unusedName(versions, "before-commit-", 1));
+    // It may have been pushed to since main was sealed, and only versions lead to it from now on.
+    Version present =
+        versions.seal(unusedName(versions, "before-commit-" + (model.model().getEditions() + 1)));
     try {
-      return publish(client, model, present, null, request);
+      return publish(client, model, main == null ? present : main, main, request);
     } catch (Throwable e) {
       try {
-        if (!versions.tags().containsKey(Revisions.MAIN)) { // else it may be published after all
+        if (client.model(model.name()).id() == model.id()) { // else it is published after all
           versions.delete(present.getName());
         }
       } catch (TensorholdException left) {
@@ -149,6 +151,12 @@ final class Committer {
       @Nullable Version main,
       CommitRequest request)
       throws IOException {
+    if (former == null && model.model().getSpec().getParametersCount() > 0) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          "model \"%s\" has no version to build on: seal one, and tag it main"
+              .formatted(model.name()));
+    }
     Revision before =
         former == null ? Revisions.present(client, model) : revisions.of(client, model, former);
     CommitPlan plan = new CommitPlan(before, request, spool, model.name());
@@ -166,7 +174,8 @@ final class Committer {
         }
         writer.finish();
       }
-      return next.publish(unusedName(versions, "commit-", 0), request.commit(), main);
+      String name = unusedName(versions, "commit-" + next.model().model().getEditions());
+      return next.publish(name, request.commit(), main);
     } finally {
       try {
         next.close();
@@ -187,7 +196,7 @@ final class Committer {
         if (base.tables().isEmpty()
             && base.tensors().stream().anyMatch(tensor -> names.contains(tensor.name()))) {
           ModelVersions versions = client.versions(base);
-          return versions.tags().getOrDefault(Revisions.MAIN, latest(versions));
+          return versions.tags().getOrDefault(Revisions.MAIN, latest(versions, base));
         }
       } catch (TensorholdException e) {
         log.debug("the base {} of {} can't be used", name, spec.getName(), e);
@@ -196,24 +205,23 @@ final class Committer {
     return null;
   }
 
-  private static @Nullable Version latest(ModelVersions versions) {
+  /** The latest version that has the parameters of a model, but for those of backups. */
+  private static @Nullable Version latest(ModelVersions versions, ModelHandle model) {
     return versions.list().reversed().stream()
+        .filter(version -> version.getModelId() == model.id())
         .filter(version -> !BackupVersion.is(version.getName()))
         .findFirst()
         .orElse(null);
   }
 
-  /** A name with the number of the next version, or of one some further on. */
-  private static String unusedName(ModelVersions versions, String prefix, int ahead) {
+  /** A name, with a number behind it if a version or tag has it. */
+  private static String unusedName(ModelVersions versions, String wanted) {
     Set<String> taken = new HashSet<>(versions.tags().keySet());
-    long number = 1;
-    for (Version version : versions.list()) {
-      taken.add(version.getName());
-      number = version.getNumber() + 1;
+    versions.list().forEach(version -> taken.add(version.getName()));
+    String name = wanted;
+    for (int again = 2; taken.contains(name); again++) {
+      name = wanted + "." + again;
     }
-    while (taken.contains(prefix + (number + ahead))) {
-      number++;
-    }
-    return prefix + (number + ahead);
+    return name;
   }
 }

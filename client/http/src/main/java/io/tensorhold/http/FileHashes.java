@@ -102,7 +102,7 @@ final class FileHashes implements AutoCloseable {
       } else if (!hashes.getGitSha1().isEmpty()) {
         fields.put(id, oid(hashes));
       } else {
-        fields.put(id, revision.snapshot().etag(revision.reader(), file));
+        fields.put(id, revision.etag(file));
         readLater(revision, file);
       }
       all.put(file.name(), fields);

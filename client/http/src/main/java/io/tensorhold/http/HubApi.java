@@ -103,7 +103,7 @@ final class HubApi {
       exchange.send(HttpResponseStatus.TEMPORARY_REDIRECT, "text/plain", new byte[0]);
       return;
     }
-    String etag = '"' + found.snapshot().etag(found.reader(), file) + '"';
+    String etag = '"' + found.etag(file) + '"';
     exchange.set(HttpHeaderNames.ETAG, etag);
     exchange.set(HttpHeaderNames.ACCEPT_RANGES, "bytes");
     if (etag.equals(exchange.header(HttpHeaderNames.IF_NONE_MATCH))) {

@@ -26,7 +26,7 @@ import java.util.stream.Stream;
 
 /** What the Hub says under {@code /api/models}: repositories, their files and their revisions. */
 final class HubListings {
-  private static final List<String> KINDS =
+  static final List<String> KINDS =
       List.of("revision", "tree", "refs", "commits", "paths-info", "auth-check");
   private static final int PAGE = 1000;
   private static final String CURSOR = "cursor";
@@ -57,10 +57,12 @@ final class HubListings {
       case "revision" ->
           Answers.json(exchange, info(exchange, model, revisions.find(client, model, revision)));
       case "refs" -> Answers.json(exchange, references(client, model));
-      case "commits" -> Answers.json(exchange, commits(client, exchange, model));
+      case "commits" -> Answers.json(exchange, commits(client, exchange, model, revision));
       case "auth-check" -> {
-        if (revision.equals("write")) {
-          Repositories.requireWritable(client, model.name());
+        if (revision.equals("write") && !Repositories.isWritable(client, model.name())) {
+          throw new TensorholdException(
+              "PERMISSION_DENIED",
+              "uploads to \"%s\" take a grant to manage it".formatted(model.name()));
         }
         Answers.json(exchange, Map.of());
       }
@@ -224,11 +226,16 @@ final class HubListings {
     return Map.of("name", name, "ref", "refs/" + kind + "/" + name, "targetCommit", commit);
   }
 
-  /** The versions, latest first. */
+  /** The versions up to a revision, latest first. */
   private List<Map<String, Object>> commits(
-      TensorholdClient client, Exchange exchange, ModelHandle model) {
+      TensorholdClient client, Exchange exchange, ModelHandle model, String revision) {
+    Version last =
+        revision.equals(Revisions.MAIN)
+            ? client.versions(model).tags().get(revision)
+            : revisions.find(client, model, revision).version();
     String cursor = exchange.value(CURSOR);
-    long before = cursor.matches("\\d{1,18}") ? Long.parseLong(cursor) : Long.MAX_VALUE;
+    long end = last == null ? Long.MAX_VALUE : last.getId() + 1;
+    long before = cursor.matches("\\d{1,18}") ? Long.parseLong(cursor) : end;
     Stream<Version> rest =
         client.versions(model).list().reversed().stream().filter(one -> one.getId() < before);
     List<Map<String, Object>> commits = new ArrayList<>();

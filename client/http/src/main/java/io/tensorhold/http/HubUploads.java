@@ -18,7 +18,6 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.io.InterruptedIOException;
-import java.io.OutputStream;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -39,6 +38,9 @@ final class HubUploads {
 
   /** Of a list of files: clients name 256 at a time, each with its first 512 bytes. */
   private static final int LIST_BYTES = 384 << 10;
+
+  /** Of a request that names a repository. */
+  private static final int NAMED_BYTES = 8 << 10;
 
   private final Revisions revisions;
   private final Spool spool;
@@ -76,7 +78,7 @@ final class HubUploads {
     return change == null
         ? null
         : client -> {
-          try (var _ = exchange.take(limits.changes, "uploads are being prepared or committed")) {
+          try {
             change.answer(client);
           } catch (JacksonException e) {
             throw new TensorholdException("REQUEST_INVALID", "the body: " + e.getOriginalMessage());
@@ -97,11 +99,12 @@ final class HubUploads {
     }
     if (ofModel && KINDS.contains(path.get(n - 2))) {
       String id = String.join("/", path.subList(2, n - 2));
-      return client -> change(client, exchange, writable(client, id), path.get(n - 2));
+      return writing(
+          exchange, id, (client, model) -> change(client, exchange, model, path.get(n - 2)));
     }
     if (post && n > 4 && path.subList(n - 4, n).equals(BATCH) && path.get(n - 5).endsWith(".git")) {
       String id = String.join("/", path.subList(0, n - 4)).replaceFirst("\\.git$", "");
-      return client -> links(client, exchange, writable(client, id));
+      return writing(exchange, id, (client, model) -> links(client, exchange, model));
     }
     return switch ((post ? "POST " : "DELETE ") + exchange.rawPath()) {
       case "POST /api/repos/create" -> client -> create(client, exchange);
@@ -111,10 +114,22 @@ final class HubUploads {
     };
   }
 
-  private static ModelHandle writable(TensorholdClient client, String id) {
-    ModelHandle model = Repositories.model(client, id);
-    Repositories.requireWritable(client, model.name());
-    return model;
+  private interface OfModel {
+    void answer(TensorholdClient client, ModelHandle model) throws IOException;
+  }
+
+  /** Only who may upload gets one of the few turns that uploads have. */
+  private Change writing(Exchange exchange, String id, OfModel change) {
+    return client -> {
+      ModelHandle model = Repositories.model(client, id);
+      if (!Repositories.isWritable(client, model.name())) {
+        // What a commit begins with: the cluster refuses it, and its audit log says so.
+        var _ = client.create(ModelSpec.newBuilder().setName(model.name()).build());
+      }
+      try (var _ = exchange.take(limits.changes, "uploads are being prepared or committed")) {
+        change.answer(client, model);
+      }
+    };
   }
 
   /** A page of another site can send forms and text without asking, but no JSON. */
@@ -140,15 +155,15 @@ final class HubUploads {
         "this server takes large files by git-lfs, not by Xet: set HF_HUB_DISABLE_XET=1");
   }
 
-  /** Any card is stored as it is. */
+  /** Any card is stored as it is, so this one is not read. */
   private static void acceptCard(Exchange exchange) throws IOException {
-    var _ = exchange.body(4 * FileHashes.GIT_BYTES).transferTo(OutputStream.nullOutputStream());
     Answers.json(exchange, Map.of("errors", List.of(), "warnings", List.of()));
   }
 
   /** The repository that a body names. */
   private static String named(TensorholdClient client, Exchange exchange) throws IOException {
-    JsonNode body = json(exchange);
+    requireJson(exchange);
+    JsonNode body = JSON.readTree(exchange.body(NAMED_BYTES));
     String type = body.path("type").asText("model");
     if (!type.equals("model") || body.path("name").asText("").isEmpty()) {
       throw new TensorholdException(
@@ -163,6 +178,11 @@ final class HubUploads {
 
   private static void create(TensorholdClient client, Exchange exchange) throws IOException {
     String id = named(client, exchange);
+    if (id.endsWith("/resolve") || HubListings.KINDS.stream().anyMatch(k -> id.endsWith("/" + k))) {
+      throw new TensorholdException(
+          "NAME_INVALID",
+          "%s ends with a word of the Hub's URLs: choose another name".formatted(id));
+    }
     Map<String, String> answer = new HashMap<>(Map.of("name", id, "url", exchange.url("/" + id)));
     try {
       var _ = client.create(ModelSpec.newBuilder().setName(Repositories.name(id)).build());
@@ -176,8 +196,10 @@ final class HubUploads {
     }
   }
 
-  private static void delete(TensorholdClient client, Exchange exchange) throws IOException {
-    client.delete(Repositories.model(client, named(client, exchange)).name(), false);
+  private void delete(TensorholdClient client, Exchange exchange) throws IOException {
+    String name = Repositories.model(client, named(client, exchange)).name();
+    client.delete(name, false);
+    spool.forget(name);
     Answers.json(exchange, Map.of());
   }
 
@@ -211,17 +233,22 @@ final class HubUploads {
   private void tag(TensorholdClient client, Exchange exchange, ModelHandle model, String revision)
       throws IOException {
     ModelVersions versions = client.versions(model);
-    if (exchange.is(HttpMethod.DELETE)) {
-      versions.deleteTag(revision);
+    boolean deletes = exchange.is(HttpMethod.DELETE);
+    String tag = deletes ? revision : json(exchange).path("tag").asText("");
+    if (tag.equals(Revisions.MAIN) || (!deletes && tag.matches("\\p{XDigit}{40}"))) {
+      throw new TensorholdException(
+          "NAME_INVALID", "%s is a branch or a commit, and no name of a tag".formatted(tag));
+    }
+    if (deletes) {
+      versions.deleteTag(tag);
     } else {
-      String tag = json(exchange).path("tag").asText("");
       Version version = revisions.find(client, model, revision).version();
       if (version == null) {
         throw new TensorholdException(
             "REQUEST_INVALID",
             "%s of \"%s\" is no version yet: seal one".formatted(revision, model.name()));
       }
-      if (tag.equals(Revisions.MAIN) || versions.tags().containsKey(tag)) {
+      if (versions.tags().containsKey(tag)) {
         conflict(exchange, "the tag %s exists: delete it first".formatted(tag));
         return;
       }
@@ -264,6 +291,7 @@ final class HubUploads {
     }
     Revision main = uploaded(client, model);
     List<Map<String, Object>> objects = new ArrayList<>();
+    String identity = Repositories.owner(client);
     long all = 0;
     for (JsonNode asked : body.path("objects")) {
       ByteString sha256 = Hash.sha256(asked.path("oid").asText(""));
@@ -273,7 +301,7 @@ final class HubUploads {
       if (!spool.has(key) && (main == null || main.withSha256(sha256, "") == null)) {
         all += Math.clamp(bytes, 0, Long.MAX_VALUE / 2);
         spool.requireSpace(all);
-        String link = exchange.url("/" + LINKS + "/" + spool.link(key, bytes));
+        String link = exchange.url("/" + LINKS + "/" + spool.link(key, bytes, identity));
         object.put("actions", Map.of("upload", Map.of("href", link)));
       }
       objects.add(object);

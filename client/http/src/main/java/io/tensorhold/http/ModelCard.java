@@ -1,13 +1,15 @@
 package io.tensorhold.http;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.MissingNode;
-import com.fasterxml.jackson.dataformat.yaml.YAMLMapper;
+import com.fasterxml.jackson.core.JsonParser;
+import com.fasterxml.jackson.core.JsonStreamContext;
+import com.fasterxml.jackson.core.JsonToken;
+import com.fasterxml.jackson.dataformat.yaml.YAMLFactory;
 import io.tensorhold.http.Revisions.Revision;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
@@ -16,14 +18,14 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
 /** What the YAML at the top of a repository's README.md says of the model. */
-record ModelCard(JsonNode fields) {
+record ModelCard(Map<String, List<String>> fields) {
   static final String FILE = "README.md";
-  static final ModelCard NONE = new ModelCard(MissingNode.getInstance());
+  static final ModelCard NONE = new ModelCard(Map.of());
 
   /** So much of the file is read. */
   static final int HEAD_BYTES = 64 << 10;
 
-  private static final YAMLMapper YAML = new YAMLMapper();
+  private static final YAMLFactory YAML = new YAMLFactory();
   private static final Pattern TOP = Pattern.compile("\\s*+---\\R(.*?)\\R---", Pattern.DOTALL);
 
   /** Tags that follow from a file's being there. */
@@ -37,11 +39,23 @@ record ModelCard(JsonNode fields) {
   /** The card at the beginning of a file; {@link #NONE} if that has no valid one. */
   static ModelCard parse(byte[] head) {
     Matcher top = TOP.matcher(new String(head, StandardCharsets.UTF_8));
-    try {
-      return top.lookingAt() ? new ModelCard(YAML.readTree(top.group(1))) : NONE;
+    Map<String, List<String>> fields = new HashMap<>();
+    try (JsonParser yaml = YAML.createParser(top.lookingAt() ? top.group(1) : "")) {
+      while (yaml.nextToken() != null) { // texts alone: numbers such as .nan can't be converted
+        JsonStreamContext at = yaml.getParsingContext();
+        JsonStreamContext field = at.inArray() ? at.getParent() : at;
+        if (yaml.currentToken() == JsonToken.VALUE_STRING
+            && field.inObject()
+            && field.getParent().inRoot()) {
+          fields
+              .computeIfAbsent(field.getCurrentName(), _ -> new ArrayList<>())
+              .add(yaml.getText());
+        }
+      }
     } catch (IOException e) {
       return NONE;
     }
+    return new ModelCard(fields);
   }
 
   static ModelCard of(Revision revision) {
@@ -56,14 +70,7 @@ record ModelCard(JsonNode fields) {
 
   /** The text of a field, or the texts of its list. */
   List<String> values(String field) {
-    JsonNode node = fields.path(field);
-    List<String> values = new ArrayList<>();
-    for (JsonNode one : node.isArray() ? node : List.of(node)) {
-      if (one.isTextual()) {
-        values.add(one.asText());
-      }
-    }
-    return values;
+    return fields.getOrDefault(field, List.of());
   }
 
   /** The tags by which the Hub finds a repository with this card and some files. */

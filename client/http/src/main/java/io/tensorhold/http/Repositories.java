@@ -5,7 +5,6 @@ import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Permission;
-import io.tensorhold.server.catalog.Principal;
 
 /**
  * The names of models as the Hub's clients have them. Those that upload need OWNER/NAME, so the
@@ -44,14 +43,8 @@ final class Repositories {
     return who.getEnforced() ? who.getIdentity().getName() : NOBODY;
   }
 
-  /** Refuses a caller who may not upload to a model. */
-  static void requireWritable(TensorholdClient client, String model) {
-    Principal caller = Console.caller(client);
-    if (!caller.may(Permission.MANAGE, model)) {
-      throw new TensorholdException(
-          "PERMISSION_DENIED",
-          "%s may not upload to \"%s\": that takes a grant to manage it"
-              .formatted(caller.name(), model));
-    }
+  /** Whether the caller may upload to a model. */
+  static boolean isWritable(TensorholdClient client, String model) {
+    return Console.caller(client).may(Permission.MANAGE, model);
   }
 }

@@ -54,6 +54,12 @@ final class Revisions {
           : listed.toBuilder().clearHead().clearTensors().build();
     }
 
+    /** The hash that a file was uploaded with, or else one of its blocks' checksums. */
+    String etag(ModelFile file) {
+      String oid = FileHashes.oid(hashes(file));
+      return oid.isEmpty() ? snapshot.etag(reader, file) : oid;
+    }
+
     /** A file that is known to have a SHA-256, that of a path if it has; null if there is none. */
     @Nullable ModelFile withSha256(ByteString sha256, String path) {
       return snapshot.files().values().stream()
@@ -138,13 +144,17 @@ final class Revisions {
           "model \"%s\" has tables, whose rows no file of a repository has: see tensorhold export-table"
               .formatted(model.name()));
     }
-    Version tagged = client.versions(model).tags().get(name);
-    for (Map.Entry<String, Version> one : versions(client, model).entrySet()) {
-      Version version = one.getValue();
-      boolean named = tagged != null ? version.equals(tagged) : name.equals(version.getName());
-      if (name.equals(one.getKey()) || (named && (tagged != null || !name.equals(MAIN)))) {
-        return of(client, model, version);
-      }
+    Map<String, Version> all = versions(client, model);
+    Version named = all.get(name); // no name or tag can stand in for the digits of another
+    if (named == null) {
+      named = client.versions(model).tags().get(name);
+    }
+    if (named == null && !name.equals(MAIN)) {
+      named =
+          all.values().stream().filter(one -> one.getName().equals(name)).findAny().orElse(null);
+    }
+    if (named != null) {
+      return of(client, model, named);
     }
     State present = state(model.id(), 0);
     Reader reader = client.reader(Duration.ZERO);

@@ -34,7 +34,10 @@ final class Spool {
   static final Duration IDLE = Duration.ofHours(1);
 
   private static final Logger log = LoggerFactory.getLogger(Spool.class);
-  private static final int MAX_WAITING = 10_000;
+
+  /** Links and files. An identity may have as many as it leaves free. */
+  private static final int MAX_WAITING = 20_000;
+
   private static final int LINK_BYTES = 24;
 
   /** The free space is looked at again after so many bytes of a file. */
@@ -43,8 +46,9 @@ final class Spool {
   private final HttpListener.Disk disk;
   private final LongSupplier nanos;
   private final SecureRandom random = new SecureRandom();
+  private final Shares places = new Shares(MAX_WAITING);
   private final Map<String, Link> links = new HashMap<>();
-  private final Map<Key, File> waiting = new HashMap<>();
+  private final Map<Key, Waiting> waiting = new HashMap<>();
 
   /** When something last came for each repository that has links or files. */
   private final Map<String, Long> active = new HashMap<>();
@@ -56,7 +60,10 @@ final class Spool {
   record Key(String repository, ByteString sha256) {}
 
   /** What a link is for. */
-  private record Link(Key key, long bytes) {}
+  private record Link(Key key, long bytes, String identity) {}
+
+  /** A file that has come, and who asked for its link. */
+  private record Waiting(File file, String identity) {}
 
   /** The body of a request, up to a number of bytes. */
   interface Body {
@@ -129,15 +136,14 @@ final class Spool {
   }
 
   /** The last part of a link by which a file can be sent. */
-  synchronized String link(Key key, long bytes) {
+  synchronized String link(Key key, long bytes, String identity) {
     touch(key.repository());
-    if (links.size() + waiting.size() >= MAX_WAITING) {
+    if (!places.take(identity, 1)) {
       throw new TensorholdException(
-          "UNAVAILABLE",
-          "files that wait for their commits: limit=%d; try again later".formatted(MAX_WAITING));
+          "UNAVAILABLE", "too many files of this identity wait for their commits: try again later");
     }
     String link = secret();
-    links.put(link, new Link(key, bytes));
+    links.put(link, new Link(key, bytes, identity));
     return link;
   }
 
@@ -191,10 +197,11 @@ final class Spool {
                   file.bytes, Hash.hex(file.sha256), announced.bytes(), Hash.hex(key.sha256())));
     }
     synchronized (this) {
-      links.remove(link);
       touch(key.repository());
-      if (waiting.putIfAbsent(key, file) != null) {
+      boolean unused = links.remove(link) != null;
+      if (!unused || waiting.putIfAbsent(key, new Waiting(file, announced.identity())) != null) {
         file.close();
+        places.free(announced.identity(), unused ? 1 : 0);
       }
     }
   }
@@ -205,18 +212,25 @@ final class Spool {
 
   /** A file that came by a link, to be closed; null if there is none. */
   synchronized @Nullable File open(Key key) {
-    File file = waiting.get(key);
-    if (file != null) {
-      file.owners.incrementAndGet();
-      touch(key.repository());
+    Waiting found = waiting.get(key);
+    if (found == null) {
+      return null;
     }
-    return file;
+    found.file().owners.incrementAndGet();
+    touch(key.repository());
+    return found.file();
   }
 
   /** Forgets a file that was committed. */
   synchronized void committed(String repository, File file) {
-    if (waiting.remove(new Key(repository, file.sha256), file)) {
-      file.close();
+    remove(new Key(repository, file.sha256));
+  }
+
+  private void remove(Key key) {
+    Waiting gone = waiting.remove(key);
+    if (gone != null) {
+      gone.file().close();
+      places.free(gone.identity(), 1);
     }
   }
 
@@ -281,11 +295,19 @@ final class Spool {
   synchronized void expire() {
     long now = nanos.getAsLong();
     active.values().removeIf(at -> now - at > IDLE.toNanos());
-    links.values().removeIf(link -> !active.containsKey(link.key().repository()));
-    for (Key key : Map.copyOf(waiting).keySet()) {
-      if (!active.containsKey(key.repository())) {
-        waiting.remove(key).close();
+    for (Map.Entry<String, Link> link : Map.copyOf(links).entrySet()) {
+      if (!active.containsKey(link.getValue().key().repository())) {
+        places.free(links.remove(link.getKey()).identity(), 1);
       }
     }
+    Map.copyOf(waiting).keySet().stream()
+        .filter(key -> !active.containsKey(key.repository()))
+        .forEach(this::remove);
+  }
+
+  /** Deletes the links and files of a repository. */
+  synchronized void forget(String repository) {
+    active.remove(repository);
+    expire();
   }
 }

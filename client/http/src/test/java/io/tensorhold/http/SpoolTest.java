@@ -10,6 +10,7 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -29,7 +30,7 @@ class SpoolTest {
 
   private static Spool.Key sent(Spool spool, String repository) throws IOException {
     Spool.Key key = new Spool.Key(repository, SHA256);
-    spool.receive(spool.link(key, CONTENT.length), _ -> new ByteArrayInputStream(CONTENT));
+    spool.receive(spool.link(key, CONTENT.length, "ann"), _ -> new ByteArrayInputStream(CONTENT));
     return key;
   }
 
@@ -41,7 +42,7 @@ class SpoolTest {
     Spool.Key busy = sent(spool, "busy");
     try (Spool.File read = spool.open(idle)) {
       now.addAndGet(Spool.IDLE.toNanos());
-      var _ = spool.link(new Spool.Key("busy", ByteString.EMPTY), 1);
+      var _ = spool.link(new Spool.Key("busy", ByteString.EMPTY), 1, "ann");
       now.incrementAndGet();
       spool.expire();
       assertThat(spool.has(idle)).isFalse();
@@ -49,6 +50,17 @@ class SpoolTest {
       assertThat(read.path()).hasBinaryContent(CONTENT);
     }
     assertThat(folder.toFile().list()).hasSize(1);
+  }
+
+  @Test
+  void oneIdentityLeavesLinksForOthers() throws IOException {
+    Spool spool = spool();
+    Spool.Key key = new Spool.Key("greedy", SHA256);
+    assertThatThrownBy(() -> Stream.generate(() -> spool.link(key, 1, "bob")).forEach(_ -> {}))
+        .hasMessageContaining("of this identity");
+    assertThat(spool.has(sent(spool, "other"))).isTrue();
+    spool.forget("greedy");
+    assertThat(spool.link(key, 1, "bob")).isNotEmpty();
   }
 
   @Test

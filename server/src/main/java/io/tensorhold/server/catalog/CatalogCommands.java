@@ -199,7 +199,9 @@ final class CatalogCommands {
             .setNonce(request.getNonce())
             .setOwner(owner);
     if (named != null) {
-      made.setFirstEdition(named.firstEdition());
+      made.setFirstEdition(named.firstEdition())
+          .setEditions(named.stored().getEditions() + 1)
+          .setOwner(named.owner());
     }
     if (named != null && models.history(request.getBase().getModelId()) == named.firstEdition()) {
       if (named.stored().hasBase()) { // to users it is the same model
@@ -219,7 +221,7 @@ final class CatalogCommands {
     }
     StoredModel model = StoredModel.of(made, numbered);
     synchronized (lock) {
-      models.owned().require(access.limits(owner), model, named == null ? existing : named);
+      models.owned().require(access.limits(model.owner()), model, named == null ? existing : named);
     }
     return new Plan(
         model.heldBytes(),
@@ -507,8 +509,8 @@ final class CatalogCommands {
       members.requireLevel(FormatLevel.RELEASE_0_3, "a worker that has a model alone");
     }
     StoredModel model = requireReady(request.getModelId());
-    if (model.replaced()) {
-      throw StoredModel.replacedRefusal(model.name());
+    if (model.readOnly()) {
+      throw StoredModel.readOnlyRefusal(model.name());
     }
     WorkerSession former = workers.repeated(request);
     int rank =

@@ -21,8 +21,9 @@ import java.util.Objects;
  *
  * <p>Invariants: all editions have the same name in their specifications, and exactly one is listed
  * under it. If there is a tag main, that is the edition of its version. The others are read through
- * their versions, take no pushes, and go with their last version. At most one is being loaded, the
- * newest. A model that was never uploaded to is its only edition. Guarded by the catalog's lock.
+ * their versions, and go with their last version. Only the first edition, and only while it has the
+ * name, takes pushes: all others are as their version is. At most one is being loaded, the newest.
+ * A model that was never uploaded to is its only edition. Guarded by the catalog's lock.
  */
 final class Editions {
   private static final String MAIN = "main";
@@ -112,8 +113,9 @@ final class Editions {
   }
 
   private StoredModel replace(StoredModel present, StoredModel by, long atIndex) {
-    StoredModel named = by.replaced(false, atIndex);
-    models.put(present.replaced(true, atIndex));
+    long editions = Math.max(present.stored().getEditions(), by.stored().getEditions());
+    StoredModel named = by.replaced(false, editions, atIndex);
+    models.put(present.replaced(true, editions, atIndex));
     models.put(named);
     return named;
   }

@@ -115,6 +115,11 @@ public final class StoredModel {
         : ModelHyper.of(created, model.getHyperList()).applied();
   }
 
+  private static boolean readOnly(CatalogModel model) {
+    return model.getReplaced()
+        || (model.getFirstEdition() != 0 && model.getState() != ModelState.LOADING);
+  }
+
   /** The whole model, as clients see it. */
   public static Model decode(CatalogModel model) {
     Model.Builder whole =
@@ -124,7 +129,8 @@ public final class StoredModel {
             .setState(model.getState())
             .setCatalogIndex(model.getCatalogIndex())
             .setEvictionPaused(model.getEvictionPaused())
-            .setReplaced(model.getReplaced())
+            .setReadOnly(readOnly(model))
+            .setEditions(model.getEditions())
             .setNonce(model.getNonce());
     return (model.hasBase() ? whole.setBase(model.getBase()) : whole).build();
   }
@@ -179,8 +185,9 @@ public final class StoredModel {
   }
 
   /** The edition, READY, with or without its name. */
-  StoredModel replaced(boolean replaced, long catalogIndex) {
-    return new StoredModel(model.toBuilder().setReplaced(replaced).build(), summary)
+  StoredModel replaced(boolean replaced, long editions, long catalogIndex) {
+    return new StoredModel(
+            model.toBuilder().setReplaced(replaced).setEditions(editions).build(), summary)
         .with(ModelState.READY, catalogIndex);
   }
 
@@ -212,16 +219,21 @@ public final class StoredModel {
     return model.getFirstEdition() == 0 ? id() : model.getFirstEdition();
   }
 
+  /** Whether it takes no pushes and no workers. */
+  boolean readOnly() {
+    return readOnly(model);
+  }
+
   /** Whether another edition has its name now. */
   boolean replaced() {
     return model.getReplaced();
   }
 
-  /** What a push or a worker gets from an edition that no longer has its name. */
-  public static Refusal replacedRefusal(String name) {
+  /** What a push or a worker gets from a model that is {@link #readOnly}. */
+  public static Refusal readOnlyRefusal(String name) {
     return new Refusal(
-            Reason.MODEL_UNKNOWN,
-            "the model %s has another edition since it was opened, by an upload or its tag main: open it again"
+            Reason.REQUEST_INVALID,
+            "the model %s was uploaded to, and changes by commits alone: upload the new values, or push to a fork of it"
                 .formatted(VisibleText.quote(name)))
         .with("model", name);
   }

@@ -1,7 +1,5 @@
 package io.tensorhold.client.checkpoint;
 
-import java.nio.charset.StandardCharsets;
-import java.util.regex.Pattern;
 import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonToken;
 import io.tensorhold.numerics.DType;
@@ -9,11 +7,13 @@ import io.tensorhold.numerics.Shape;
 import java.io.Closeable;
 import java.io.IOException;
 import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.regex.Pattern;
 
 /**
  * A folder as Hugging Face's tools write it: a checkpoint, and beside it {@link FolderFiles}, which
@@ -101,7 +101,9 @@ final class FolderCheckpoint implements Checkpoint {
     if (!rest.isEmpty()) {
       leftOut.add(
           String.join(", ", rest.subList(0, Math.min(MOST_NAMED, rest.size())))
-              + (rest.size() > MOST_NAMED ? " and %d more".formatted(rest.size() - MOST_NAMED) : ""));
+              + (rest.size() > MOST_NAMED
+                  ? " and %d more".formatted(rest.size() - MOST_NAMED)
+                  : ""));
     }
   }
 

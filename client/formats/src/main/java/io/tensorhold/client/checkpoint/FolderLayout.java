@@ -2,13 +2,9 @@ package io.tensorhold.client.checkpoint;
 
 import java.util.HashMap;
 import java.util.List;
-import java.util.Locale;
 import java.util.Map;
 import java.util.Set;
-import java.util.TreeSet;
-import java.util.regex.Matcher;
 import java.util.regex.Pattern;
-import java.util.stream.IntStream;
 
 /**
  * How a model's folder names its weights, as the library that reads it looks for them: {@code
@@ -36,9 +32,6 @@ public record FolderLayout(String weights, Map<String, String> metadata) {
   private static final Pattern DOCUMENTATION =
       Pattern.compile(".*\\.md|(?:license|notice|use_policy).*", Pattern.CASE_INSENSITIVE);
 
-  private static final Pattern FIRST_PART =
-      Pattern.compile("(\\w+)-00001-of-(\\d{5})\\.safetensors");
-
   private static final Pattern NAME = Pattern.compile("[A-Za-z0-9_]{1,64}");
 
   /**
@@ -60,39 +53,13 @@ public record FolderLayout(String weights, Map<String, String> metadata) {
     return new FolderLayout(usable ? named : MODEL, own);
   }
 
-  /**
-   * The safetensors files that hold the model of a folder, in order: one file, or else all parts.
-   * Empty if there are none, or a part is missing.
-   *
-   * @param files paths of all that the folder has
-   */
-  public static List<String> weightsAmong(Set<String> files) {
-    for (String weights : List.of(MODEL, ADAPTER, DIFFUSION)) {
-      if (files.contains(weights + ".safetensors")) {
-        return List.of(weights + ".safetensors");
-      }
-      for (String file : new TreeSet<>(files)) {
-        Matcher first = FIRST_PART.matcher(file);
-        if (first.matches() && first.group(1).equals(weights)) {
-          List<String> parts =
-              IntStream.rangeClosed(1, Math.min(Integer.parseInt(first.group(2)), files.size() + 1))
-                  .mapToObj(
-                      n ->
-                          String.format(
-                              Locale.ROOT, "%s-%05d-of-%s.safetensors", weights, n, first.group(2)))
-                  .toList();
-          if (!parts.isEmpty() && files.containsAll(parts)) {
-            return parts;
-          }
-        }
-      }
-    }
-    return List.of();
+  /** The names that weights can have, in the order in which they are taken for a folder's model. */
+  public static List<String> names() {
+    return List.of(MODEL, ADAPTER, DIFFUSION);
   }
 
-  /** Metadata by which {@link #of} knows what a file of {@link #weightsAmong} was called. */
-  public static Map<String, String> metadataOf(String file) {
-    String weights = file.split("[-.]", 2)[0];
+  /** Metadata by which {@link #of} knows which of the {@link #names} a model's weights had. */
+  public static Map<String, String> metadataOf(String weights) {
     return weights.equals(MODEL) ? Map.of() : Map.of(WEIGHTS, weights);
   }
 

@@ -53,8 +53,8 @@ public abstract class RequestChecks<H extends Message> {
             .node()
             .catalogCache()
             .model(push.getModelId(), push.getCatalogIndex(), push.getLoading());
-    if (cached.model().getReplaced()) {
-      throw StoredModel.replacedRefusal(cached.model().getSpec().getName());
+    if (cached.model().getReadOnly()) {
+      throw StoredModel.readOnlyRefusal(cached.model().getSpec().getName());
     }
     return cached;
   }
