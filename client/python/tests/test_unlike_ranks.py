@@ -179,6 +179,20 @@ def test_waiting_for_a_rank_is_no_missing_answer(server, client, name, consisten
     assert (client.pull(name)["w"] == (-2 if consistency == "bsp" else -4)).all()
 
 
+def test_a_missing_rank_is_logged_before_the_deadline(server, client, name, caplog):
+    client.create_model(name, {"w": (4,)}, optimizer=SGD, consistency="bsp", workers=2)
+
+    def work(rank: int) -> None:
+        with tensorhold.connect(server.address, deadline=3600) as patient:
+            while rank == 1 and "step 1 waits for rank 1 (no live session)" not in caplog.text:
+                time.sleep(0.1)
+            with patient.join(name, rank, 2) as worker:
+                step(worker, 1)
+
+    together(work, 2)
+    assert (client.pull(name)["w"] == -1).all()
+
+
 def test_a_step_that_advances_outlasts_the_deadline(monkeypatch, client, name):
     """Also if its pushes are on their way whenever the servers are asked whom it waits for."""
 

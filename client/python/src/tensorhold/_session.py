@@ -23,6 +23,7 @@ from tensorhold._push import METHODS, Push, PushStream, SequenceNumbers, Updated
 from tensorhold._rows import RowPush, row_messages
 from tensorhold._texts import encoded
 from tensorhold._two_phase import clips_alone, own_factors
+from tensorhold._waits import WaitNotice
 from tensorhold.codecs import Codec
 from tensorhold.errors import DeadlineError, TensorholdError, error
 from tensorhold.v1 import data_pb2, types_pb2
@@ -72,6 +73,7 @@ class SessionCore:
         self.loop = asyncio.get_running_loop()
         self.of_worker = False
         """Whether it is a worker's, which has to join again after the loss of steps."""
+        self.notice = WaitNotice()
         self.pushed_bytes = self.pushed_as_f32 = self.pulled_bytes = 0
         self.terms: dict[int, int] = {}
         """Latest known terms of the shards' leaders, whose memory holds CHECKPOINTED models."""

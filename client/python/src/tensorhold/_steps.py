@@ -254,10 +254,11 @@ class StepCore:
             self._start(self._pushes_of(messages))
         if self._rows:  # last, in the same order on all ranks
             self._start([RowPush(*one, own) for one in self._rows])
-        if is_two_phase(self._model):
-            await self._two_phases(messages)
-        else:
-            await self._answers()
+        with self._session.notice.during(self._waits, self._session.cluster.deadline):
+            if is_two_phase(self._model):
+                await self._two_phases(messages)
+            else:
+                await self._answers()
 
     async def _two_phases(self, of_blocks: Sequence[Message]) -> None:
         messages = [*of_blocks, *(Message(one.shard, (), one.part) for one, _ in self._rows)]

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
+from collections.abc import Iterator
 
 from tensorhold._cluster import Cluster
 from tensorhold.v1 import training_pb2
 
 STATUS_SECONDS = 2.0
+NOTICE_SECONDS = 2.0
 
 logger = logging.getLogger("tensorhold")
 
@@ -89,12 +92,45 @@ class StepWaits:
                 await self._ask()
         return max(0.0, self._until - time.monotonic()) if shard in self._shards else 0.0
 
-    async def _ask(self) -> None:
+    async def log(self) -> training_pb2.TrainingStatus:
+        """Asks the servers whom the step waits for, and logs it."""
         status = await training_status(self._cluster, self._model_id)
-        missing = waits(status, self._rank)
-        if missing:
+        if missing := waits(status, self._rank):
             logger.warning("rank %d of %s: %s", self._rank, self._name, "; ".join(missing))
+        return status
+
+    async def _ask(self) -> None:
+        status = await self.log()
+        missing = waits(status, self._rank)
         given_up = self._ended and not missing
         self._shards = set() if given_up else {one.shard for one in status.shards}
         self._ended = not missing and not given_up
         self._until = time.monotonic() + self._cluster.deadline
+
+
+class WaitNotice:
+    """Logs whom a worker's step waits for, well before the client's deadline.
+
+    The delay doubles with each use, so a job whose steps are all slow logs a few lines only.
+    """
+
+    def __init__(self) -> None:
+        self._seconds = NOTICE_SECONDS
+
+    @contextlib.contextmanager
+    def during(self, step: StepWaits, deadline: float) -> Iterator[None]:
+        """Logs once, if the block takes longer than the delay."""
+        loop = asyncio.get_running_loop()
+        pending: list[asyncio.TimerHandle | asyncio.Task[object]] = []
+
+        def ask() -> None:
+            self._seconds *= 2
+            pending.append(loop.create_task(step.log()))
+
+        if self._seconds < deadline:
+            pending.append(loop.call_later(self._seconds, ask))
+        try:
+            yield
+        finally:
+            for one in pending:
+                one.cancel()

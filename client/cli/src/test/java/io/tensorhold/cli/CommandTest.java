@@ -3,6 +3,10 @@ package io.tensorhold.cli;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import ch.qos.logback.classic.Logger;
+import ch.qos.logback.classic.spi.ILoggingEvent;
+import ch.qos.logback.core.AppenderBase;
+import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdClient;
@@ -19,17 +23,20 @@ import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import java.util.Set;
+import java.util.concurrent.CopyOnWriteArrayList;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.slf4j.LoggerFactory;
 
 /** The command against a real server. */
 class CommandTest {
@@ -263,6 +270,42 @@ class CommandTest {
     assertThat(err)
         .startsWith("tensorhold: no server of the cluster answers (127.0.0.1:1)")
         .contains("`tensorhold server` starts one");
+  }
+
+  @Test
+  void missingRankIsLoggedBeforeTheDeadline() throws IOException {
+    String file = checkpoint(6).toString();
+    assertThat(run("load", file, "--name=m", "--consistency=bsp", "--workers=2", "--optimizer=sgd"))
+        .as(err)
+        .isZero();
+    List<String> logged = new CopyOnWriteArrayList<>();
+    AppenderBase<ILoggingEvent> lines =
+        new AppenderBase<>() {
+          @Override
+          protected void append(ILoggingEvent event) {
+            logged.add(event.getFormattedMessage());
+          }
+        };
+    lines.start();
+    Logger logger = (Logger) LoggerFactory.getLogger(Worker.class);
+    logger.addAppender(lines);
+    var patient = new ClientOptions(List.of(server.address())).withDeadline(Duration.ofHours(1));
+    try (TensorholdClient client = TensorholdClient.connect(patient);
+        Worker first = client.joinModel("m", 0, 2)) {
+      MemorySegment gradient = MemorySegment.ofArray(new float[700_000]);
+      var waiting = first.step(1, Map.of(first.model().parameter("large"), gradient));
+      try {
+        Replicas.until("the wait to be logged", () -> !logged.isEmpty());
+      } finally {
+        try (Worker second = client.joinModel("m", 1, 2)) {
+          second.step(1, Map.of(second.model().parameter("large"), gradient)).join();
+        }
+      }
+      waiting.join();
+      assertThat(logged).singleElement().asString().contains("for rank 1 (no live session)");
+    } finally {
+      logger.detachAppender(lines);
+    }
   }
 
   private void assertOneLine() {

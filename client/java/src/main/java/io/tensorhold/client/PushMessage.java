@@ -230,6 +230,9 @@ abstract class PushMessage {
 
   /** Whether it fails now, by the clock of {@link System#nanoTime}, unless it is acknowledged. */
   final boolean expired(long now) {
+    if (step.waits != null) {
+      step.waits.notice(step.step, deadline - now);
+    }
     return deadline - now < 0 && (step.waits == null || !step.waits.more(shard));
   }
 

@@ -1,6 +1,7 @@
 package io.tensorhold.client;
 
 import io.tensorhold.proto.v1.ShardSteps;
+import java.time.Duration;
 import java.util.List;
 import java.util.Set;
 import java.util.stream.Collectors;
@@ -17,12 +18,19 @@ import org.slf4j.LoggerFactory;
  */
 final class StepWaits {
   private static final Logger logger = LoggerFactory.getLogger(Worker.class);
+  private static final TrainingView NO_ANSWER = new TrainingView(List.of(), List.of());
 
   private final ClusterConnection cluster;
   private final ModelHandle model;
   private final int rank;
   private final long deadlineNanos;
   private boolean asking;
+
+  /** Wait after which a step is logged; doubles each time, so slow jobs log a few lines only. */
+  private long noticeNanos = Duration.ofSeconds(2).toNanos();
+
+  /** The last step that was logged before its deadline. */
+  private long noticedStep;
 
   /** Until when the last answer counts. */
   private long until = System.nanoTime();
@@ -53,22 +61,42 @@ final class StepWaits {
     return asking || shards.contains(shard);
   }
 
+  /** Logs whom a step waits for, once, well before its deadline. Does not block. */
+  synchronized void notice(long step, long nanosLeft) {
+    if (step > noticedStep && nanosLeft > 0 && deadlineNanos - nanosLeft >= noticeNanos) {
+      noticedStep = step;
+      noticeNanos *= 2;
+      cluster.execute(() -> logMissing(view()));
+    }
+  }
+
   private void ask() {
-    TrainingView view = new TrainingView(List.of(), List.of());
+    TrainingView view = NO_ANSWER;
     try {
-      view = TrainingView.ask(cluster, cluster.map(), model.id());
-    } catch (TensorholdException noAnswer) {
-      // The deadline stands.
+      view = view();
     } finally {
       answered(view);
     }
   }
 
-  private void answered(TrainingView view) {
+  private TrainingView view() {
+    try {
+      return TrainingView.ask(cluster, cluster.map(), model.id());
+    } catch (TensorholdException noAnswer) {
+      return NO_ANSWER; // the deadline stands
+    }
+  }
+
+  private List<String> logMissing(TrainingView view) {
     List<String> missing = view.waits(model.id(), wait -> wait.getWaitingList().contains(rank));
     if (!missing.isEmpty()) {
       logger.warn("rank {} of {}: {}", rank, model.name(), String.join("; ", missing));
     }
+    return missing;
+  }
+
+  private void answered(TrainingView view) {
+    List<String> missing = logMissing(view);
     synchronized (this) {
       long now = System.nanoTime();
       boolean late = missing.isEmpty() && ended && now - until < deadlineNanos;
