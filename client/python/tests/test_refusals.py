@@ -126,7 +126,9 @@ def test_a_silent_cluster_is_logged_while_it_is_waited_for(caplog, monkeypatch):
         address = f"127.0.0.1:{held.getsockname()[1]}"
         with pytest.raises(tensorhold.UnavailableError):
             tensorhold.connect(address, deadline=1)
-    assert caplog.messages == [f"no answer from {address} yet; trying for 1 s"]
+    assert caplog.messages == [
+        f"no answer from {address} yet; trying for 1 s; `tensorhold server` starts a server"
+    ]
 
 
 @pytest.mark.parametrize("servers", ["nonsense", "host:port", "", "h:0"])

@@ -170,7 +170,10 @@ class Cluster:
             if not self._silent and time.monotonic() - began > NOTICE_SECONDS:
                 self._silent = True
                 where = ", ".join(self.map.known_addresses())
-                logger.warning("no answer from %s yet; trying for %g s", where, self.deadline)
+                hint = "" if self.map.addresses() else "; `tensorhold server` starts a server"
+                logger.warning(
+                    "no answer from %s yet; trying for %g s%s", where, self.deadline, hint
+                )
         self._silent = False
         return self.map.latest
 

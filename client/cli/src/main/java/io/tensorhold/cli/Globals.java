@@ -90,7 +90,8 @@ final class Globals {
       Thread.sleep(NOTICE);
       if (Terminal.ERR) {
         System.err.printf(
-            "tensorhold: no answer from %s yet; trying for %d s (--timeout)%n",
+            "tensorhold: no answer from %s yet; trying for %d s (--timeout);"
+                + " `tensorhold server` starts a server%n",
             others, timeoutSeconds);
       }
     } catch (InterruptedException connected) {
