@@ -131,6 +131,11 @@ def test_a_silent_cluster_is_logged_while_it_is_waited_for(caplog, monkeypatch):
     ]
 
 
+def test_the_consoles_port_is_no_servers_api(server):
+    with pytest.raises(tensorhold.InvalidError, match=r"no server's API.*http\.listen"):
+        tensorhold.connect(server.http_address)
+
+
 @pytest.mark.parametrize("servers", ["nonsense", "host:port", "", "h:0"])
 def test_addresses_are_checked(servers):
     with pytest.raises(tensorhold.InvalidError, match="HOST:PORT"):

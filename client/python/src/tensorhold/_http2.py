@@ -20,7 +20,7 @@ from urllib.parse import unquote
 
 import hpack
 
-from tensorhold._sockets import Piece, SocketReader, connect, lost, send
+from tensorhold._sockets import HTTP_1, Piece, SocketReader, connect, lost, send
 from tensorhold.errors import TensorholdError, error, of_trailers
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -150,6 +150,8 @@ class Connection:
             self._reader.read(self._padding)
             self._padding = 0
             head = self._reader.read(9)
+            if head[:7] == b"HTTP/1.":
+                raise lost(HTTP_1)
             size, kind, flags = int.from_bytes(head[:3], "big"), head[3], head[4]
             stream = int.from_bytes(head[5:], "big") & WINDOW
             if kind == DATA and stream == self._stream:

@@ -11,6 +11,7 @@ from functools import partial
 
 from tensorhold._local import use_socket
 from tensorhold._loop import in_thread
+from tensorhold._sockets import HTTP_1
 from tensorhold._transport import Transport
 from tensorhold.errors import TensorholdError, error
 from tensorhold.v1 import cluster_pb2
@@ -141,12 +142,12 @@ class CachedMap:
 
     async def require_possible(self, failures: Sequence[TensorholdError]) -> None:
         """Raises InvalidError if none of the addresses can be that of a server."""
-        if all(failure.reason == "UNIMPLEMENTED" for failure in failures):
+        if all(one.reason == "UNIMPLEMENTED" or HTTP_1 in str(one) for one in failures):
             where = ", ".join(self._seeds)
             raise error(
                 "REQUEST_INVALID",
                 f"{where}: no server's API; clients take what a server has as listen or advertise, "
-                "not as raft.listen or metrics.listen",
+                "not as raft.listen, http.listen or metrics.listen",
             )
         for server in self._seeds:
             try:

@@ -27,6 +27,9 @@ _TCP_OPTIONS = {
 _of_process: weakref.WeakSet[socket.socket] = weakref.WeakSet()
 """Sockets of all connections, for a fork to close its copies."""
 
+HTTP_1 = "it answers in HTTP/1"
+"""Why a connection to the port of a console, or of another web server, is lost."""
+
 
 def lost(why: object) -> TensorholdError:
     """The error of a connection that can't be used any more."""

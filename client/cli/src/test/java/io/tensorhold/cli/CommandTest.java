@@ -308,6 +308,12 @@ class CommandTest {
     }
   }
 
+  @Test
+  void consolesPortIsNoServersApi() {
+    assertThat(bare("ls", "--servers=" + server.http())).isOne();
+    assertThat(err).contains(server.http() + " is no server's API", "http.listen");
+  }
+
   private void assertOneLine() {
     assertThat(err.lines().filter(line -> !line.contains("Kernels")))
         .singleElement()

@@ -258,10 +258,12 @@ final class CachedMap {
 
   private static TensorholdException explain(String address, Throwable failure) {
     Status status = Status.fromThrowable(failure);
-    if (status.getCode() == Status.Code.UNIMPLEMENTED) {
+    // Netty quotes the first bytes of what is no HTTP/2: these are "HTTP/".
+    boolean http1 = String.valueOf(status.getCause()).contains("485454502f");
+    if (status.getCode() == Status.Code.UNIMPLEMENTED || http1) {
       return new TensorholdException(
           "REQUEST_INVALID",
-          "%s is no server's API: clients take what a server has as listen or advertise, not as raft.listen or metrics.listen"
+          "%s is no server's API: clients take what a server has as listen or advertise, not as raft.listen, http.listen or metrics.listen"
               .formatted(address));
     }
     if (status.getCause() instanceof UnknownHostException unknown
