@@ -199,8 +199,20 @@ public final class Main implements Callable<Integer> {
     CommandSpec command = refusal.getCommandLine().getCommandSpec();
     String text = String.valueOf(refusal.getMessage());
     text = Character.toLowerCase(text.charAt(0)) + text.substring(1);
-    if (refusal instanceof CommandLine.UnmatchedArgumentException unmatched) {
-      String word = unmatched.getUnmatched().getFirst().replaceFirst("=.*", "");
+    List<String> unmatched =
+        refusal instanceof CommandLine.UnmatchedArgumentException known
+            ? known.getUnmatched()
+            : List.of();
+    // A misspelt option is why a required one is missing, or why its value is one word too many.
+    for (String word : refusal.getCommandLine().getUnmatchedArguments()) {
+      if (command.subcommands().isEmpty() && word.matches("--?\\p{Alpha}.*")) {
+        text = "unknown option: '%s'".formatted(word.replaceFirst("=.*", ""));
+        unmatched = List.of(word);
+        break;
+      }
+    }
+    if (!unmatched.isEmpty()) {
+      String word = unmatched.getFirst().replaceFirst("=.*", "");
       String meant =
           Spelling.nearest(
               word,

@@ -314,6 +314,14 @@ class CommandTest {
     assertThat(err).contains(server.http() + " is no server's API", "http.listen");
   }
 
+  @Test
+  void unknownOptionIsNamedBeforeWhatIsMissing() {
+    assertThat(run("load", "--nme", "m", "model.safetensors")).isEqualTo(2);
+    assertThat(err).startsWith("tensorhold: unknown option: '--nme'; did you mean --name?");
+    assertThat(run("rm", "--josn")).isEqualTo(2);
+    assertThat(err).startsWith("tensorhold: unknown option: '--josn'; did you mean --json?");
+  }
+
   private void assertOneLine() {
     assertThat(err.lines().filter(line -> !line.contains("Kernels")))
         .singleElement()
