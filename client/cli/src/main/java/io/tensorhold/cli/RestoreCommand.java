@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
@@ -77,16 +78,21 @@ final class RestoreCommand implements Callable<Integer> {
           String target = as == null ? model : as;
           archive.restore(client, checkpoint, model, target, lanes.number(), progress::add);
         }
-        Map<String, Object> document = Map.of("name", checkpoint, "models", wanted, "bytes", bytes);
+        Map<String, Object> document =
+            new HashMap<>(Map.of("name", checkpoint, "models", wanted, "bytes", bytes));
+        if (as != null) {
+          document.put("as", as);
+        }
         globals
             .output()
             .print(
                 document,
                 () ->
                     Output.line(
-                        "%s: %s restored, %s in %.1f s",
+                        "%s: %s restored%s, %s in %.1f s",
                         checkpoint,
                         String.join(", ", wanted),
+                        as == null ? "" : " as " + as,
                         Output.bytes(bytes),
                         progress.seconds()));
       }

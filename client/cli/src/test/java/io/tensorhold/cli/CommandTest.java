@@ -322,6 +322,15 @@ class CommandTest {
     assertThat(err).startsWith("tensorhold: unknown option: '--josn'; did you mean --json?");
   }
 
+  @Test
+  void restoreSaysTheNewName() throws IOException {
+    String archive = folder.resolve("backups").toString();
+    assertThat(run("load", checkpoint(1).toString(), "--name", "m")).as(err).isZero();
+    assertThat(run("checkpoint", "m", archive)).as(err).isZero();
+    assertThat(run("restore", archive, "--as", "again")).as(err).isZero();
+    assertThat(out).contains("m restored as again, ");
+  }
+
   private void assertOneLine() {
     assertThat(err.lines().filter(line -> !line.contains("Kernels")))
         .singleElement()
