@@ -45,7 +45,6 @@ import picocli.CommandLine.Parameters;
       "  tensorhold pull bert@epoch-2 --since epoch-1 --out bert.safetensors"
     })
 final class PullCommand implements Callable<Integer> {
-  private static final int SHOWN = 16;
 
   @Mixin private Globals globals = new Globals();
 
@@ -184,7 +183,7 @@ final class PullCommand implements Callable<Integer> {
     document.put("codec", parameter.codec().label());
     document.put("shape", part.shape().dims());
     document.put("bytes", values.byteSize());
-    List<Float> first = new ArrayList<>();
+    List<Float> all = new ArrayList<>();
     double sum = 0;
     float smallest = Float.POSITIVE_INFINITY;
     float largest = Float.NEGATIVE_INFINITY;
@@ -194,12 +193,12 @@ final class PullCommand implements Callable<Integer> {
       sum += value;
       smallest = Math.min(smallest, value);
       largest = Math.max(largest, value);
-      if (first.size() < SHOWN || globals.json) {
-        first.add(value);
+      if (globals.json) {
+        all.add(value);
       }
     }
     if (numbers) {
-      document.put("values", first);
+      document.put("values", all);
     }
     double mean = sum / Math.max(1, part.elements());
     float low = smallest;
@@ -218,7 +217,8 @@ final class PullCommand implements Callable<Integer> {
                   Output.bytes(values.byteSize()));
               if (numbers && part.elements() > 0) {
                 Output.line("min %g  mean %g  max %g", low, mean, high);
-                Output.line("%s%s", first, part.elements() > SHOWN ? " …" : "");
+                TensorText.lines(part.shape(), i -> values.get(f32, 4 * i))
+                    .forEach(line -> Output.line("%s", line));
               }
               if (out != null) {
                 Output.line("written to %s", out);

@@ -331,6 +331,17 @@ class CommandTest {
     assertThat(out).contains("m restored as again, ");
   }
 
+  @Test
+  void pullShowsAMatrixRowByRow() throws IOException {
+    assertThat(TensorText.lines(Shape.of(2, 3), i -> 5f * i))
+        .containsExactly("[ 0.0,  5.0, 10.0]", "[15.0, 20.0, 25.0]");
+    assertThat(TensorText.lines(Shape.of(), i -> 1f)).containsExactly("[1.0]");
+    assertThat(run("load", checkpoint(5).toString(), "--name", "m")).as(err).isZero();
+    assertThat(run("pull", "m/large")).as(err).isZero();
+    assertThat(out.lines().filter(line -> line.matches("\\[([^,]+,){7}[^,]+] …"))).hasSize(8);
+    assertThat(out).endsWith("\n…\n");
+  }
+
   private void assertOneLine() {
     assertThat(err.lines().filter(line -> !line.contains("Kernels")))
         .singleElement()

@@ -93,7 +93,7 @@ class PeopleTest {
     Path file = folder.resolve("v1.safetensors");
     assertThat(run("export", "org/net@2026/v1", file.toString())).as(err).isZero();
     assertThat(run("pull", "org/net@2026/v1/layer/w[0:2,1]")).as(err).isZero();
-    assertThat(out).contains("F32[2, 1]").contains("[-2.0, -0.0]");
+    assertThat(out).contains("F32[2, 1]").endsWith("\n[-2.0]\n[-0.0]\n");
     assertThat(run("pull", "org/net/b[0]")).as(err).isZero();
     assertThat(out).contains("F32[2] stored");
     Path bytes = folder.resolve("row.f32");
