@@ -109,6 +109,12 @@ def test_a_model_that_was_replaced_under_a_worker(client, name):
     assert not client.pull(name)["w"].any()
 
 
+def test_a_model_that_exists_names_the_next_step(client, name):
+    create_from_module(client, name, nn.Linear(2, 1))
+    with pytest.raises(tensorhold.ExistsError, match=r"tensorhold rm.*exist_ok=True"):
+        create_from_module(client, name, nn.Linear(2, 1))
+
+
 def test_a_server_that_is_gone_is_named():
     with pytest.raises(tensorhold.UnavailableError, match=r"127\.0\.0\.1:9") as refused:
         tensorhold.connect("127.0.0.1:9", deadline=0.5)

@@ -193,8 +193,11 @@ def create_from_module(
                 optimizer=known, **options,
             )  # fmt: skip
         except ExistsError as exists:
-            if not exist_ok or exists.reason != "MODEL_EXISTS":
+            if exists.reason != "MODEL_EXISTS":
                 raise
+            if not exist_ok:
+                text = f"{exists.args[0]}; exist_ok=True goes on with it"
+                raise error(exists.reason, text, exists.details) from None
             with contextlib.suppress(UnknownNameError):  # who was storing it has died: take over
                 model = existing(client, name, state, known, own if known else {}, options)
     remember(model, module)

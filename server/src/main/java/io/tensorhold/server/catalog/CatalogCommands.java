@@ -405,7 +405,7 @@ final class CatalogCommands {
   private static Refusal exists(String name, String how) {
     return new Refusal(
             Reason.MODEL_EXISTS,
-            "a model named %s exists%s: choose another name, or delete it first"
+            "a model named %s exists%s: choose another name, or delete it first (tensorhold rm)"
                 .formatted(quote(name), how))
         .with("model", name);
   }
