@@ -152,6 +152,22 @@ class LauncherTest {
     assertThat(data).doesNotExist();
   }
 
+  @ParameterizedTest
+  @CsvSource({"new/data", "new/../old"})
+  void aStartThatIsRefusedDeletesWhatItHasCreatedAndNothingElse(String data) throws Exception {
+    Path kept = Files.createFile(Files.createDirectory(folder.resolve("old")).resolve("kept"));
+    ProcessBuilder server = launched("", Main.class);
+    server.command().addAll(List.of("server", "--data-dir=" + folder.resolve(data), "--listen=1"));
+    Process refused = server.start();
+    String said = new String(refused.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+    assertThat(refused.waitFor()).as(said).isOne();
+    assertThat(said).contains("listen: value=\"1\"").doesNotContain("WARN");
+    assertThat(kept).exists();
+    if (!data.contains("..")) {
+      assertThat(folder.resolve("new")).doesNotExist();
+    }
+  }
+
   /** A class in a JVM with the flags of the launcher and one more; its arguments can be added. */
   private static ProcessBuilder launched(String flag, Class<?> main) {
     String flags = ". ../../deploy/bin/run.sh; exec \"$JAVA\" \"${tensorhold_flags[@]}\" ";

@@ -5,9 +5,9 @@ import java.lang.foreign.FunctionDescriptor;
 import java.lang.foreign.Linker;
 import java.lang.foreign.ValueLayout;
 import java.lang.invoke.MethodHandle;
-import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
@@ -44,17 +44,15 @@ public final class ServerMain {
     JdkLogging.forward();
     restrictNewFiles();
     TensorholdServer server;
-    Path created = null;
+    List<Path> created = List.of();
     try {
       ServerConfig config = ConfigSource.read(args, System.getenv());
-      created = Files.exists(Path.of(config.dataDir())) ? null : Path.of(config.dataDir());
+      created = DataDirectory.missing(Path.of(config.dataDir()));
       // Native libraries are unpacked here: nothing is written outside the data directory.
       System.setProperty("java.io.tmpdir", DataDirectory.temporary(config.dataDir()).toString());
       server = TensorholdServer.start(config);
     } catch (StartFailure e) {
-      if (created != null) {
-        DataDirectory.deleteUnused(created);
-      }
+      DataDirectory.deleteUnused(created);
       say(e.text());
       return e.status();
     } catch (RuntimeException e) {
