@@ -213,7 +213,11 @@ public final class DemoCommand implements Callable<Integer> {
       sum += cosine;
     }
     return String.format(
-        Locale.ROOT, "mean %.6f, least %.6f of %d", sum / vectors.length, least, vectors.length);
+        Locale.ROOT,
+        "%.6f on average over %d sentences, %.6f at worst (1: the same embeddings)",
+        sum / vectors.length,
+        vectors.length,
+        least);
   }
 
   private void train(TensorholdClient client, LocalCluster processes, ModelHandle bert)
