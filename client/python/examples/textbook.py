@@ -21,11 +21,9 @@ def train(rank, workers, servers, epochs):
     x, y = torch.tensor(x, dtype=torch.float32) / 16, torch.tensor(y)
     mine = TensorDataset(x[rank:1500:workers], y[rank:1500:workers])
     with tensorhold.connect(servers) as client:
-        if rank == 0:
-            adam = tensorhold.Optimizer("adam", {"lr": 3e-3})
-            options = {"optimizer": adam, "consistency": "bsp", "workers": workers}
-            th.create_from_module(client, "digits", net, **options)
-        client.wait_for_model("digits")
+        adam = tensorhold.Optimizer("adam", {"lr": 3e-3})
+        options = {"optimizer": adam, "consistency": "bsp", "workers": workers}
+        th.create_from_module(client, "digits", net, exist_ok=True, **options)
         with client.join("digits", rank, workers) as worker:
             optimizer = th.RemoteOptimizer(net, worker)
             for _ in range(epochs):

@@ -39,10 +39,11 @@ def learned(printed: str) -> None:
 
 
 def test_the_textbooks_loop_learns_digits(address, quick_start, capfd, monkeypatch):
-    """As a program of this process, which has imported PyTorch."""
-    monkeypatch.setattr("sys.argv", [str(TEXTBOOK), address, "2", "6"])
-    runpy.run_path(str(TEXTBOOK), run_name="__main__")
-    learned(capfd.readouterr().out)
+    """As a program of this process, which has imported PyTorch; and started once more."""
+    for epochs in ("6", "1"):
+        monkeypatch.setattr("sys.argv", [str(TEXTBOOK), address, "2", epochs])
+        runpy.run_path(str(TEXTBOOK), run_name="__main__")
+        learned("\n".join(capfd.readouterr().out.strip().splitlines()[-2:]))
 
 
 def test_the_textbooks_loop_runs_under_torchrun(address):
