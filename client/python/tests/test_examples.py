@@ -12,8 +12,10 @@ import sys
 from pathlib import Path
 
 import pytest
+from conftest import BRIEF, LAUNCH, ROOT
 
 import tensorhold.torch
+from tensorhold._server import free_port
 
 pytestmark = pytest.mark.long
 
@@ -72,6 +74,45 @@ def test_the_readmes_workers_print_what_it_says_and_go_on(address):
     losses = [float(loss) for loss in re.findall(r"loss (0\.\d+)", "".join(printed))]
     assert len(losses) == 8
     assert losses == sorted(losses, reverse=True)
+
+
+def test_the_readmes_commands_run_as_printed(tmp_path):
+    """In their order, by a shell, in a folder that has none of the files that they name."""
+    text = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / "README.md").read_text()).replace("\\\n", "")
+    start, install, train, *commands = re.findall(r"(?m)^    (?!step \d)(.+)", text)
+    assert install == "pip install ./client/python"  # test_package builds what it installs
+    launcher = tmp_path / "tensorhold"  # that does not build
+    launcher.write_text("#!/usr/bin/env bash" + LAUNCH.format(root=ROOT))
+    launcher.chmod(0o755)
+    (tmp_path / "client").symlink_to(ROOT / "client")
+    address = f"127.0.0.1:{free_port()}"
+    environment = {
+        **BRIEF,
+        **os.environ,
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PYTHONPATH": str(HERE / "src"),
+        "TENSORHOLD_LISTEN": address,
+        "TENSORHOLD_RAFT_LISTEN": f"127.0.0.1:{free_port()}",
+        "TENSORHOLD_DISK_RESERVE": "1MiB",
+        "TENSORHOLD_SERVERS": address,
+    }
+    shell = {"cwd": tmp_path, "env": environment, "text": True}
+    with subprocess.Popen(["bash", "-c", f"exec {start}"], stdout=subprocess.PIPE, **shell) as one:
+        try:
+            assert one.stdout.readline().endswith(f"serves on {address}\n")
+            for command in (f"{train} {address}", *commands):
+                done = subprocess.run(["bash", "-c", command], capture_output=True, **shell)
+                assert done.returncode == 0, f"{command}: {done.stderr}"
+        finally:
+            one.kill()
+    assert (tmp_path / "backups").is_dir()
+
+
+def test_the_readmes_programs_run_twice(address, capsys):
+    programs = re.findall(r"(?ms)^```python\n(.*?)^```$", (ROOT / "README.md").read_text())
+    for program in programs * 2:
+        exec(program.replace("127.0.0.1:7070", address), {})
+    assert capsys.readouterr().out == "[[0.9 0.9 0.9]\n [0.9 0.9 0.9]]\n" * 2
 
 
 def test_the_readmes_workers_say_that_one_was_killed(address):
