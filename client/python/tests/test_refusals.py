@@ -109,6 +109,12 @@ def test_a_model_that_was_replaced_under_a_worker(client, name):
     assert not client.pull(name)["w"].any()
 
 
+def test_a_model_that_exists_names_the_next_step(client, name):
+    create_from_module(client, name, nn.Linear(2, 1))
+    with pytest.raises(tensorhold.ExistsError, match=r"tensorhold rm.*exist_ok=True"):
+        create_from_module(client, name, nn.Linear(2, 1))
+
+
 def test_a_server_that_is_gone_is_named():
     with pytest.raises(tensorhold.UnavailableError, match=r"127\.0\.0\.1:9") as refused:
         tensorhold.connect("127.0.0.1:9", deadline=0.5)
@@ -126,7 +132,14 @@ def test_a_silent_cluster_is_logged_while_it_is_waited_for(caplog, monkeypatch):
         address = f"127.0.0.1:{held.getsockname()[1]}"
         with pytest.raises(tensorhold.UnavailableError):
             tensorhold.connect(address, deadline=1)
-    assert caplog.messages == [f"no answer from {address} yet; trying for 1 s"]
+    assert caplog.messages == [
+        f"no answer from {address} yet; trying for 1 s; `tensorhold server` starts a server"
+    ]
+
+
+def test_the_consoles_port_is_no_servers_api(server):
+    with pytest.raises(tensorhold.InvalidError, match=r"no server's API.*http\.listen"):
+        tensorhold.connect(server.http_address)
 
 
 @pytest.mark.parametrize("servers", ["nonsense", "host:port", "", "h:0"])
