@@ -177,6 +177,25 @@ class EngineFolderTest {
   }
 
   @Test
+  void anUpdateWithoutChangesTakesThoseThatCouldNotBeGatheredBefore() throws IOException {
+    ModelHandle model = client.create(spec("overdue").build());
+    startWith(0, model);
+    ModelVersions versions = client.versions(model);
+    Path updates = folder.resolve("updates");
+    Path obstacle = Files.createDirectories(updates.resolve(".tidy")); // as a full disk, or a kill
+    try (EngineFolder first = versions.engineFolder(updates, checkpoint(), Engine.VLLM)) {
+      for (int step = 1; step <= 3; step++) {
+        first.update(sealed(model, step, "v" + step));
+      }
+    }
+    Files.delete(obstacle);
+    try (EngineFolder again = versions.engineFolder(updates, checkpoint(), Engine.VLLM)) {
+      again.update(versions.seal("same"));
+    }
+    assertThat(new Running().goTo(4)).containsOnly(3);
+  }
+
+  @Test
   void sglangGetsAWholeModelInPlaceOfACheckpointThatItCannotChange() throws IOException {
     ModelHandle model = client.create(spec("pickled").build());
     Path start = Files.createDirectories(checkpoint()).resolve("pytorch_model.bin");

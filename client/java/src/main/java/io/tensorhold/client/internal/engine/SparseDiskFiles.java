@@ -219,7 +219,7 @@ public final class SparseDiskFiles implements EngineFiles {
     }
     Path numbers = folder.resolve(".tidy");
     if (!whole) {
-      gather(filled, numbers, weights);
+      gather(filled, latest, numbers, weights);
     }
     try (ChangedUnits none = ChangedUnits.create(numbers, byBytes())) {
       for (int number : filled.reversed()) {
@@ -238,8 +238,8 @@ public final class SparseDiskFiles implements EngineFiles {
     }
   }
 
-  /** Gives the last of some updates every element that any of them has. */
-  private void gather(List<Integer> updates, Path numbers, EngineWeights weights)
+  /** Gives the newest update, which may be empty, every element that any of some updates has. */
+  private void gather(List<Integer> updates, int latest, Path numbers, EngineWeights weights)
       throws IOException {
     try (ChangedUnits all = ChangedUnits.create(numbers, byBytes());
         PatchedElements patched = new PatchedElements(weights.tensors())) {
@@ -249,7 +249,7 @@ public final class SparseDiskFiles implements EngineFiles {
       for (TensorSpec tensor : weights.tensors()) {
         patched.find(tensor, all);
       }
-      write(updates.getLast(), all, weights);
+      write(latest, all, weights);
     }
   }
 }
