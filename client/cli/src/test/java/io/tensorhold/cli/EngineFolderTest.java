@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.tensorhold.cli.UploadedFiles.Tensor;
 import io.tensorhold.client.EngineFolder;
 import io.tensorhold.client.EngineFolder.Engine;
 import io.tensorhold.client.ModelHandle;
@@ -193,6 +194,28 @@ class EngineFolderTest {
       again.update(versions.seal("same"));
     }
     assertThat(new Running().goTo(4)).containsOnly(3);
+  }
+
+  @Test
+  void anUpdateLeadsOnFromAnotherUploadAlsoWhenItsWeightsWereLost() throws Exception {
+    HubClient hub = new HubClient(SharedServer.http(), "");
+    String name = "engine/uploaded";
+    hub.create(name).json();
+    Path updates = folder.resolve("updates");
+    Path start = Files.createDirectories(checkpoint()).resolve("model.safetensors");
+    Files.write(start, UploadedFiles.safetensors(new Tensor("w", "F32", ELEMENTS, 0)));
+    for (int seed : List.of(1, 0)) { // and back to the values of the checkpoint
+      Tensor values = new Tensor("w", "F32", ELEMENTS, seed);
+      hub.commit(name, Map.of("model.safetensors", UploadedFiles.safetensors(values))).json();
+      ModelVersions versions = client.versions(client.model(name));
+      int number;
+      try (EngineFolder opened = versions.engineFolder(updates, checkpoint(), Engine.VLLM)) {
+        number = opened.update(versions.get("main")).number();
+      }
+      ByteBuffer wanted = ByteBuffer.wrap(values.bytes()).order(ByteOrder.LITTLE_ENDIAN);
+      assertThat(FloatBuffer.wrap(new Running().goTo(number))).isEqualTo(wanted.asFloatBuffer());
+      Files.delete(updates.resolve(".weights.safetensors")); // nor are they trusted after a boot
+    }
   }
 
   @Test

@@ -224,7 +224,7 @@ public final class EngineFolder implements AutoCloseable {
     try (ChangedUnits changes = ChangedUnits.create(folder.resolve(".changes"), files.byBytes())) {
       long since = last == null || leadsTo(last) == null ? 0 : last.id();
       BlockUpdate update =
-          new BlockUpdate(cluster, model, new Copy(changes), since, to.getId(), bytes -> {});
+          new BlockUpdate(cluster, model, new Copy(names, changes), since, to.getId(), bytes -> {});
       final UpdatedFile cost = (known ? update.ofExactCopy() : update).run();
       if (!known) {
         for (TensorSpec tensor : weights.tensors()) {
@@ -276,7 +276,9 @@ public final class EngineFolder implements AutoCloseable {
     }
     Version then = leadsTo(last);
     if (then != null) {
-      new BlockUpdate(cluster, model, new Copy(null), 0, then.getId(), bytes -> {}).run();
+      ModelHandle edition = versions.model(then); // each upload has parameters of its own
+      Copy copy = new Copy(names(edition, checkpoint, weights), null);
+      new BlockUpdate(cluster, edition, copy, 0, then.getId(), bytes -> {}).run();
     }
     return then != null;
   }
@@ -296,15 +298,17 @@ public final class EngineFolder implements AutoCloseable {
 
   /** The weights, and where changes to them are noted. */
   private final class Copy implements BlockUpdate.Copy {
+    private final Map<Long, List<String>> namesById;
     private final @Nullable ChangedUnits changes;
 
-    Copy(@Nullable ChangedUnits changes) {
+    Copy(Map<Long, List<String>> namesById, @Nullable ChangedUnits changes) {
+      this.namesById = namesById;
       this.changes = changes;
     }
 
     @Override
     public void read(Parameter tensor, long offset, ByteBuffer target) {
-      String name = names.get(tensor.id()).getFirst();
+      String name = namesById.get(tensor.id()).getFirst();
       target.put(weights.bytes(name).asSlice(offset, target.remaining()).asByteBuffer());
     }
 
@@ -312,7 +316,7 @@ public final class EngineFolder implements AutoCloseable {
     public void write(Parameter tensor, long offset, ByteBuffer data, int[] runs)
         throws IOException {
       MemorySegment now = MemorySegment.ofBuffer(data);
-      for (String name : names.get(tensor.id())) {
+      for (String name : namesById.get(tensor.id())) {
         if (changes != null) {
           MemorySegment before = weights.bytes(name).asSlice(offset, now.byteSize());
           changes.add(name, weights.width(name), offset, before, now, runs);
