@@ -70,6 +70,10 @@ final class FollowingFile implements FollowingCopy {
     Path file = Files.isDirectory(path) ? path.resolve(weights()) : path;
     ModelExporter exporter = new ModelExporter(versions.reader(now.getName()), model, bytes -> {});
     if (!file.equals(path)) {
+      if (model.tensors().isEmpty() && model.tables().isEmpty()) {
+        exporter.write(path, 0); // readers would prefer an empty file to a pytorch_model.bin
+        return;
+      }
       exporter.writeAttachments(path);
     }
     if (replaced || !Files.exists(file)) {

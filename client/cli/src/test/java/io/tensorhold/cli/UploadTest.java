@@ -168,6 +168,20 @@ class UploadTest {
     assertThat(Path.of(told + "-commit-2")).hasBinaryContent(model(2).get("config.json"));
   }
 
+  @Test
+  void watchLeavesNoFileOfTensorsBesideWeightsThatWereUploadedInAnotherFormat() throws Exception {
+    String name = created("team/pickled");
+    Path copy = Files.createDirectory(folder.resolve("copy"));
+    hub.commit(name, Map.of(WEIGHTS, safetensors(head(1)))).json();
+    done("watch", name, "--out=" + copy, "--count=1");
+    Map<String, byte[]> files = Map.of("pytorch_model.bin", random(100, 1));
+    hub.commit(name, files, WEIGHTS).json();
+    for (Path out : List.of(Files.createDirectory(folder.resolve("new")), copy)) {
+      done("watch", name, "--out=" + out, "--count=1");
+      assertSame(out.toString(), UploadedFiles.in(out), files);
+    }
+  }
+
   private static void awaitFile(Path file, Future<?> writer) throws Exception {
     while (!Files.exists(file) && !writer.isDone()) {
       Thread.sleep(20);
