@@ -7,6 +7,8 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
 import io.tensorhold.client.checkpoint.FolderLayout;
+import io.tensorhold.client.checkpoint.SafetensorsFiles;
+import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.FileNames;
@@ -106,6 +108,23 @@ final class FolderExport {
     }
     if (!written.contains(whole)) {
       Files.deleteIfExists(folder.resolve(whole));
+    }
+  }
+
+  /**
+   * Points the folder's index, if it has one, to the one file of all tensors. vLLM and SGLang read
+   * the files that an index names, and without one all that there are, also parts of older weights.
+   */
+  void redirectIndex() throws IOException {
+    String whole = weights + ".safetensors";
+    String index = whole + ".index.json";
+    if (Files.exists(folder.resolve(index))) {
+      List<TensorSpec> tensors =
+          model.tensors().stream()
+              .map(p -> new TensorSpec(p.name(), p.dtype(), p.shape()))
+              .toList();
+      byte[] content = new SafetensorsFiles(Map.of(whole, tensors)).index(Map.of());
+      write(index, ByteString.copyFrom(content), List.of(), _ -> {});
     }
   }
 

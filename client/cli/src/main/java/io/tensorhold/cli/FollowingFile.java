@@ -61,6 +61,9 @@ final class FollowingFile implements FollowingCopy {
   public void update(Version now) throws IOException {
     whole = false;
     write(now);
+    if (Files.isDirectory(path) && !model.tensors().isEmpty()) {
+      new FolderExport(versions.reader(now.getName()), model, path, bytes -> {}).redirectIndex();
+    }
     replaced = false;
     last = now;
     whole = true;

@@ -182,6 +182,21 @@ class UploadTest {
     }
   }
 
+  @Test
+  void watchPointsTheIndexOfAFolderToTheFileThatItKeeps() throws Exception {
+    String name = created("team/indexed");
+    hub.commit(name, model(1)).json();
+    Path copy = folder.resolve("copy");
+    done("export", name, copy.toString(), "--shard-size=1MiB");
+    Path index = copy.resolve(WEIGHTS + ".index.json");
+    assertThat(index).content().contains("model-00002-of-00002.safetensors");
+    hub.commit(name, model(2)).json();
+    done("watch", name, "--out=" + copy, "--count=1");
+    assertThat(HubClient.JSON.readTree(index.toFile()).get("weight_map"))
+        .isEqualTo(HubClient.JSON.valueToTree(Map.of("frozen", WEIGHTS, "head", WEIGHTS)));
+    done("verify", copy.toString(), "--model", name);
+  }
+
   private static void awaitFile(Path file, Future<?> writer) throws Exception {
     while (!Files.exists(file) && !writer.isDone()) {
       Thread.sleep(20);
