@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import resource
 import shutil
 import textwrap
+import urllib.request
 import zlib
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,7 +16,7 @@ import numpy as np
 import pytest
 import zstandard
 from safetensors import safe_open
-from safetensors.numpy import load_file, save_file
+from safetensors.numpy import load_file, save, save_file
 
 import tensorhold
 from tensorhold import Tensor
@@ -418,6 +420,46 @@ def test_a_model_that_takes_the_name_goes_on_with_the_updates(client, name, tmp_
     other = client.create_model(f"{name}-other", flat(0))
     with pytest.raises(tensorhold.TensorholdError, match=f"of the model {name}; value=vllm"):
         client.versions(other.name).engine_folder(folder, tmp_path, "vllm")
+
+
+def upload(server, name: str, tensors: dict[str, np.ndarray]) -> None:
+    """Commits weights as Hugging Face's libraries do."""
+    content = base64.b64encode(save(tensors)).decode()
+    file = {"path": "model.safetensors", "content": content, "encoding": "base64"}
+    lines = [{"key": "header", "value": {"summary": "Upload"}}, {"key": "file", "value": file}]
+    request = urllib.request.Request(
+        f"http://{server.http_address}/api/models/_/{name}/commit/main",
+        "\n".join(map(json.dumps, lines)).encode(),
+        {"Content-Type": "application/x-ndjson"},
+    )
+    urllib.request.urlopen(request).close()
+
+
+def test_an_upload_with_other_tensors_is_refused(server, client, name, tmp_path):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    client.create_model(name, flat(0))
+    updates = client.versions(name).engine_folder(tmp_path / "updates", tmp_path, "vllm")
+    upload(server, name, {**flat(1), "head": flat(2)["w"]})
+    with pytest.raises(tensorhold.TensorholdError, match="head is missing in"):
+        updates.update("main")
+    assert updates.number == 0
+
+
+def test_updates_go_on_when_the_upload_that_they_began_with_is_deleted(
+    server, client, name, tmp_path
+):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    client.create_model(name, flat(0))
+    upload(server, name, flat(1))
+    updates = client.versions(name).engine_folder(tmp_path / "updates", tmp_path, "vllm")
+    engine = VllmReader(tmp_path / "updates", tmp_path)
+    for step in (2, 3):
+        before = client.versions(name).get("main")
+        upload(server, name, flat(step))
+        engine.go_to(updates.update("main"))
+        assert (engine.weights["w"] == step).all()
+        client.versions(name).delete(before.name)
+        assert updates.version == client.versions(name).get("main").name
 
 
 def test_one_process_writes_to_a_folder(server, client, name, tmp_path):

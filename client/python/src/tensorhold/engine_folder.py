@@ -58,6 +58,10 @@ class Source(Protocol):
 
     def copy(self, version: Any, out: Any = None) -> Any: ...
 
+    def model_of(self, version: Any) -> Any: ...
+
+    def _of(self, model: Any) -> Source: ...
+
 
 class EngineFolder:
     """A folder with numbered updates, each of what has changed since the one before.
@@ -109,7 +113,7 @@ class EngineFolder:
                 self._save(self._ledger["updates"], "")
             write_safetensors(weights, start, {"format": "pt"})
         self._weights = read_safetensors(weights, "r+")
-        self._check()
+        self._check(model)
         there = [one for one in self._ledger["updates"] if self._files.exists(one["number"])]
         self._last: dict[str, Any] | None = there[-1] if there else None
         self._ledger = self._ledger if there else initial
@@ -141,9 +145,8 @@ class EngineFolder:
         changed = max((file.st_mtime_ns // 1_000_000 for file in files), default=0)
         return f"{sum(file.st_size for file in files)} bytes, changed at {changed}"
 
-    def _check(self) -> None:
-        """Raises an error if the engine starts with other tensors than the model has."""
-        model = self._versions.core.model
+    def _check(self, model: Any) -> None:
+        """Raises an error if the engine starts with other tensors than a model has."""
         start = _specs(self._weights)
         known = {name: model[name] for name in start if name in model}  # tied ones, too
         ids = {one.id for one in known.values()}
@@ -184,21 +187,26 @@ class EngineFolder:
             one, they may have the weights of another version.
         """
         to = self._versions.get(version) if isinstance(version, str) else version
+        model = self._versions.model_of(to)
+        if model is not self._versions.core.model:  # an upload; earlier ones may be deleted
+            self._check(model)
+            self._versions, self._copy = self._versions._of(model), None
+            self._ledger["model"] = model.id
         start = self._state()
         known = start == self._ledger["checkpoint"] and (self._exact or self._restore())
         candidates = set(self._weights)
         if self._copy is None:
-            self._copy = self._versions.copy(to, self._arrays())
+            self._copy = self._versions.copy(to, self._arrays(model))
         else:
             changed = self._copy.update(to)
             if known and self._exact:
-                candidates = {name for name in candidates if self._parameter(name) in changed}
+                candidates = {name for name in candidates if model[name].name in changed}
         self._exact = False
         number = self.number + 1
         updates = [one for one in self._ledger["updates"] if one["number"] < number][-999:]
         updates.append({"number": number, "version": to.name, **_identity(to)})
         self._save(updates, "")
-        new = {name: self._flat(self._copy[self._parameter(name)], name) for name in candidates}
+        new = {name: self._flat(self._copy[model[name].name], name) for name in candidates}
         changes = {
             name: differing(self._weights[name].values, values)
             if known
@@ -217,15 +225,12 @@ class EngineFolder:
             logger.warning("%s: updates that nobody needs take space: %r", self._folder, why)
         return number
 
-    def _arrays(self) -> dict[str, Array]:
+    def _arrays(self, model: Any) -> dict[str, Array]:
         """One array for each parameter: a tied one has several names in the checkpoint."""
         return {
-            self._parameter(name): np.empty(one.shape, NUMPY[one.dtype])
+            model[name].name: np.empty(one.shape, NUMPY[one.dtype])
             for name, one in self._weights.items()
         }
-
-    def _parameter(self, name: str) -> str:
-        return self._versions.core.model[name].name
 
     def _flat(self, array: Array, name: str) -> Array:
         return array.reshape(-1).view(self._weights[name].values.dtype)
@@ -238,9 +243,10 @@ class EngineFolder:
             return True
         then = self._then()
         if then:
-            copy = self._versions.copy(then, self._arrays())
+            model = self._versions.model_of(then)
+            copy = self._versions.copy(then, self._arrays(model))
             for name, one in self._weights.items():
-                one.values[:] = self._flat(copy[self._parameter(name)], name)
+                one.values[:] = self._flat(copy[model[name].name], name)
         return bool(then)
 
     def _then(self) -> Sealed | None:

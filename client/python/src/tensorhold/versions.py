@@ -418,6 +418,10 @@ class Versions:
         """
         return self._loop.run(self.core.model_of(version))
 
+    def _of(self, edition: Model) -> Versions:
+        """The same versions through another edition, for when this one is deleted."""
+        return Versions(self._loop, AsyncVersions(self.core._cluster, edition))
+
     def tag(self, version: str, tag: str) -> Version:
         """Points a tag, such as "production", to a version.
 
