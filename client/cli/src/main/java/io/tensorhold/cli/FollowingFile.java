@@ -64,6 +64,9 @@ final class FollowingFile implements FollowingCopy {
   public void update(Version now) throws IOException {
     whole = false;
     write(now);
+    if (Files.isDirectory(path) && !model.tensors().isEmpty()) {
+      new FolderExport(versions.reader(now.getName()), model, path, bytes -> {}).redirectIndex();
+    }
     replaced = false;
     last = now;
     whole = true;
@@ -77,6 +80,10 @@ final class FollowingFile implements FollowingCopy {
       return;
     }
     if (!file.equals(path)) {
+      if (model.tensors().isEmpty() && model.tables().isEmpty()) {
+        exporter.write(path, 0); // readers would prefer an empty file to a pytorch_model.bin
+        return;
+      }
       exporter.writeAttachments(path);
     }
     if (replaced || !Files.exists(file)) {

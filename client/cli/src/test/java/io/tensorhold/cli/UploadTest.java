@@ -182,6 +182,35 @@ class UploadTest {
     return files;
   }
 
+  @Test
+  void watchLeavesNoFileOfTensorsBesideWeightsThatWereUploadedInAnotherFormat() throws Exception {
+    String name = created("team/pickled");
+    Path copy = Files.createDirectory(folder.resolve("copy"));
+    hub.commit(name, Map.of(WEIGHTS, safetensors(head(1)))).json();
+    done("watch", name, "--out=" + copy, "--count=1");
+    Map<String, byte[]> files = Map.of("pytorch_model.bin", random(100, 1));
+    hub.commit(name, files, WEIGHTS).json();
+    for (Path out : List.of(Files.createDirectory(folder.resolve("new")), copy)) {
+      done("watch", name, "--out=" + out, "--count=1");
+      assertSame(out.toString(), UploadedFiles.in(out), files);
+    }
+  }
+
+  @Test
+  void watchPointsTheIndexOfAFolderToTheFileThatItKeeps() throws Exception {
+    String name = created("team/indexed");
+    hub.commit(name, model(1)).json();
+    Path copy = folder.resolve("copy");
+    done("export", name, copy.toString(), "--shard-size=1MiB");
+    Path index = copy.resolve(WEIGHTS + ".index.json");
+    assertThat(index).content().contains("model-00002-of-00002.safetensors");
+    hub.commit(name, model(2)).json();
+    done("watch", name, "--out=" + copy, "--count=1");
+    assertThat(HubClient.JSON.readTree(index.toFile()).get("weight_map"))
+        .isEqualTo(HubClient.JSON.valueToTree(Map.of("frozen", WEIGHTS, "head", WEIGHTS)));
+    done("verify", copy.toString(), "--model", name);
+  }
+
   private static void awaitFile(Path file, Future<?> writer) throws Exception {
     while (!Files.exists(file) && !writer.isDone()) {
       Thread.sleep(20);
