@@ -133,13 +133,20 @@ final class FolderExport {
   }
 
   /**
-   * Points the folder's index, if it has one, to the one file of all tensors. vLLM and SGLang read
-   * the files that an index names, and without one all that there are, also parts of older weights.
+   * Points an index to the one file of all tensors, if the folder has an index or parts besides it.
+   * vLLM and SGLang read the files that an index names, and without one all that there are.
    */
   void redirectIndex() throws IOException {
     String whole = weights + ".safetensors";
     String index = whole + ".index.json";
-    if (Files.exists(folder.resolve(index))) {
+    boolean parts;
+    try (Stream<Path> files = Files.list(folder)) {
+      parts =
+          files
+              .map(file -> file.getFileName().toString())
+              .anyMatch(name -> isAsWeights(name) && !name.equals(whole));
+    }
+    if (parts && files(model).contains(whole)) {
       List<TensorSpec> tensors =
           model.tensors().stream()
               .map(p -> new TensorSpec(p.name(), p.dtype(), p.shape()))
@@ -152,7 +159,7 @@ final class FolderExport {
   private void write(String name, ByteString head, List<Parameter> parts, LongConsumer told)
       throws IOException {
     if (!FileNames.isInside(name)
-        || (!head.isEmpty() && !name.matches("[^./][^/]*\\.safetensors"))) {
+        || (!head.isEmpty() && !isAsWeights(name) && !name.matches("[^./][^/]*\\.safetensors"))) {
       throw notBeside(name);
     }
     Path file = folder.resolve(name);

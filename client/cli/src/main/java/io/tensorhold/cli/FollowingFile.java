@@ -75,15 +75,11 @@ final class FollowingFile implements FollowingCopy {
   private void write(Version now) throws IOException {
     Path file = Files.isDirectory(path) ? path.resolve(weights()) : path;
     ModelExporter exporter = new ModelExporter(versions.reader(now.getName()), model, bytes -> {});
-    if (!file.equals(path) && (model.model().getEditions() > 0 || Files.exists(written()))) {
+    if (!file.equals(path) && hasCommits()) {
       writeCommit(exporter);
       return;
     }
     if (!file.equals(path)) {
-      if (model.tensors().isEmpty() && model.tables().isEmpty()) {
-        exporter.write(path, 0); // readers would prefer an empty file to a pytorch_model.bin
-        return;
-      }
       exporter.writeAttachments(path);
     }
     if (replaced || !Files.exists(file)) {
@@ -94,6 +90,13 @@ final class FollowingFile implements FollowingCopy {
     boolean there = last != null && versions.list().contains(last); // it may be deleted by now
     versions.update(file, there ? last.getName() : null, now.getName(), bytes -> {});
     tables.write(versions.reader(now.getName()), model);
+  }
+
+  /** Whether the model has files as they were uploaded, or the folder has had such. */
+  private boolean hasCommits() {
+    return model.model().getSpec().getFilesCount() > 0
+        || model.model().getEditions() > 0
+        || Files.exists(written());
   }
 
   /** Lists what this command has written to a folder, once commits can delete files. */

@@ -192,7 +192,7 @@ class UploadTest {
     hub.commit(name, files, WEIGHTS).json();
     for (Path out : List.of(Files.createDirectory(folder.resolve("new")), copy)) {
       done("watch", name, "--out=" + out, "--count=1");
-      assertSame(out.toString(), UploadedFiles.in(out), files);
+      assertSame(out.toString(), visible(out), files);
     }
   }
 
