@@ -83,7 +83,7 @@ record HubClient(String server, String token) {
   }
 
   Answer create(String repository) throws Exception {
-    String[] parts = repository.split("/");
+    String[] parts = repository.split("/", 2);
     return post("/api/repos/create", Map.of("organization", parts[0], "name", parts[1]));
   }
 

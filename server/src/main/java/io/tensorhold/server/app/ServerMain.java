@@ -51,6 +51,14 @@ public final class ServerMain {
       // Native libraries are unpacked here: nothing is written outside the data directory.
       System.setProperty("java.io.tmpdir", DataDirectory.temporary(config.dataDir()).toString());
       server = TensorholdServer.start(config);
+      LastDataDirectory.note(Path.of(config.dataDir()), !created.isEmpty(), System.getenv())
+          .ifPresent(
+              last ->
+                  log.warn(
+                      "{} is new, and empty. Last time it was {}: for the models there, stop this"
+                          + " server, and start it with that as --data-dir",
+                      config.dataDir(),
+                      last));
     } catch (StartFailure e) {
       DataDirectory.deleteUnused(created);
       say(e.text());

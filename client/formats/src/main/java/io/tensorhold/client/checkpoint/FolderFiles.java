@@ -133,7 +133,7 @@ record FolderFiles(List<String> names, List<String> leftOut) {
 
   /** Whether libraries may read a file of that path, as they do configurations and vocabularies. */
   static boolean isRead(String path) {
-    String[] parts = path.split("/");
+    String[] parts = path.split("/", -1);
     if (parts.length > 1) {
       return parts.length == 2 && (parts[0].equals(TEMPLATES) || ModelFolder.isModule(parts[0]));
     }
