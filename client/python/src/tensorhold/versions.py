@@ -23,7 +23,7 @@ from tensorhold._pull import BlockPull, Key, Target
 from tensorhold._sealed import made_steps
 from tensorhold.codecs import Codec
 from tensorhold.engine_folder import Engine, EngineFolder
-from tensorhold.errors import _similar, error
+from tensorhold.errors import TensorholdError, _similar, error
 from tensorhold.model import Model, Parameter
 from tensorhold.session import nonce
 from tensorhold.tables import Table
@@ -73,6 +73,24 @@ class AsyncVersions:
     def __init__(self, cluster: Cluster, model: Model) -> None:
         self._cluster = cluster
         self.model = model
+        self._any_edition = model.id
+
+    async def _of_any_edition(self, method: str, request: Any, answer: Any) -> Any:
+        """Asks with the id of an edition that is still there: each goes with its last version."""
+        request.model_id = self._any_edition
+        try:
+            return await self._cluster.catalog(method, request, answer, CALL_SECONDS)
+        except TensorholdError as gone:
+            if gone.reason != "MODEL_UNKNOWN":
+                raise
+            try:
+                named = await Catalog(self._cluster).edition(self.model.name, 0)
+            except TensorholdError:
+                raise gone from None
+            if named.message.first_edition != (self.model.message.first_edition or self.model.id):
+                raise
+        request.model_id = self._any_edition = named.id
+        return await self._cluster.catalog(method, request, answer, CALL_SECONDS)
 
     async def seal(self, name: str) -> Version:
         """Names the present state of the model; see `Versions.seal`."""
@@ -99,9 +117,9 @@ class AsyncVersions:
         await self._change_tag("", tag)
 
     async def _change_tag(self, version: str, tag: str) -> Version:
-        request = versions_pb2.TagVersionRequest(model_id=self.model.id, tag=tag, version=version)
+        request = versions_pb2.TagVersionRequest(tag=tag, version=version)
         return _version(
-            await self._cluster.catalog("Versions/TagVersion", request, versions_pb2.Version)
+            await self._of_any_edition("Versions/TagVersion", request, versions_pb2.Version)
         )
 
     async def tags(self) -> dict[str, Version]:
@@ -113,12 +131,11 @@ class AsyncVersions:
     async def _listed(
         self, after: int = 0, wait: bool = False, tag: str = ""
     ) -> versions_pb2.ListVersionsResponse:
-        request = versions_pb2.ListVersionsRequest(
-            model_id=self.model.id, after=after, wait=wait, tag=tag
+        request = versions_pb2.ListVersionsRequest(after=after, wait=wait, tag=tag)
+        listed: versions_pb2.ListVersionsResponse = await self._of_any_edition(
+            "Versions/ListVersions", request, versions_pb2.ListVersionsResponse
         )
-        return await self._cluster.catalog(
-            "Versions/ListVersions", request, versions_pb2.ListVersionsResponse, CALL_SECONDS
-        )
+        return listed
 
     async def _after(self, version: int, wait: bool, tag: str = "") -> builtins.list[Version]:
         """Later versions; of a tag, the one that it points to if that is another."""
@@ -163,11 +180,8 @@ class AsyncVersions:
                 yield named[-1]
         else:
             last = after.id
-        asked = self
         while True:
-            sealed = await asked._after(last, True, tag)
-            if sealed and sealed[-1].model_id != asked.model.id:  # earlier editions may go
-                asked = AsyncVersions(self._cluster, await asked.model_of(sealed[-1]))
+            sealed = await self._after(last, True, tag)
             for version in sealed[-1:] if latest else sealed:
                 last = version.id
                 yield version
@@ -256,8 +270,8 @@ class AsyncVersions:
 
     async def delete(self, name: str) -> None:
         """Deletes a version; see `Versions.delete`."""
-        request = versions_pb2.DeleteVersionRequest(model_id=self.model.id, name=name)
-        await self._cluster.catalog("Versions/DeleteVersion", request, versions_pb2.Version)
+        request = versions_pb2.DeleteVersionRequest(name=name)
+        await self._of_any_edition("Versions/DeleteVersion", request, versions_pb2.Version)
 
 
 class AsyncModelCopy:

@@ -115,7 +115,10 @@ final class FolderExport {
   void writeUploadedWeights() throws IOException {
     String whole = weights + ".safetensors";
     String index = whole + ".index.json";
-    Files.deleteIfExists(folder.resolve(index));
+    boolean replaces = !model.uploadedWeights().isEmpty();
+    if (replaces) {
+      Files.deleteIfExists(folder.resolve(index));
+    }
     List<String> written = new ArrayList<>();
     for (UploadedFile file : model.uploadedWeights()) {
       List<Parameter> tensors = file.getTensorsList().stream().map(model::parameter).toList();
@@ -127,7 +130,7 @@ final class FolderExport {
         write(name, ByteString.EMPTY, List.of(model.attachments().get(name)), _ -> {});
       }
     }
-    if (!written.contains(whole)) {
+    if (replaces && !written.contains(whole)) {
       Files.deleteIfExists(folder.resolve(whole));
     }
   }

@@ -79,7 +79,7 @@ final class WatchCommand implements Callable<Integer> {
       ModelVersions versions = client.versions(named.model());
       Version first = since == null ? null : versions.get(since);
       if (out == null && !engine.used()) {
-        watch(client, versions, named.version(), first);
+        watch(versions, named.version(), first);
         return 0;
       }
       try (Following copy = new Following(client, named, first, command, this::copy)) {
@@ -97,10 +97,8 @@ final class WatchCommand implements Callable<Integer> {
         : new FollowingFile(named.model(), versions, out, present, replaced);
   }
 
-  private void watch(
-      TensorholdClient client, ModelVersions opened, @Nullable String tag, @Nullable Version first)
+  private void watch(ModelVersions versions, @Nullable String tag, @Nullable Version first)
       throws InterruptedException {
-    ModelVersions versions = opened;
     Version last = first;
     if (last == null) {
       List<Version> known = versions.list();
@@ -111,9 +109,6 @@ final class WatchCommand implements Callable<Integer> {
       List<Version> sealed = List.of();
       try {
         sealed = Following.next(versions, tag, last, Duration.ofMinutes(1));
-        if (!sealed.isEmpty()) { // earlier editions go with their versions
-          versions = client.versions(versions.model(sealed.getLast()));
-        }
         failures.passed();
       } catch (TensorholdException e) {
         if (!PassingFailures.mayPass(e)) {

@@ -272,6 +272,62 @@ class UploadTest {
   }
 
   @Test
+  void pushesDuringACommitAreKeptOrRefused() throws Exception {
+    String name = "team/raced";
+    ModelHandle model = client.create(new NewModel(name).tensor("w", 1));
+    MemorySegment one = MemorySegment.ofArray(new float[] {1});
+    AtomicLong acknowledged = new AtomicLong();
+    CompletableFuture<Void> pusher =
+        CompletableFuture.runAsync(
+            () -> {
+              try (Session session = client.openSession("pusher")) {
+                while (true) {
+                  session.push(model.parameter("w"), Operation.ADD, Codec.F32, one).join();
+                  acknowledged.incrementAndGet();
+                }
+              }
+            });
+    hub.commit(name, Map.of("large", random(8 * MIB, 1))).json();
+    assertThatThrownBy(pusher::join).hasMessageContaining("changes by commits alone");
+    ModelVersions versions = client.versions(model);
+    String last = versions.list().reversed().get(1).getName();
+    assertThat(versions.reader(last).pullFloats(model.parameter("w")))
+        .containsExactly(acknowledged.floatValue());
+  }
+
+  @Test
+  void handlesOutliveTheirCommitButSealNothingOld() throws Exception {
+    String name = created("team/opened");
+    hub.commit(name, model(1)).json();
+    ModelVersions opened = client.versions(client.model(name));
+    hub.commit(name, model(2)).json();
+    assertThatThrownBy(() -> opened.seal("release")).hasMessageContaining("open it again");
+    opened.fork("commit-2", "team/opened-fork");
+    opened.delete("commit-1");
+    assertThat(opened.tag("commit-2", "release").getName()).isEqualTo("commit-2");
+    assertSame("fork", hub.download("team/opened-fork", "main"), model(2));
+    client.delete(name, false, true);
+    hub.commit(created(name), model(3)).json();
+    assertThatThrownBy(opened::list).hasMessageContaining("no model");
+  }
+
+  @Test
+  void uploadedWeightsReplaceThoseOfALoad() throws Exception {
+    Path own = Files.write(folder.resolve(WEIGHTS), safetensors(new Tensor("w", "I32", 1, 1)));
+    done("load", own.toString(), "--name=team/loaded");
+    hub.commit("team/loaded", Map.of("README.md", text("card"))).json();
+    Map<String, byte[]> files = new TreeMap<>(Map.of("README.md", text("card")));
+    files.put("model-1.safetensors", safetensors(new Tensor("w", "I32", 1, 2)));
+    files.put(WEIGHTS + ".index.json", UploadedFiles.index(List.of("model-1.safetensors")));
+    hub.commit("team/loaded", files).json();
+    assertSame("main", hub.download("team/loaded", "main"), files);
+
+    hub.commit(created("team/tokenizer"), Map.of("tokenizer.json", text("{}"))).json();
+    done("export", "team/tokenizer", folder.toString());
+    assertThat(own).exists();
+  }
+
+  @Test
   void theIndexSaysWhichPartsAreTheWeights() throws Exception {
     String name = created("team/parts");
     for (int parts = 2; parts <= 3; parts++) {

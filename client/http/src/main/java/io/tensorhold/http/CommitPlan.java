@@ -35,6 +35,8 @@ import java.util.Map;
 import java.util.Set;
 import java.util.SortedMap;
 import java.util.TreeMap;
+import java.util.function.Predicate;
+import java.util.stream.Stream;
 
 /**
  * The model that a commit leads to, and where the bytes of each parameter are. The files of the
@@ -80,6 +82,7 @@ final class CommitPlan {
     for (Change change : request.changes()) {
       apply(change);
     }
+    dropMadeUpWeights();
     SortedMap<String, Boolean> paths = new TreeMap<>();
     kept.keySet().forEach(path -> paths.put(path, false));
     sent.keySet().forEach(path -> paths.put(path, false));
@@ -173,6 +176,28 @@ final class CommitPlan {
                       spec.getName(), gone.folder() ? "folder" : "file", VisibleText.quote(path)));
         }
       }
+    }
+  }
+
+  /**
+   * The weights of a model that was loaded are given out in files that the store has made up. If
+   * the model comes again in other files, readers would go on taking those.
+   */
+  private void dropMadeUpWeights() {
+    String name =
+        FolderLayout.of(model().model().getSpec().getMetadataMap(), model().attachments().keySet())
+            .weights();
+    String whole = name + ".safetensors";
+    String pickled = (name.equals("model") ? "pytorch_model" : name) + ".bin";
+    boolean again =
+        Stream.of(whole, pickled)
+            .anyMatch(file -> sent.containsKey(file) || sent.containsKey(file + ".index.json"));
+    Predicate<ModelFile> madeUp =
+        file ->
+            hasTensors(file) && FileHashes.oid(before.snapshot().uploaded(file.name())).isEmpty();
+    if (again && before.snapshot().files().values().stream().anyMatch(madeUp)) {
+      kept.values().removeIf(madeUp);
+      kept.remove(whole + ".index.json");
     }
   }
 

@@ -103,14 +103,14 @@ final class Committer {
     if (!request.parent().isEmpty()) {
       requireParent(client, model, main, request.parent());
     }
-    if (model.model().getReadOnly() || model.model().getSpec().getParametersCount() == 0) {
-      return publish(client, model, main == null ? latest(versions, model) : main, main, request);
+    if (!takesPushes(model)) {
+      return publish(
+          client, model, main == null ? latest(versions, model) : main, main, request, null);
     }
     // It may have been pushed to since main was sealed, and only versions lead to it from now on.
-    Version present =
-        versions.seal(unusedName(versions, "before-commit-" + (model.model().getEditions() + 1)));
+    Version present = sealPresent(versions, model);
     try {
-      return publish(client, model, main == null ? present : main, main, request);
+      return publish(client, model, main == null ? present : main, main, request, present);
     } catch (Throwable e) {
       try {
         if (client.model(model.name()).id() == model.id()) { // else it is published after all
@@ -120,6 +120,24 @@ final class Committer {
         e.addSuppressed(left);
       }
       throw e;
+    }
+  }
+
+  /** Whether a model was loaded or created, and so may differ from its versions. */
+  private static boolean takesPushes(ModelHandle model) {
+    return model.model().getFirstEdition() == 0 && model.model().getSpec().getParametersCount() > 0;
+  }
+
+  private static Version sealPresent(ModelVersions versions, ModelHandle model) {
+    return versions.seal(
+        unusedName(versions, "before-commit-" + (model.model().getEditions() + 1)));
+  }
+
+  /** Once the next edition has stopped all pushes, keeps those that came after a version. */
+  private static void keepLastPushes(ModelVersions versions, ModelHandle model, Version sealed) {
+    Version last = sealPresent(versions, model);
+    if (versions.diff(sealed.getName(), last.getName()).isEmpty()) {
+      versions.delete(last.getName());
     }
   }
 
@@ -143,13 +161,15 @@ final class Committer {
    *
    * @param former the version that it builds on; null: the model is empty
    * @param main the version with that tag; null: none has it
+   * @param present the version that was just sealed of a model that takes pushes; else null
    */
   private Version publish(
       TensorholdClient client,
       ModelHandle model,
       @Nullable Version former,
       @Nullable Version main,
-      CommitRequest request)
+      CommitRequest request,
+      @Nullable Version present)
       throws IOException {
     if (former == null && model.model().getSpec().getParametersCount() > 0) {
       throw new TensorholdException(
@@ -165,6 +185,9 @@ final class Committer {
     ModelVersions versions = client.versions(model);
     NextEdition next = versions.nextEdition(spec, tuned == null ? former : tuned);
     try {
+      if (present != null) {
+        keepLastPushes(versions, model, present);
+      }
       try (EditionWriter writer = new EditionWriter(client, next.model(), before.reader())) {
         for (Parameter parameter : EditionWriter.all(next.model())) {
           CommitPlan.Source source = plan.source(parameter);

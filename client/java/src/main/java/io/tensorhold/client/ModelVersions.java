@@ -8,6 +8,7 @@ import io.tensorhold.proto.v1.CreateModelRequest;
 import io.tensorhold.proto.v1.DeleteVersionRequest;
 import io.tensorhold.proto.v1.ListVersionsRequest;
 import io.tensorhold.proto.v1.ListVersionsResponse;
+import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ScanRowsRequest;
 import io.tensorhold.proto.v1.SealVersionRequest;
@@ -27,6 +28,7 @@ import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.function.LongConsumer;
+import java.util.function.LongFunction;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -47,10 +49,12 @@ import org.jspecify.annotations.Nullable;
 public final class ModelVersions {
   private final ClusterConnection cluster;
   private final ModelHandle model;
+  private volatile long anyEdition;
 
   ModelVersions(ClusterConnection cluster, ModelHandle model) {
     this.cluster = cluster;
     this.model = model;
+    this.anyEdition = model.id();
   }
 
   /**
@@ -75,8 +79,34 @@ public final class ModelVersions {
   }
 
   private ListVersionsResponse listed() {
-    ListVersionsRequest request = ListVersionsRequest.newBuilder().setModelId(model.id()).build();
-    return cluster.versions(stub -> stub.listVersions(request));
+    return ofAnyEdition(
+        id ->
+            cluster.versions(
+                stub ->
+                    stub.listVersions(ListVersionsRequest.newBuilder().setModelId(id).build())));
+  }
+
+  /** Asks with the id of an edition that is still there: each goes with its last version. */
+  private <T> T ofAnyEdition(LongFunction<T> call) {
+    try {
+      return call.apply(anyEdition);
+    } catch (TensorholdException gone) {
+      if (!gone.is(Reason.MODEL_UNKNOWN) || model.loading()) {
+        throw gone;
+      }
+      Model named;
+      try {
+        named = ModelHandle.describe(cluster, model.name(), false).model();
+      } catch (TensorholdException unknown) {
+        throw gone;
+      }
+      long first = model.model().getFirstEdition();
+      if (named.getFirstEdition() != (first == 0 ? model.id() : first)) {
+        throw gone;
+      }
+      anyEdition = named.getId();
+      return call.apply(named.getId());
+    }
   }
 
   /**
@@ -103,13 +133,10 @@ public final class ModelVersions {
   }
 
   private Version changeTag(String version, String tag) {
-    TagVersionRequest request =
-        TagVersionRequest.newBuilder()
-            .setModelId(model.id())
-            .setTag(tag)
-            .setVersion(version)
-            .build();
-    return cluster.versions(stub -> stub.tagVersion(request));
+    TagVersionRequest.Builder request =
+        TagVersionRequest.newBuilder().setTag(tag).setVersion(version);
+    return ofAnyEdition(
+        id -> cluster.versions(stub -> stub.tagVersion(request.setModelId(id).build())));
   }
 
   /** The tags, by name, and the versions that they point to. */
@@ -147,17 +174,20 @@ public final class ModelVersions {
 
   /** Waits for versions after a given one, or for another one that has a tag if that is not "". */
   List<Version> await(String tag, @Nullable Version after, Duration patience) {
-    ListVersionsRequest request =
+    ListVersionsRequest.Builder request =
         ListVersionsRequest.newBuilder()
-            .setModelId(model.id())
             .setAfter(after == null ? 0 : after.getId())
             .setTag(tag)
-            .setWait(true)
-            .build();
+            .setWait(true);
     long end = System.nanoTime() + patience.toNanos();
     List<Version> sealed;
     do {
-      sealed = cluster.awaitVersions(stub -> stub.listVersions(request)).getVersionsList();
+      sealed =
+          ofAnyEdition(
+                  id ->
+                      cluster.awaitVersions(
+                          stub -> stub.listVersions(request.setModelId(id).build())))
+              .getVersionsList();
     } while (sealed.isEmpty() && System.nanoTime() < end);
     return sealed;
   }
@@ -455,13 +485,13 @@ public final class ModelVersions {
    * @param flatten also if forks read it: they take over its blocks in the background
    */
   public void delete(String name, boolean flatten) {
-    DeleteVersionRequest request =
-        DeleteVersionRequest.newBuilder()
-            .setModelId(model.id())
-            .setName(name)
-            .setFlatten(flatten)
-            .build();
-    cluster.versions(stub -> stub.deleteVersion(request));
+    DeleteVersionRequest.Builder request =
+        DeleteVersionRequest.newBuilder().setName(name).setFlatten(flatten);
+    ofAnyEdition(
+        id -> {
+          var _ = cluster.versions(stub -> stub.deleteVersion(request.setModelId(id).build()));
+          return id;
+        });
   }
 
   /**

@@ -27,6 +27,7 @@ import io.tensorhold.server.catalog.log.CatalogModel;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.NewSession;
+import io.tensorhold.wire.BackupVersion;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 
@@ -110,7 +111,7 @@ final class CatalogCommands {
       return switch (command.getCommandCase()) {
         case FOUND -> Plan.of(reply -> members.found(command.getFound(), atIndex));
         case PUBLISH -> publish(command.getPublish(), atIndex);
-        case DELETE -> delete(command.getDelete(), logged);
+        case DELETE -> delete(command.getDelete(), atIndex, logged);
         case PAUSE_EVICTION -> pause(command.getPauseEviction());
         case FREED -> Plan.of(reply -> models.remove(command.getFreed().getModelId()));
         case JOIN_MODEL -> join(command.getJoinModel(), command.getNewSession(), atIndex, logged);
@@ -229,6 +230,9 @@ final class CatalogCommands {
           if (existing != null) {
             editions.delete(existing);
           }
+          if (named != null) {
+            models.put(named.frozen(true, atIndex));
+          }
           lastModel = id;
           lastParameter = firstParameter + spec.getParametersCount() - 1;
           models.put(model);
@@ -251,6 +255,7 @@ final class CatalogCommands {
       throw new Refusal(
           Reason.REQUEST_INVALID, "edition_of needs loading, and models without tables");
     }
+    editions.requireNoWorkers(named);
     return named;
   }
 
@@ -322,7 +327,7 @@ final class CatalogCommands {
         });
   }
 
-  private Plan delete(DeleteModelRequest request, boolean logged) {
+  private Plan delete(DeleteModelRequest request, long atIndex, boolean logged) {
     Long deleted = deletions.repeated(request.getNonce());
     if (deleted != null) {
       return Plan.of(reply -> reply.setId(deleted));
@@ -337,7 +342,12 @@ final class CatalogCommands {
       if (next == null || !next.next() || next.id() != id) {
         throw unknown(model.name(), id);
       }
-      return delete(request, List.of(next));
+      Change deletion = delete(request, List.of(next)).change();
+      return Plan.of(
+          reply -> {
+            deletion.apply(reply);
+            models.put(model.frozen(false, atIndex));
+          });
     }
     boolean another = id != 0 && id != model.id();
     if (another && (!logged || members.formatLevel() >= FormatLevel.RELEASE_0_3)) {
@@ -433,6 +443,12 @@ final class CatalogCommands {
     StoredModel model = requireVersioned(seal.getModelId(), logged);
     if (model.tables() && !logged) {
       members.requireLevel(FormatLevel.RELEASE_0_2, "versions of tables");
+    }
+    if (model.replaced() && !BackupVersion.is(seal.getName())) {
+      throw new Refusal(
+          Reason.REQUEST_INVALID,
+          "the model %s has another commit since it was opened: open it again to seal it"
+              .formatted(quote(model.name())));
     }
     if (seal.hasCommit() && !model.next()) {
       throw new Refusal(Reason.REQUEST_INVALID, "a commit is for an edition that is being loaded");

@@ -120,7 +120,8 @@ final class Editions {
     return named;
   }
 
-  private void requireNoWorkers(StoredModel model) {
+  /** Refuses to take the name from a model that is being trained. */
+  void requireNoWorkers(StoredModel model) {
     if (!workers.ranks(model.id()).isEmpty()) {
       throw new Refusal(
               Reason.RANK_TAKEN,
@@ -140,9 +141,16 @@ final class Editions {
             .toList());
   }
 
-  /** The same of a version. Later editions take over what they read there when it is deleted. */
+  /**
+   * The same of a version. Later editions, and forks of those, take over what they read there when
+   * it is deleted.
+   */
   List<StoredModel> forksOf(Version version) {
-    return others(of(version), models.forksOf(version));
+    StoredModel edition = of(version);
+    boolean uploaded = edition.stored().getEditions() > 0;
+    return others(edition, models.forksOf(version)).stream()
+        .filter(fork -> !uploaded || fork.base().getVersion() == version.getId())
+        .toList();
   }
 
   private static List<StoredModel> others(StoredModel model, Collection<StoredModel> forks) {

@@ -117,6 +117,7 @@ public final class StoredModel {
 
   private static boolean readOnly(CatalogModel model) {
     return model.getReplaced()
+        || model.getFrozen()
         || (model.getFirstEdition() != 0 && model.getState() != ModelState.LOADING);
   }
 
@@ -131,6 +132,7 @@ public final class StoredModel {
             .setEvictionPaused(model.getEvictionPaused())
             .setReadOnly(readOnly(model))
             .setEditions(model.getEditions())
+            .setFirstEdition(model.getFirstEdition())
             .setNonce(model.getNonce());
     return (model.hasBase() ? whole.setBase(model.getBase()) : whole).build();
   }
@@ -187,8 +189,15 @@ public final class StoredModel {
   /** The edition, READY, with or without its name. */
   StoredModel replaced(boolean replaced, long editions, long catalogIndex) {
     return new StoredModel(
-            model.toBuilder().setReplaced(replaced).setEditions(editions).build(), summary)
+            model.toBuilder().setReplaced(replaced).setEditions(editions).clearFrozen().build(),
+            summary)
         .with(ModelState.READY, catalogIndex);
+  }
+
+  /** The model while its next edition is being loaded, or after that was given up. */
+  StoredModel frozen(boolean frozen, long catalogIndex) {
+    return new StoredModel(
+        model.toBuilder().setFrozen(frozen).setCatalogIndex(catalogIndex).build(), summary);
   }
 
   StoredModel named(String name, long catalogIndex) {
@@ -233,7 +242,7 @@ public final class StoredModel {
   public static Refusal readOnlyRefusal(String name) {
     return new Refusal(
             Reason.REQUEST_INVALID,
-            "the model %s was uploaded to, and changes by commits alone: upload the new values, or push to a fork of it"
+            "the model %s is being uploaded to, or was, and changes by commits alone: upload the new values, or push to a fork of it"
                 .formatted(VisibleText.quote(name)))
         .with("model", name);
   }
