@@ -73,11 +73,12 @@ class AsyncVersions:
     def __init__(self, cluster: Cluster, model: Model) -> None:
         self._cluster = cluster
         self.model = model
-        self._any_edition = model.id
+        self._successors: dict[int, int] = {}
+        """By the id of an edition that is gone, that of another one."""
 
     async def _of_any_edition(self, method: str, request: Any, answer: Any) -> Any:
         """Asks with the id of an edition that is still there: each goes with its last version."""
-        request.model_id = self._any_edition
+        request.model_id = self._successors.get(self.model.id, self.model.id)
         try:
             return await self._cluster.catalog(method, request, answer, CALL_SECONDS)
         except TensorholdError as gone:
@@ -89,7 +90,7 @@ class AsyncVersions:
                 raise gone from None
             if named.message.first_edition != (self.model.message.first_edition or self.model.id):
                 raise
-        request.model_id = self._any_edition = named.id
+        request.model_id = self._successors[self.model.id] = named.id
         return await self._cluster.catalog(method, request, answer, CALL_SECONDS)
 
     async def seal(self, name: str) -> Version:

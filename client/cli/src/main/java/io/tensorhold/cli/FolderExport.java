@@ -12,14 +12,18 @@ import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.FileNames;
+import java.io.Closeable;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
+import java.nio.file.DirectoryStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
 import java.nio.file.StandardOpenOption;
 import java.util.ArrayList;
+import java.util.Collection;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -32,6 +36,7 @@ import java.util.stream.Stream;
 /** Writes files of a model into a folder as they came, each under its name once it is whole. */
 final class FolderExport {
   private static final int PIECE_BYTES = 8 << 20;
+  private static final String TEMPORARY = ".tensorhold-%s.tmp";
 
   /** The only hidden files that are written: others, such as .bashrc, could be run. */
   private static final Set<String> HARMLESS = Set.of(".gitattributes", ".gitignore");
@@ -54,6 +59,13 @@ final class FolderExport {
 
   /** Writes all attachments, but those that readers would take for a part of the weights. */
   void writeAttachments() throws IOException {
+    try (Batch batch = new Batch()) {
+      addAttachments(batch);
+      batch.rename();
+    }
+  }
+
+  private void addAttachments(Batch batch) throws IOException {
     boolean uploaded = model.model().getSpec().getFilesCount() > 0;
     List<String> hidden = new ArrayList<>();
     for (Map.Entry<String, Parameter> attachment : model.attachments().entrySet()) {
@@ -69,11 +81,17 @@ final class FolderExport {
           && (name.startsWith(".") || (!name.contains("/") && name.contains("safetensors")))) {
         throw notBeside(name);
       }
-      write(name, ByteString.EMPTY, List.of(attachment.getValue()), _ -> {});
+      batch.add(name, ByteString.EMPTY, List.of(attachment.getValue()), _ -> {});
     }
     if (!hidden.isEmpty()) {
       Output.error("left out: hidden files: " + String.join(", ", hidden));
     }
+  }
+
+  /** Whether a model has files as they were uploaded, which are all that it has. */
+  static boolean isUploaded(ModelHandle model) {
+    return (model.model().getSpec().getFilesCount() > 0 || model.model().getFirstEdition() != 0)
+        && (model.parameters().isEmpty() || !model.uploadedWeights().isEmpty());
   }
 
   private static boolean isHidden(String path) {
@@ -109,29 +127,59 @@ final class FolderExport {
   }
 
   /**
-   * Writes the weights in the files that they were uploaded in. As with other exports, nobody reads
-   * files of this and of an earlier one: the index goes first and comes last.
+   * Writes all files as they were uploaded. The folder stays as it is until all have been fetched.
+   *
+   * @param stale paths of files that are deleted then
    */
-  void writeUploadedWeights() throws IOException {
+  void writeUploaded(Collection<String> stale) throws IOException {
     String whole = weights + ".safetensors";
-    String index = whole + ".index.json";
-    boolean replaces = !model.uploadedWeights().isEmpty();
-    if (replaces) {
-      Files.deleteIfExists(folder.resolve(index));
+    try (Batch batch = new Batch()) {
+      addAttachments(batch);
+      for (UploadedFile file : model.uploadedWeights()) {
+        List<Parameter> tensors = file.getTensorsList().stream().map(model::parameter).toList();
+        batch.add(file.getName(), file.getHead(), tensors, progress);
+      }
+      for (String name : model.attachments().keySet().stream().sorted().toList()) {
+        if (isAsWeights(name)) { // the index is the last of them
+          batch.add(name, ByteString.EMPTY, List.of(model.attachments().get(name)), _ -> {});
+        }
+      }
+      Set<String> gone = new TreeSet<>(stale);
+      if (!model.uploadedWeights().isEmpty()) { // readers would prefer those of an earlier export
+        gone.addAll(List.of(whole, whole + ".index.json"));
+      }
+      deleteOthers(gone);
+      batch.rename();
     }
-    List<String> written = new ArrayList<>();
-    for (UploadedFile file : model.uploadedWeights()) {
-      List<Parameter> tensors = file.getTensorsList().stream().map(model::parameter).toList();
-      write(file.getName(), file.getHead(), tensors, progress);
-      written.add(file.getName());
-    }
-    for (String name : model.attachments().keySet().stream().sorted().toList()) {
-      if (isAsWeights(name)) { // the index is the last of them
-        write(name, ByteString.EMPTY, List.of(model.attachments().get(name)), _ -> {});
+  }
+
+  /** Deletes those of some files that the model has not. */
+  void deleteOthers(Collection<String> paths) throws IOException {
+    Set<String> own = files(model);
+    for (String path : paths) {
+      if (!own.contains(path)) {
+        delete(path);
       }
     }
-    if (replaces && !written.contains(whole)) {
-      Files.deleteIfExists(folder.resolve(whole));
+  }
+
+  /** Deletes a file, and folders that it leaves empty: a file may get their name. */
+  private void delete(String path) throws IOException {
+    Path file = folder.resolve(path);
+    if (FileNames.isInside(path) && Files.isRegularFile(file)) {
+      Files.delete(file);
+      while (!file.getParent().equals(folder) && file.getParent().toFile().delete()) {
+        file = file.getParent();
+      }
+    }
+  }
+
+  /** Deletes what processes that were killed have begun to write to a folder. */
+  static void deleteUnfinished(Path folder) throws IOException {
+    try (DirectoryStream<Path> left = Files.newDirectoryStream(folder, TEMPORARY.formatted("*"))) {
+      for (Path file : left) {
+        Files.deleteIfExists(file);
+      }
     }
   }
 
@@ -155,21 +203,26 @@ final class FolderExport {
               .map(p -> new TensorSpec(p.name(), p.dtype(), p.shape()))
               .toList();
       byte[] content = new SafetensorsFiles(Map.of(whole, tensors)).index(Map.of());
-      write(index, ByteString.copyFrom(content), List.of(), _ -> {});
+      try (Batch batch = new Batch()) {
+        batch.add(index, ByteString.copyFrom(content), List.of(), _ -> {});
+        batch.rename();
+      }
     }
   }
 
-  private void write(String name, ByteString head, List<Parameter> parts, LongConsumer told)
-      throws IOException {
-    if (!FileNames.isInside(name)
-        || (!head.isEmpty() && !isAsWeights(name) && !name.matches("[^./][^/]*\\.safetensors"))) {
-      throw notBeside(name);
-    }
-    Path file = folder.resolve(name);
-    Files.createDirectories(file.resolveSibling("."));
-    // Not createTempFile, whose files only their owner can read, whatever the umask says.
-    Path temporary = file.resolveSibling(".%s.tmp".formatted(UUID.randomUUID()));
-    try {
+  /** Files that are written under other names first, and get theirs one right after another. */
+  private final class Batch implements Closeable {
+    private final Map<Path, Path> temporaries = new LinkedHashMap<>();
+
+    void add(String name, ByteString head, List<Parameter> parts, LongConsumer told)
+        throws IOException {
+      if (!FileNames.isInside(name)
+          || (!head.isEmpty() && !isAsWeights(name) && !name.matches("[^./][^/]*\\.safetensors"))) {
+        throw notBeside(name);
+      }
+      // Not createTempFile, whose files only their owner can read, whatever the umask says.
+      Path temporary = folder.resolve(TEMPORARY.formatted(UUID.randomUUID()));
+      temporaries.put(temporary, folder.resolve(name));
       try (FileChannel out =
           FileChannel.open(temporary, StandardOpenOption.CREATE_NEW, StandardOpenOption.WRITE)) {
         writeAll(out, head.asReadOnlyByteBuffer());
@@ -177,17 +230,28 @@ final class FolderExport {
         ByteBuffer piece = ByteBuffer.allocate((int) Math.min(PIECE_BYTES, largest));
         for (Parameter part : parts) {
           for (long at = 0; at < bytes(part); at += piece.limit()) {
-            stored.read(
-                part, at, piece.clear().limit((int) Math.min(piece.capacity(), bytes(part) - at)));
+            piece.clear().limit((int) Math.min(piece.capacity(), bytes(part) - at));
+            stored.read(part, at, piece);
             writeAll(out, piece.flip());
             told.accept(piece.limit());
           }
         }
         out.force(false);
       }
-      Files.move(temporary, file, StandardCopyOption.REPLACE_EXISTING);
-    } finally {
-      Files.deleteIfExists(temporary);
+    }
+
+    void rename() throws IOException {
+      for (Map.Entry<Path, Path> file : temporaries.entrySet()) {
+        Files.createDirectories(file.getValue().toAbsolutePath().getParent());
+        Files.move(file.getKey(), file.getValue(), StandardCopyOption.ATOMIC_MOVE);
+      }
+    }
+
+    @Override
+    public void close() throws IOException {
+      for (Path temporary : temporaries.keySet()) {
+        Files.deleteIfExists(temporary);
+      }
     }
   }
 

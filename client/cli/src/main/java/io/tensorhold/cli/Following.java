@@ -127,6 +127,8 @@ final class Following implements Closeable {
     if (next == null) {
       List<Version> sealed = next(versions, named.version(), last, patience);
       next = sealed.isEmpty() ? null : sealed.getLast();
+      Version other = next == null ? null : replaced(); // it may be set aside by now
+      next = other == null ? next : other;
     }
     if (next != null) {
       if (next.getModelId() != named.model().id()) { // an upload

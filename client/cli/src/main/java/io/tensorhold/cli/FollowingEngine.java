@@ -109,6 +109,11 @@ final class FollowingEngine implements FollowingCopy {
     private static void export(
         ModelHandle model, ModelVersions versions, Version version, Path target)
         throws IOException {
+      if (model.tensors().isEmpty()) {
+        throw new CliFailure(
+            "%s@%s has no tensors that the engine could start with: upload the weights first"
+                .formatted(model.name(), version.getName()));
+      }
       Path written = target.resolveSibling(".checkpoint");
       if (Files.exists(written)) { // left by a process that was killed
         try (Stream<Path> files = Files.walk(written)) {

@@ -4,10 +4,10 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.checkpoint.FolderLayout;
 import io.tensorhold.proto.v1.Version;
-import io.tensorhold.wire.FileNames;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.HashSet;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
@@ -64,6 +64,12 @@ final class FollowingFile implements FollowingCopy {
   public void update(Version now) throws IOException {
     whole = false;
     write(now);
+    if (Files.exists(written())
+        && model.model().getFirstEdition() == 0) { // back before all commits
+      new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
+          .deleteOthers(mayBeThere());
+      Files.delete(written());
+    }
     if (Files.isDirectory(path) && !model.tensors().isEmpty()) {
       new FolderExport(versions.reader(now.getName()), model, path, bytes -> {}).redirectIndex();
     }
@@ -75,11 +81,14 @@ final class FollowingFile implements FollowingCopy {
   private void write(Version now) throws IOException {
     Path file = Files.isDirectory(path) ? path.resolve(weights()) : path;
     ModelExporter exporter = new ModelExporter(versions.reader(now.getName()), model, bytes -> {});
-    if (!file.equals(path) && hasCommits()) {
-      writeCommit(exporter);
-      return;
-    }
     if (!file.equals(path)) {
+      FolderExport.deleteUnfinished(path);
+      // A commit never changes, and has all of its files anew. Forks of one go on by changes.
+      if (model.model().getFirstEdition() != 0
+          || (model.parameters().isEmpty() && FolderExport.isUploaded(model))) {
+        writeCommit(now);
+        return;
+      }
       exporter.writeAttachments(path);
     }
     if (replaced || !Files.exists(file)) {
@@ -92,38 +101,32 @@ final class FollowingFile implements FollowingCopy {
     tables.write(versions.reader(now.getName()), model);
   }
 
-  /** Whether the model has files as they were uploaded, or the folder has had such. */
-  private boolean hasCommits() {
-    return model.model().getSpec().getFilesCount() > 0
-        || model.model().getEditions() > 0
-        || Files.exists(written());
-  }
-
   /** Lists what this command has written to a folder, once commits can delete files. */
   private Path written() {
     return path.resolve(".tensorhold-files");
   }
 
-  /** Writes all files, and deletes those of earlier versions that this one has not. */
-  private void writeCommit(ModelExporter exporter) throws IOException {
-    Set<String> now = FolderExport.files(model);
-    Set<String> all = new TreeSet<>(now);
-    all.addAll(
-        Files.exists(written())
-            ? Files.readAllLines(written())
-            : FolderExport.files(versions.model(versions.list().getFirst())));
-    Files.write(written(), all);
-    for (String gone : all.stream().filter(one -> !now.contains(one)).toList()) {
-      Path file = path.resolve(gone);
-      if (FileNames.isInside(gone) && Files.isRegularFile(file)) {
-        Files.delete(file);
-        while (!file.getParent().equals(path) && file.getParent().toFile().delete()) {
-          file = file.getParent(); // it was empty, and may be a file's name now
+  private void writeCommit(Version now) throws IOException {
+    new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
+        .writeUploaded(mayBeThere());
+    Files.write(written(), FolderExport.files(model));
+  }
+
+  /** The files that any version may have left in the folder; they are noted before more come. */
+  private Set<String> mayBeThere() throws IOException {
+    Set<String> all = new TreeSet<>(FolderExport.files(model));
+    if (Files.exists(written())) {
+      all.addAll(Files.readAllLines(written()));
+    } else {
+      Set<Long> editions = new HashSet<>();
+      for (Version version : versions.list()) {
+        if (editions.add(version.getModelId())) {
+          all.addAll(FolderExport.files(versions.model(version)));
         }
       }
     }
-    exporter.write(path, 0);
-    Files.write(written(), now);
+    Files.write(written(), all);
+    return all;
   }
 
   @Override

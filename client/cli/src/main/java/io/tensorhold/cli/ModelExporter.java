@@ -116,25 +116,21 @@ final class ModelExporter {
     Map<String, String> metadata = new HashMap<>(model.model().getSpec().getMetadataMap());
     if (isFolder(target, shardBytes) || !model.tables().isEmpty()) {
       Files.createDirectories(target);
-      writeAttachments(target);
-      boolean uploaded = !model.uploadedWeights().isEmpty() || specs.isEmpty();
-      if (uploaded
-          && model.model().getSpec().getFilesCount() > 0
-          && shardBytes == 0
-          && renames.isEmpty()) {
-        new FolderExport(reader, model, target, progress).writeUploadedWeights();
+      if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
+        new FolderExport(reader, model, target, progress).writeUploaded(List.of());
         return;
       }
+      if (FolderExport.isUploaded(model) && specs.isEmpty()) {
+        throw noTensors();
+      }
+      writeAttachments(target);
       Map<String, String> tables = ModelTables.names(model, ending);
       ModelTables.write(reader, model, target, tables);
       metadata.putAll(tables);
-      if (specs.isEmpty() && model.model().getSpec().getFilesCount() > 0) {
-        throw noTensors();
-      }
       long most = shardBytes == 0 ? Long.MAX_VALUE : shardBytes;
       FolderLayout layout = FolderLayout.of(metadata, model.attachments().keySet());
       copy(ShardedSafetensorsWriter.create(target, most, specs, aliases, layout));
-    } else if (specs.isEmpty() && model.model().getSpec().getFilesCount() > 0) {
+    } else if (FolderExport.isUploaded(model) && specs.isEmpty()) {
       throw noTensors();
     } else if (name.endsWith(".safetensors")) {
       copy(SafetensorsWriter.create(target, specs, aliases, metadata));

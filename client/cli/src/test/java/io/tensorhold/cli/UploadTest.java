@@ -328,6 +328,36 @@ class UploadTest {
   }
 
   @Test
+  void aFolderKeepsItsCommitUntilAllOfTheNextIsFetched() throws Exception {
+    String name = created("team/staged");
+    List<String> parts = List.of("model-1.safetensors", "model-2.safetensors");
+    Map<String, byte[]> files = new TreeMap<>();
+    files.put(WEIGHTS + ".index.json", UploadedFiles.index(parts));
+    hub.commit(name, Map.of("README.md", text("card"))).json();
+    for (int seed = 1; seed <= 2; seed++) {
+      for (String part : parts) {
+        files.put(part, safetensors(new Tensor(part + ".w", "I32", 1, seed)));
+      }
+      files.put("only" + seed, text("in one commit"));
+      hub.commit(name, files, seed == 1 ? "README.md" : "only1").json();
+      files.remove("only1");
+    }
+    done("export", name + "@commit-2", folder.toString());
+    Map<String, byte[]> before = visible(folder);
+    ModelHandle model = client.model(name);
+    AtomicLong fetched = new AtomicLong();
+    ModelExporter cutOff =
+        new ModelExporter(
+            client.versions(model).reader("main"),
+            model,
+            _ -> assertThat(fetched.incrementAndGet()).as("cut off").isOne());
+    assertThatThrownBy(() -> cutOff.write(folder, 0)).hasMessageContaining("cut off");
+    assertSame("cut off", UploadedFiles.in(folder), before);
+    done("watch", name, "--out=" + folder, "--count=1");
+    assertSame("next", visible(folder), files);
+  }
+
+  @Test
   void theIndexSaysWhichPartsAreTheWeights() throws Exception {
     String name = created("team/parts");
     for (int parts = 2; parts <= 3; parts++) {
