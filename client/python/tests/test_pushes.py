@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import pytest
 from conftest import Server
+from tensorhold.v1 import data_pb2
 
 import tensorhold
 from tensorhold._calls import SocketCall
@@ -21,7 +22,6 @@ from tensorhold._loop import together
 from tensorhold._pool import Pool
 from tensorhold._push import PushStream
 from tensorhold.session import SessionCore
-from tensorhold.v1 import data_pb2
 
 MIB = 1 << 18  # elements of f32
 

@@ -35,7 +35,7 @@ from tensorhold.errors import (
     UnknownNameError,
 )
 from tensorhold.gradients import GradientCodec
-from tensorhold.model import Model, Optimizer, Parameter, Tensor
+from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor
 from tensorhold.tables import Table, TableSpec
 from tensorhold.tls import TlsFiles
 from tensorhold.versions import BlockChange, ModelCopy, TableCopy, Version, Versions
@@ -61,6 +61,7 @@ __all__ = [
     "ModelCopy",
     "Optimizer",
     "Parameter",
+    "Quorum",
     "Reason",
     "Server",
     "Session",

@@ -208,6 +208,7 @@ class Model(Mapping[str, Parameter]):
         """Its tables by name."""
         self._by_id = {one.id: one for one in all_dense.values()}
         stale = self.spec.staleness_aware_rate or self.spec.HasField("delay_compensation")
+        stale = stale or self.spec.HasField("quorum")
         self._pulled: dict[tuple[int, int], int] | None = {} if stale else None
 
     @property
@@ -236,7 +237,7 @@ class Model(Mapping[str, Parameter]):
 
     @property
     def consistency(self) -> str:
-        """asp, bsp or ssp."""
+        """asp, bsp, ssp or quorum."""
         name = types_pb2.Consistency.Name(self.spec.consistency or types_pb2.ASP)
         return name.lower()
 
@@ -300,7 +301,10 @@ class Model(Mapping[str, Parameter]):
 
     def computed_at(self, parameter_id: int, block: int) -> int | None:
         """The step of the values that a gradient is computed at now; None if it is not sent."""
-        return None if self._pulled is None else self._pulled.get((parameter_id, block), 0)
+        if self._pulled is None:
+            return None
+        never = None if self.spec.HasField("quorum") else 0  # in a round, it is then on time
+        return self._pulled.get((parameter_id, block), never)
 
     def __getitem__(self, name: str) -> Parameter:
         found = self._parameters.get(self.aliases.get(name, name))

@@ -232,7 +232,7 @@ class SessionCore:
             else:
                 async with self._turn:
                     for push in pushes:
-                        awaited = push.waits is not None and model.consistency == "bsp"
+                        awaited = push.waits is not None and model.consistency in ("bsp", "quorum")
                         await self._take_window(push.nbytes, STALL_SECONDS if awaited else None)
                         if self.closed or late or refused is not None:
                             self._give_window(push.nbytes)

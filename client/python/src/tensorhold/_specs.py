@@ -135,6 +135,39 @@ class Optimizer:
 
 
 @dataclass(frozen=True)
+class Quorum:
+    """The rounds of a model that is trained by whoever is there; see docs/training.md.
+
+    Args:
+        size: ranks that a round waits for, if so many have live workers.
+        grace: seconds for which it then waits for more.
+        weighting: of a gradient: throughput (samples² / steps), samples or equal.
+        drop_late: leave out gradients that missed their round, instead of lowering their weight.
+        merge: mean, or direction: for each block the mean norm times the mean direction.
+    """
+
+    size: int
+    grace: float = 0
+    weighting: str = "throughput"
+    drop_late: bool = False
+    merge: str = "mean"
+
+    def to_proto(self) -> types_pb2.QuorumSpec:
+        if self.size < 1 or not 0 <= self.grace <= 86_400:
+            raise error(
+                "REQUEST_INVALID",
+                f"quorum: size={self.size} allowed=from 1, grace={self.grace} allowed=0..86400",
+            )
+        return types_pb2.QuorumSpec(
+            size=self.size,
+            grace_ms=round(1000 * self.grace),
+            weighting=enum_of(types_pb2.QuorumSpec.Weighting, "weighting", self.weighting),
+            drop_late=self.drop_late,
+            merge=enum_of(types_pb2.QuorumSpec.Merge, "merge", self.merge),
+        )
+
+
+@dataclass(frozen=True)
 class Tensor:
     """The specification of a dense parameter.
 
@@ -265,6 +298,6 @@ def enum_of(kind: Any, what: str, name: str) -> Any:
         return 0
     names = kind.keys()
     if name.upper() not in names:
-        allowed = ", ".join(names[1:]).lower()
+        allowed = ", ".join(one for one in names if not one.endswith("UNSPECIFIED")).lower()
         raise error("REQUEST_INVALID", f'{what}: value="{name}" allowed={allowed}')
     return kind.Value(name.upper())

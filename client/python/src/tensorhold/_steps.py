@@ -71,6 +71,7 @@ class StepCore:
         encoder: of the worker's gradients.
         targets: arrays for the updated values; None: they are not sent.
         hyper: hyper-parameters of the step; None: those of the model.
+        work: steps and samples that its gradients stand for; 0: the default.
     """
 
     def __init__(
@@ -82,6 +83,7 @@ class StepCore:
         number: int,
         targets: Mapping[str, Array] | None,
         hyper: Hyper | None = None,
+        work: tuple[int, int] = (0, 0),
     ) -> None:
         self.number = number
         self._session, self._plan, self._encoder = session, plan, encoder
@@ -114,6 +116,8 @@ class StepCore:
             rank=joined.rank,
             catalog_index=max(model.catalog_index, joined.catalog_index),
             hyper=hyper_groups(model, hyper),
+            work_steps=work[0],
+            work_samples=work[1],
         )
         self._waits = StepWaits(session.cluster, model.id, model.name, joined.rank)
         self._updated: Updated | None = None

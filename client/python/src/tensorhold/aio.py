@@ -30,7 +30,7 @@ from tensorhold._specs import enum_of, parameter_specs
 from tensorhold._tensors import pull_slice, pull_tensors, updated_arrays
 from tensorhold._token import Token
 from tensorhold.errors import TensorholdError, error
-from tensorhold.model import Model, Optimizer, Parameter, Tensor, codec_of
+from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor, codec_of
 from tensorhold.session import SessionCore, WorkerCore, this_process
 from tensorhold.tables import Table, TableSpec
 from tensorhold.tls import TlsFiles
@@ -135,6 +135,7 @@ class AsyncClient:
         metadata: Mapping[str, str] | None = None,
         aliases: Mapping[str, str] | None = None,
         loading: bool = False,
+        quorum: Quorum | int | None = None,
     ) -> Model:
         """Creates a model; see `tensorhold.Client.create_model`."""
         arrays = {key: value for key, value in parameters.items() if isinstance(value, np.ndarray)}
@@ -151,6 +152,11 @@ class AsyncClient:
             allow_nonfinite=allow_nonfinite,
             metadata=dict(metadata or {}),
         )
+        if quorum is not None:
+            rounds = quorum if isinstance(quorum, Quorum) else Quorum(quorum)
+            spec.quorum.CopyFrom(rounds.to_proto())
+            if spec.consistency == types_pb2.ASP:
+                spec.consistency = types_pb2.QUORUM
         if delay_compensation or delay_steps:
             spec.delay_compensation.steps = delay_steps
             setattr(spec.delay_compensation, "lambda", delay_compensation)  # a keyword of Python

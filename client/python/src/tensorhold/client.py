@@ -14,7 +14,7 @@ from tensorhold._blocking import Session
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread
 from tensorhold.gradients import GradientCodec
-from tensorhold.model import Model, Optimizer, Parameter, Tensor
+from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor
 from tensorhold.tables import Table, TableSpec
 from tensorhold.tls import TlsFiles
 from tensorhold.v1 import catalog_pb2, cluster_pb2, rows_pb2
@@ -145,6 +145,7 @@ class Client(Closing):
         metadata: Mapping[str, str] | None = None,
         aliases: Mapping[str, str] | None = None,
         loading: bool = False,
+        quorum: Quorum | int | None = None,
     ) -> Model:
         """Creates a model.
 
@@ -152,7 +153,7 @@ class Client(Closing):
             parameters: by name a Tensor, a TableSpec, a shape (f32), or an array, whose values are
                 pushed before anyone sees the model. All other tensors are zeros.
             optimizer: what makes a step of a gradient; a kind or an Optimizer.
-            consistency: asp, bsp or ssp; docs/training.md compares them.
+            consistency: asp, bsp, ssp or quorum; docs/training.md compares them.
             workers: ranks; 0: as many as join (not bsp).
             staleness: ssp: steps that a worker may be ahead of the slowest.
             on_straggler: wait, proceed or fail, after straggler_timeout seconds (0: 30); bsp and
@@ -164,6 +165,8 @@ class Client(Closing):
             durability: logged (every push is a log entry) or checkpointed.
             aliases: other names of parameters: for each the name of the parameter that it is.
             loading: hidden until `publish`.
+            quorum: a Quorum, or its size; the consistency then is quorum. A round that does not
+                reach it closes after straggler_timeout seconds.
         """
         return self._loop.run(
             self.core.create_model(
@@ -183,6 +186,7 @@ class Client(Closing):
                 metadata=metadata,
                 aliases=aliases,
                 loading=loading,
+                quorum=quorum,
             )
         )
 

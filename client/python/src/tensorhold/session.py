@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import operator
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
@@ -62,6 +63,7 @@ class WorkerCore:
         """The step that got no answer, which `retry` sends again."""
         self.closed = False
         self.reports: deque[training_pb2.WorkerReport] = deque(maxlen=64)
+        self._work = (0, 0)
         self._window = room
         self._request = training_pb2.JoinModelRequest(model_id=model.id)
         """The latest join request, repeated to join again."""
@@ -227,6 +229,12 @@ class WorkerCore:
         """Sets tensors of the model, whatever steps are under way."""
         await self.change(values)
 
+    def set_work(self, steps: int, samples: int) -> None:
+        """Says what the gradients of each step from now on stand for; see `Worker.set_work`."""
+        if steps < 1 or samples < 1:
+            raise error("REQUEST_INVALID", f"work: steps={steps} samples={samples} allowed=from 1")
+        self._work = (operator.index(steps), operator.index(samples))
+
     def plan(self, buckets: Sequence[Sequence[Parameter]]) -> StepPlan:
         return StepPlan(self.model, buckets, self.encoder.codec.form)
 
@@ -264,7 +272,9 @@ class WorkerCore:
         """
         number = self.last_step + 1
         self.encoder.begin()
-        step = StepCore(self.session, self.joined, plan, self.encoder, number, targets, hyper)
+        step = StepCore(
+            self.session, self.joined, plan, self.encoder, number, targets, hyper, self._work
+        )
         if is_two_phase(self.model):  # the second phase names pushes of the first
             self.session.numbers.keep()
         self._begun = step

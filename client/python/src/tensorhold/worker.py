@@ -124,6 +124,18 @@ class Worker(Closing):
         """Gradients from now on are sent so: a GradientCodec, or the name of a codec."""
         self.core.encoder.use(GradientCodec(codec) if isinstance(codec, str) else codec)
 
+    def set_work(self, steps: int, samples: int) -> None:
+        """Says how much work the gradients of each step from now on stand for.
+
+        A quorum model makes their weight of it; other models do not read it. At first it is one
+        step of one sample. DiLoCo sets it by itself.
+
+        Args:
+            steps: of this worker's own, such as batches whose gradients are accumulated; from 1.
+            samples: or tokens in all of them; from 1.
+        """
+        self.core.set_work(steps, samples)
+
     def step(
         self,
         gradients: Mapping[str, Any],

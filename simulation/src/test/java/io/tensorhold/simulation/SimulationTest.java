@@ -28,6 +28,17 @@ class SimulationTest {
   }
 
   @Test
+  void roundsOfAQuorumAreThoseOfTheReference() {
+    String before = System.getProperty(JOBS, "");
+    System.setProperty(JOBS, "quorum");
+    try {
+      promisesHoldWhateverTheOrderOfEvents();
+    } finally {
+      System.setProperty(JOBS, before);
+    }
+  }
+
+  @Test
   void aSeedGivesTheSameHistoryAgain() {
     String before = System.getProperty(JOBS, "");
     for (String jobs : List.of("", "-any-", "restored")) {

@@ -99,6 +99,11 @@ final class DescribeCommand implements Callable<Integer> {
                   optimizer.getKind(), Optimizer.of(optimizer.getKind(), optimizer.getHyperMap()))
               .with(stateCodec(optimizer))
               .withPastWeights(spec.getDelayCompensation().getSteps());
+      if (spec.hasQuorum()) { // the open round is one more slot, of f32
+        int slots = planned.slots() + 1;
+        double slotBytes = (planned.bytesPerElement() + Float.BYTES) / slots;
+        planned = new PlanRequest.Optimizer(planned.kind(), slots, slotBytes, 0);
+      }
     }
     return Plan.of(
         entries,
@@ -118,6 +123,9 @@ final class DescribeCommand implements Callable<Integer> {
     document.put("state", model.model().getState().name());
     document.put("durability", spec.getDurability().name());
     document.put("consistency", spec.getConsistency().name());
+    if (spec.hasQuorum()) {
+      document.put("quorum", QuorumOptions.document(spec.getQuorum()));
+    }
     document.put("staleness_aware_rate", spec.getStalenessAwareRate());
     document.put("delay_compensation", spec.getDelayCompensation().getLambda());
     document.put("delay_steps", spec.getDelayCompensation().getSteps());
@@ -223,7 +231,7 @@ final class DescribeCommand implements Callable<Integer> {
                 .formatted(
                     spec.getDelayCompensation().getLambda(), spec.getDelayCompensation().getSteps())
             : "";
-    return spec.getConsistency() + rate + delay;
+    return spec.getConsistency() + QuorumOptions.text(spec) + rate + delay;
   }
 
   private static String text(OptimizerSpec spec) {

@@ -111,8 +111,10 @@ final class LoadCommand implements Callable<Integer> {
   @Option(names = "--durability", description = "logged (default) or checkpointed.")
   private Durability durability = Durability.LOGGED;
 
-  @Option(names = "--consistency", description = "asp (default), bsp or ssp.")
+  @Option(names = "--consistency", description = "asp (default), bsp, ssp or quorum.")
   private Consistency consistency = Consistency.ASP;
+
+  @Mixin private QuorumOptions quorum = new QuorumOptions();
 
   @Option(names = "--workers", description = "Ranks; bsp needs them, others: 0, as many as join.")
   private int workers;
@@ -282,6 +284,7 @@ final class LoadCommand implements Callable<Integer> {
     spec.setDurability(durability).setConsistency(consistency).setWorkers(workers);
     spec.setStaleness(staleness).setOnStraggler(onStraggler);
     spec.setStragglerTimeoutMs(stragglerTimeout);
+    quorum.addTo(spec);
     spec.setStalenessAwareRate(stalenessAwareRate);
     if (delayCompensation != null) {
       spec.getDelayCompensationBuilder().setLambda(delayCompensation).setSteps(delaySteps);

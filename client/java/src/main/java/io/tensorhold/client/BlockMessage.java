@@ -146,6 +146,8 @@ final class BlockMessage extends PushMessage {
             .setStep(step.step())
             .setRank(step.rank())
             .addAllHyper(step.hyper())
+            .setWorkSteps(step.work().steps())
+            .setWorkSamples(step.work().samples())
             .setPosition(position())
             .setPart(part)
             .setParts(parts)

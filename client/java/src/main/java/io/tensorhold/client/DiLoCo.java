@@ -18,14 +18,18 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>The parameters are split into F fragments. After every H / F inner steps the worker pushes the
  * next fragment's pseudo-gradient as a step: its values when they were last received minus its
- * values now. So each fragment is sent every H inner steps. The model is BSP, and its optimizer is
- * the outer one: sgd with momentum 0.9, nesterov and lr 0.7 in the paper. The new values are
- * applied {@code overlap} inner steps later, plus the worker's own changes since the push, so inner
- * steps wait for the network only if an answer takes longer. (The paper blends the two instead.)
+ * values now. So each fragment is sent every H inner steps. The model is BSP or QUORUM, and its
+ * optimizer is the outer one: sgd with momentum 0.9, nesterov and lr 0.7 in the paper. The new
+ * values are applied {@code overlap} inner steps later, plus the worker's own changes since the
+ * push, so inner steps wait for the network only if an answer takes longer. (The paper blends the
+ * two instead.)
  *
  * <p>All workers use the same H, F and overlap. A worker that joins again begins with the fragment
  * that is due. {@link Session#encodeGradients} sets the codec of pseudo-gradients: q4_0 with error
  * feedback works well.
+ *
+ * <p>A QUORUM model weights a pseudo-gradient by the inner steps and samples that are in it, and
+ * goes on without workers that are slow or gone.
  *
  * <pre>{@code
  * DiLoCo outer = new DiLoCo(worker, fragments, values, 100, 5);
@@ -45,7 +49,13 @@ public final class DiLoCo {
   private final Map<Parameter, float[]> received = new HashMap<>();
   private final int interval;
   private final int overlap;
+
+  /** By fragment, the inner steps and the samples so far when it was last sent. */
+  private final long[] sentSteps;
+
+  private final long[] sentSamples;
   private long innerSteps;
+  private long samples;
   private long outerSteps;
   private @Nullable Sent sent;
 
@@ -57,7 +67,8 @@ public final class DiLoCo {
       CompletableFuture<PushResult> answer) {}
 
   /**
-   * Begins with values that were just pulled.
+   * Begins with values that were just pulled. Rounds of a QUORUM model need to know their age: if
+   * they were not pulled through {@link Worker#model}, they are pulled again.
    *
    * @param fragments parameters that are sent together; H is a multiple of their number
    * @param values of all parameters of all fragments, which the inner steps change
@@ -86,10 +97,23 @@ public final class DiLoCo {
     this.values = Map.copyOf(values);
     this.interval = innerSteps / count;
     this.overlap = overlap;
+    this.sentSteps = new long[count];
+    this.sentSamples = new long[count];
     this.outerSteps = worker.lastStep();
+    ModelHandle model = worker.model();
+    if (model.hasRounds() && count > 1) {
+      // Ranks count their own steps. Workers that wait at different fragments would never meet.
+      long due = worker.training().dueStep(model.id());
+      outerSteps += Math.floorMod(due - 1 - outerSteps, count);
+    }
     for (List<Parameter> fragment : fragments) {
       for (Parameter parameter : fragment) {
-        received.put(parameter, valuesOf(parameter).clone());
+        float[] own = valuesOf(parameter);
+        if (model.hasRounds() && !model.hasPulled(parameter)) {
+          float[] pulled = worker.reader().pullFloats(model.parameter(parameter.id()));
+          System.arraycopy(pulled, 0, own, 0, own.length);
+        }
+        received.put(parameter, own.clone());
       }
     }
   }
@@ -111,16 +135,33 @@ public final class DiLoCo {
    * @throws TensorholdException why an outer step failed, as {@link Worker#step} says
    */
   public void afterInnerStep() {
+    afterInnerStep(1);
+  }
+
+  /**
+   * The same for workers whose batches differ.
+   *
+   * @param stepSamples or tokens of this inner step, from 1: the weight in rounds of a QUORUM model
+   *     is made of them
+   */
+  public void afterInnerStep(long stepSamples) {
+    if (stepSamples < 1) {
+      throw new IllegalArgumentException("samples: value=%d allowed=from 1".formatted(stepSamples));
+    }
+    samples += stepSamples;
     innerSteps++;
     if (innerSteps % interval == 0) {
-      var _ = send();
+      var _ = send(true);
     }
     if (sent != null && innerSteps % interval == overlap) {
       takeOver(sent);
     }
   }
 
-  /** Outer steps of this worker's rank so far, including those of earlier runs. */
+  /**
+   * Outer steps of this worker's rank so far, including those of earlier runs, and of a QUORUM
+   * model those that it left out to begin with the fragment that was due.
+   */
   public long outerSteps() {
     return outerSteps;
   }
@@ -133,6 +174,9 @@ public final class DiLoCo {
    * inner steps take part in the outer steps of the others until then, and count as unchanged. So
    * all make the same number of outer steps.
    *
+   * <p>With a QUORUM model it sends each fragment once, and the others go on. Close the worker
+   * then: rounds count on it as long as it is live.
+   *
    * @throws TensorholdException why an outer step failed, as {@link Worker#step} says
    */
   public void finish() {
@@ -140,11 +184,17 @@ public final class DiLoCo {
       takeOver(sent);
     }
     int count = fragments.size();
+    if (worker.model().hasRounds()) {
+      for (int i = 0; i < count; i++) {
+        takeOver(send(nextFragment().stream().anyMatch(this::hasChanged)));
+      }
+      return;
+    }
     int unchanged = 0;
     for (int i = 0; unchanged < count; i++) {
       List<Parameter> fragment = nextFragment();
       if (i < count && fragment.stream().anyMatch(this::hasChanged)) {
-        takeOver(send());
+        takeOver(send(true));
         unchanged = 0;
       } else {
         unchanged = takePart(fragment) ? 0 : unchanged + 1;
@@ -204,9 +254,10 @@ public final class DiLoCo {
     return steps.get();
   }
 
-  private Sent send() {
+  /** Sends the next fragment; unless it has changed, as one without gradients. */
+  private Sent send(boolean changed) {
     List<Parameter> fragment = nextFragment();
-    Map<Parameter, MemorySegment> gradients = new HashMap<>();
+    Map<Parameter, @Nullable MemorySegment> gradients = new HashMap<>();
     Map<Parameter, MemorySegment> targets = new HashMap<>();
     Map<Parameter, float[]> then = new HashMap<>();
     Map<Parameter, float[]> updated = new HashMap<>();
@@ -220,9 +271,14 @@ public final class DiLoCo {
       float[] target = new float[now.length];
       then.put(parameter, now);
       updated.put(parameter, target);
-      gradients.put(parameter, MemorySegment.ofArray(gradient));
+      gradients.put(parameter, changed ? MemorySegment.ofArray(gradient) : null);
       targets.put(parameter, MemorySegment.ofArray(target));
     }
+    int index = (int) (outerSteps % fragments.size());
+    worker.setWork(
+        Math.max(1, innerSteps - sentSteps[index]), Math.max(1, samples - sentSamples[index]));
+    sentSteps[index] = innerSteps;
+    sentSamples[index] = samples;
     outerSteps++;
     Sent now =
         new Sent(fragment, then, updated, worker.stepAndPull(outerSteps, gradients, targets));

@@ -23,14 +23,15 @@ import java.util.SortedSet;
 import java.util.TreeSet;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
 
 /**
  * A model's description, as the catalog had it when the handle was made.
  *
- * <p>For models that correct for stale gradients it also records the step of the values that were
- * last pulled through it: gradients count as computed at those. So each worker needs a handle of
- * its own.
+ * <p>For models that correct for stale gradients or have a quorum, it also records the step of the
+ * values that were last pulled through it: gradients count as computed at those. So each worker
+ * needs a handle of its own.
  */
 public final class ModelHandle {
   private final Model model;
@@ -54,7 +55,9 @@ public final class ModelHandle {
   ModelHandle(Model model) {
     this.model = model;
     this.pulledSteps =
-        model.getSpec().getStalenessAwareRate() || model.getSpec().hasDelayCompensation()
+        model.getSpec().getStalenessAwareRate()
+                || model.getSpec().hasDelayCompensation()
+                || model.getSpec().hasQuorum()
             ? new ConcurrentHashMap<>()
             : null;
     for (ParameterSpec spec : model.getSpec().getParametersList()) {
@@ -141,12 +144,31 @@ public final class ModelHandle {
     }
   }
 
-  /** Sets the step that the gradient of a block was computed at: 0 if it was never pulled. */
+  /**
+   * Sets the step that the gradient of a block was computed at. If it was never pulled that is 0;
+   * for rounds it is left out, and the gradient is on time.
+   */
   void setComputedAt(BlockHeader.Builder block) {
     if (pulledSteps != null) {
       BlockKey key = new BlockKey(block.getParameterId(), block.getBlock());
-      block.setStep(pulledSteps.getOrDefault(key, 0L));
+      Long step = pulledSteps.get(key);
+      if (step != null || !hasRounds()) {
+        block.setStep(step == null ? 0 : step);
+      }
     }
+  }
+
+  /** Whether it has recorded a pull of every block of a tensor. */
+  boolean hasPulled(Parameter tensor) {
+    Map<BlockKey, Long> steps = pulledSteps;
+    return steps != null
+        && IntStream.range(0, tensor.blocks())
+            .allMatch(block -> steps.containsKey(new BlockKey(tensor.id(), block)));
+  }
+
+  /** Whether its consistency is QUORUM. */
+  boolean hasRounds() {
+    return model.getSpec().hasQuorum();
   }
 
   /** Its name. */
@@ -172,7 +194,7 @@ public final class ModelHandle {
   /** Whether the acknowledgement of a step waits for other ranks. */
   boolean synchronous() {
     Consistency consistency = model.getSpec().getConsistency();
-    return consistency == Consistency.BSP || consistency == Consistency.SSP;
+    return consistency == Consistency.BSP || consistency == Consistency.SSP || hasRounds();
   }
 
   /** The shards of a cluster that have a block of it, or may have a row. */

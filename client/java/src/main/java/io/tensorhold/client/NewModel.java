@@ -7,6 +7,7 @@ import io.tensorhold.numerics.Shape;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
+import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 
@@ -90,6 +91,20 @@ public final class NewModel {
   /** Makes the gradients of all ranks one step (BSP); by default each is a step (ASP). */
   public NewModel bsp(int workers) {
     spec.setConsistency(Consistency.BSP).setWorkers(workers);
+    return this;
+  }
+
+  /**
+   * Makes a step of the gradients of whoever is there (QUORUM), of any number of workers.
+   *
+   * @param size ranks that a round waits for, if so many have live workers
+   * @param grace for which it then waits for more
+   */
+  public NewModel quorum(int size, Duration grace) {
+    spec.setConsistency(Consistency.QUORUM)
+        .getQuorumBuilder()
+        .setSize(size)
+        .setGraceMs(Math.toIntExact(grace.toMillis()));
     return this;
   }
 

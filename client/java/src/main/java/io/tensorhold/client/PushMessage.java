@@ -31,6 +31,7 @@ abstract class PushMessage {
    * @param hyper hyper-parameters of the step; empty: those of the model
    * @param waits of a worker whose steps wait for other ranks; null: they do not
    * @param attempt at a step that waits for all ranks (BSP); null: it does not
+   * @param work that its gradients stand for
    */
   record Step(
       long step,
@@ -39,18 +40,24 @@ abstract class PushMessage {
       @Nullable Consumer<Frame<PushPullHeader>> updated,
       List<HyperGroup> hyper,
       @Nullable StepWaits waits,
-      StepProgress.@Nullable Attempt attempt) {
+      StepProgress.@Nullable Attempt attempt,
+      Work work) {
     static final Step NONE = new Step(0, 0, null);
 
     /** A step that no worker makes. */
     Step(long step, int rank, @Nullable Consumer<Frame<PushPullHeader>> updated) {
-      this(step, rank, 0, updated, List.of(), null, null);
+      this(step, rank, 0, updated, List.of(), null, null, Work.NOT_SAID);
     }
 
     /** The lowest step that its worker still takes part in; 0: not known. */
     long open() {
       return attempt == null ? 0 : attempt.lowest();
     }
+  }
+
+  /** Steps and samples of a worker, from which a QUORUM model makes a weight; 0: the default. */
+  record Work(long steps, long samples) {
+    static final Work NOT_SAID = new Work(0, 0);
   }
 
   final ModelHandle model;

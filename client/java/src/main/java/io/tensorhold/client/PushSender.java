@@ -197,7 +197,9 @@ final class PushSender {
       return message.acknowledged;
     }
     if (inFlight > 0) {
-      window.take(inFlight, message.step.attempt() != null);
+      window.take(
+          inFlight,
+          message.step.attempt() != null || (!message.ordered && message.model.hasRounds()));
     }
     PushStream stream;
     boolean taken;

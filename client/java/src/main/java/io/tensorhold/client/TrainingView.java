@@ -12,6 +12,7 @@ import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.OptionalLong;
 import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.TimeUnit;
@@ -108,6 +109,25 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
                             .toString()
                             .replaceAll("[\\[\\]]", ""))));
     return lines;
+  }
+
+  /** The step that a worker sends to meet the others: one that waits, or else the next. */
+  long dueStep(long modelId) {
+    List<ShardSteps> ofModel =
+        shards.stream().filter(shard -> shard.getModelId() == modelId).toList();
+    OptionalLong waiting =
+        ofModel.stream()
+            .flatMap(shard -> shard.getWaitsList().stream())
+            .mapToLong(StepWait::getStep)
+            .max();
+    return waiting.orElseGet(
+        () ->
+            1
+                + ofModel.stream()
+                    .flatMap(shard -> shard.getRanksList().stream())
+                    .mapToLong(steps -> steps.getLastStep())
+                    .max()
+                    .orElse(0));
   }
 
   /** Whether so many messages of a rank wait on the servers for ranks without a live session. */

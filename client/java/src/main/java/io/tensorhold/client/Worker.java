@@ -65,6 +65,7 @@ public final class Worker implements AutoCloseable {
   private volatile boolean leftStep;
 
   private volatile List<HyperGroup> hyper = List.of();
+  private volatile PushMessage.Work work = PushMessage.Work.NOT_SAID;
 
   private Worker(
       ClusterConnection cluster,
@@ -174,6 +175,11 @@ public final class Worker implements AutoCloseable {
     return lastStep;
   }
 
+  /** The live workers of the model and their steps. */
+  TrainingView training() {
+    return TrainingView.ask(cluster, cluster.map(), model.id());
+  }
+
   /** Pulls the present values of the model. */
   Reader reader() {
     return new Reader(cluster, Duration.ZERO, 0);
@@ -192,7 +198,7 @@ public final class Worker implements AutoCloseable {
       long step, StepProgress.Attempt attempt, @Nullable UpdatedValues updated) {
     boolean bsp = model.model().getSpec().getConsistency() == Consistency.BSP;
     return new PushMessage.Step(
-        step, rank(), joined.getCatalogIndex(), updated, hyper, waits, bsp ? attempt : null);
+        step, rank(), joined.getCatalogIndex(), updated, hyper, waits, bsp ? attempt : null, work);
   }
 
   /**
@@ -206,6 +212,22 @@ public final class Worker implements AutoCloseable {
    */
   public void setHyper(Map<String, Map<String, Double>> byName) {
     hyper = NamedHyper.groups(model, byName);
+  }
+
+  /**
+   * Says how much work the gradients of each step from now on stand for, from which a QUORUM model
+   * makes their weight; other models do not read it. At first it is one step of one sample. {@link
+   * DiLoCo} sets it by itself.
+   *
+   * @param steps of this worker's own, such as batches whose gradients are accumulated; from 1
+   * @param samples or tokens in all of them; from 1
+   */
+  public void setWork(long steps, long samples) {
+    if (steps < 1 || samples < 1) {
+      throw new IllegalArgumentException(
+          "work: steps=%d samples=%d allowed=from 1".formatted(steps, samples));
+    }
+    work = new PushMessage.Work(steps, samples);
   }
 
   /**
@@ -338,7 +360,7 @@ public final class Worker implements AutoCloseable {
       return;
     }
     long deadline = cluster.deadlineNanos();
-    if (session.inFlight() > 0 && model.synchronous()) {
+    if (session.inFlight() > 0 && model.synchronous() && !model.hasRounds()) {
       cluster.execute(this::leaveStepBehind);
     }
     try {

@@ -44,7 +44,9 @@ import picocli.CommandLine.Option;
       "diloco, which is bsp with H local steps of Adam, q4_0 on the wire and outer Nesterov.",
       "With --weights: f32; each narrower codec that weights are stored in, and the same with",
       "-stochastic; f32-state-float8 and bf16-stochastic-state-float8. All are bsp, and the",
-      "learning rate falls to 0."
+      "learning rate falls to 0.",
+      "With --churn: bsp, diloco, diloco_proceed (late ranks are left out after 400 ms) and",
+      "quorum (2 of 4, grace 400 ms), each for 120 s in steps of 100 ms."
     })
 public final class CompareCommand implements Callable<Integer> {
   private static final int CURVE_POINTS = 100;
@@ -65,6 +67,13 @@ public final class CompareCommand implements Callable<Integer> {
       names = "--weights",
       description = "Compare codecs of the stored weights and of Adam's state.")
   private boolean weights;
+
+  @Option(
+      names = "--churn",
+      description =
+          "Compare loss over time and goodput. slow: one worker is 5 times slower, and two are"
+              + " killed; kills: one is killed every 30 s. They come back after 20 s.")
+  private Churn.@Nullable Fate churn;
 
   @Option(
       names = "--steps",
@@ -101,18 +110,18 @@ public final class CompareCommand implements Callable<Integer> {
   public Integer call() throws Exception {
     List<ComparedRun> all =
         weights ? ComparedRun.ofWeights(steps) : ComparedRun.ofGradients(top, innerSteps, steps);
-    List<String> names = runs == null ? all.stream().map(ComparedRun::name).toList() : runs;
+    List<String> known = churn == null ? all.stream().map(ComparedRun::name).toList() : Churn.RUNS;
+    List<String> names = runs == null ? known : runs;
     for (String name : names) {
-      if (all.stream().noneMatch(run -> run.name().equals(name))) {
+      if (!known.contains(name)) {
         throw new IllegalArgumentException(
-            "unknown run: value=\"%s\" known=%s"
-                .formatted(name, all.stream().map(ComparedRun::name).toList()));
+            "unknown run: value=\"%s\" known=%s".formatted(name, known));
       }
     }
     covariances(MiniLm.wordEmbeddings());
     double optimum = Autoencoder.optimum(covariance);
     Map<String, Object> report = new LinkedHashMap<>();
-    report.put("steps", steps);
+    report.put(churn == null ? "steps" : "churn", churn == null ? steps : churn);
     report.put("workers", DemoTraining.WORKERS);
     if (!weights) {
       report.put("inner_steps", innerSteps);
@@ -128,29 +137,47 @@ public final class CompareCommand implements Callable<Integer> {
         processes.startServers(1, "--memory.budget=128MiB");
         cluster = processes.servers();
       }
-      System.out.printf(
-          Locale.ROOT,
-          "%d steps × %d workers; PCA optimum %.6f%n%-28s %14s %8s %14s %10s %9s %8s%n",
-          steps,
-          DemoTraining.WORKERS,
-          optimum,
-          "run",
-          "pushed bytes",
-          "of f32",
-          "pulled bytes",
-          "loss",
-          "over PCA",
-          "seconds");
-      for (ComparedRun run : all) {
-        if (names.contains(run.name())) {
-          figures.add(run(run, cluster, optimum));
-        }
+      if (churn == null) {
+        figures.addAll(runAll(all, names, cluster, optimum));
+      } else {
+        Churn.Job job =
+            new Churn.Job(shares, new Autoencoder(covariance), optimum, innerSteps, overlap);
+        Churn timed = new Churn(job, churn, options(cluster));
+        names.forEach(name -> figures.add(timed.run(name)));
       }
     }
     if (json != null) {
       new ObjectMapper().writerWithDefaultPrettyPrinter().writeValue(json.toFile(), report);
     }
     return 0;
+  }
+
+  private List<Object> runAll(
+      List<ComparedRun> all, List<String> names, String cluster, double optimum) {
+    List<Object> figures = new ArrayList<>();
+    System.out.printf(
+        Locale.ROOT,
+        "%d steps × %d workers; PCA optimum %.6f%n%-28s %14s %8s %14s %10s %9s %8s%n",
+        steps,
+        DemoTraining.WORKERS,
+        optimum,
+        "run",
+        "pushed bytes",
+        "of f32",
+        "pulled bytes",
+        "loss",
+        "over PCA",
+        "seconds");
+    for (ComparedRun run : all) {
+      if (names.contains(run.name())) {
+        figures.add(run(run, cluster, optimum));
+      }
+    }
+    return figures;
+  }
+
+  private static ClientOptions options(String cluster) {
+    return new ClientOptions(List.of(cluster.split(",", -1))).withDeadline(Duration.ofSeconds(60));
   }
 
   private void covariances(float[] rows) {
@@ -166,8 +193,7 @@ public final class CompareCommand implements Callable<Integer> {
   }
 
   private Map<String, Object> run(ComparedRun run, String cluster, double optimum) {
-    ClientOptions options =
-        new ClientOptions(List.of(cluster.split(",", -1))).withDeadline(Duration.ofSeconds(60));
+    ClientOptions options = options(cluster);
     String name = "compare-%s-%d".formatted(run.name(), ProcessHandle.current().pid());
     try (TensorholdClient client = TensorholdClient.connect(options)) {
       ModelHandle model =

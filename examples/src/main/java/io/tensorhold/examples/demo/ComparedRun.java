@@ -114,6 +114,16 @@ record ComparedRun(
     return new ComparedRun(name, consistency, staleness, rate, GradientCodec.F32, 0, Stored.PLAIN);
   }
 
+  /** DiLoCo's, as in its paper. */
+  static OptimizerSpec outerOptimizer() {
+    return OptimizerSpec.newBuilder()
+        .setKind("sgd")
+        .putHyper("lr", 0.7)
+        .putHyper("momentum", 0.9)
+        .putHyper("nesterov", 1)
+        .build();
+  }
+
   /** All of the model but its name and its tensors. */
   ModelSpec.Builder spec() {
     ModelSpec.Builder spec =
@@ -125,15 +135,10 @@ record ComparedRun(
     if (rate.stale() == Stale.COMPENSATED) {
       spec.getDelayCompensationBuilder().setLambda(LAMBDA);
     }
-    OptimizerSpec.Builder optimizer = spec.getOptimizerBuilder();
     if (innerSteps > 0) {
-      optimizer
-          .setKind("sgd")
-          .putHyper("lr", 0.7)
-          .putHyper("momentum", 0.9)
-          .putHyper("nesterov", 1);
-      return spec;
+      return spec.setOptimizer(outerOptimizer());
     }
+    OptimizerSpec.Builder optimizer = spec.getOptimizerBuilder();
     optimizer
         .setKind("adam")
         .putHyper("lr", rate.start())

@@ -96,7 +96,7 @@ final class ComparedWorker {
   }
 
   /** The worker's own optimizer, by the kernels that the server has. */
-  private static final class InnerAdam {
+  static final class InnerAdam {
     private static final UpdateRule RULE =
         new UpdateRule(
             Optimizer.of("adam", Map.of("lr", ComparedRun.LEARNING_RATE)),

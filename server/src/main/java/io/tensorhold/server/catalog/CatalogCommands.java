@@ -202,6 +202,9 @@ final class CatalogCommands {
       FirstRelease.unknown(numbered)
           .ifPresent(what -> members.requireLevel(FormatLevel.RELEASE_0_2, what));
     }
+    if (spec.hasQuorum()) {
+      members.requireLevel(FormatLevel.ROUNDS, "the consistency QUORUM");
+    }
     StoredModel model = StoredModel.of(made, numbered);
     synchronized (lock) {
       models.owned().require(access.limits(owner), model, existing);

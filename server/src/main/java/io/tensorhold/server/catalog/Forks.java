@@ -172,6 +172,13 @@ final class Forks {
   }
 
   private void requireSameOptimizer(ParameterSpec.Builder parameter, ParameterSpec parent) {
+    if (!QuorumCheck.sameRounds(fork, model)) {
+      throw new Refusal(
+              Reason.OPTIMIZER_INVALID,
+              "the open rounds of a QUORUM model are part of its optimizer state, and the base %s has another consistency or merge: take the weights only, or leave both as they are"
+                  .formatted(quote(model.getName())))
+          .with("base", model.getName());
+    }
     if (!fork.getOptimizer().equals(model.getOptimizer())
         || !parameter.getOptimizer().equals(parent.getOptimizer())) {
       throw new Refusal(

@@ -27,8 +27,11 @@ public final class FormatLevel {
    */
   public static final int RELEASE_0_3 = 3;
 
+  /** All servers know QUORUM models: the rounds in their blocks, records and log entries. */
+  public static final int ROUNDS = 4;
+
   /** The highest that this release knows. */
-  public static final int LATEST = RELEASE_0_3;
+  public static final int LATEST = ROUNDS;
 
   private FormatLevel() {}
 }

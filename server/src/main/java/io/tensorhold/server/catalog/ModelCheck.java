@@ -126,6 +126,11 @@ public final class ModelCheck {
     int fewest = together ? 1 : 0;
     requireInRange("workers", spec.getWorkers(), fewest, Limits.WORKERS);
     requireInRange("made_steps", spec.getMadeStepsCount(), 0, together ? 1 : Limits.WORKERS);
+    QuorumCheck.check(spec);
+    if (spec.hasQuorum()) {
+      completeTimeout(spec, complete);
+      return;
+    }
     if (!together && !stale) {
       if (spec.getStaleness() != 0
           || spec.getOnStragglerValue() != 0
@@ -145,11 +150,7 @@ public final class ModelCheck {
     if (stale || spec.getStaleness() != 0) {
       requireInRange("staleness", spec.getStaleness(), stale ? 1 : 0, stale ? Limits.STALENESS : 0);
     }
-    requireInRange(
-        "straggler_timeout_ms", spec.getStragglerTimeoutMs(), 0, Limits.STRAGGLER_MAX_MS);
-    if (spec.getStragglerTimeoutMs() == 0) {
-      complete.setStragglerTimeoutMs(Limits.STRAGGLER_DEFAULT_MS);
-    }
+    completeTimeout(spec, complete);
     switch (spec.getOnStraggler()) {
       case STRAGGLER_POLICY_UNSPECIFIED -> complete.setOnStraggler(StragglerPolicy.WAIT);
       case WAIT, PROCEED -> {}
@@ -165,7 +166,15 @@ public final class ModelCheck {
     }
   }
 
-  private static void requireInRange(String name, int value, int min, int max) {
+  private static void completeTimeout(ModelSpec spec, ModelSpec.Builder complete) {
+    requireInRange(
+        "straggler_timeout_ms", spec.getStragglerTimeoutMs(), 0, Limits.STRAGGLER_MAX_MS);
+    if (spec.getStragglerTimeoutMs() == 0) {
+      complete.setStragglerTimeoutMs(Limits.STRAGGLER_DEFAULT_MS);
+    }
+  }
+
+  static void requireInRange(String name, int value, int min, int max) {
     if (value < min || value > max) {
       throw Refusal.limit(
           name, Integer.toUnsignedLong(value), max, name + ": value=%d allowed=" + min + "..%d");
@@ -197,7 +206,9 @@ public final class ModelCheck {
     int most =
         model.hasDelayCompensation()
             ? Limits.DELAY_BLOCK_ELEMENTS
-            : dtype == DType.C128 ? Limits.BLOCK_ELEMENTS / 2 : Limits.BLOCK_ELEMENTS;
+            : dtype == DType.C128 || model.hasQuorum()
+                ? Limits.BLOCK_ELEMENTS / 2
+                : Limits.BLOCK_ELEMENTS;
     int blockElements =
         spec.getBlockElements() == 0
             ? Math.min(Blocks.DEFAULT_ELEMENTS, most)

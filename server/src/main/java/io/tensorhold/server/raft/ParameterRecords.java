@@ -6,8 +6,10 @@ import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.proto.v1.AdmissionSpec;
 import io.tensorhold.proto.v1.InitializerSpec;
 import io.tensorhold.proto.v1.Model;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.OptimizerSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.proto.v1.QuorumSpec;
 import io.tensorhold.proto.v1.TableSpec;
 import io.tensorhold.server.catalog.ModelSizes;
 import io.tensorhold.server.catalog.OptimizerCheck;
@@ -16,6 +18,7 @@ import io.tensorhold.server.catalog.TableCheck;
 import io.tensorhold.server.shard.command.Admission;
 import io.tensorhold.server.shard.command.ForkParent;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.RoundRule;
 import io.tensorhold.server.shard.command.TableSettings;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
@@ -36,10 +39,13 @@ public final class ParameterRecords {
         spec ->
             Optional.ofNullable(
                 StaleGradientCheck.rule(model.getSpec(), OptimizerCheck.rule(spec)));
+    RoundRule rounds = rounds(model.getSpec());
     for (ParameterSpec spec : model.getSpec().getParametersList()) {
       Codec codec = Codec.ofId(spec.getCodecValue());
       OptimizerSpec optimizer =
           spec.hasOptimizer() ? spec.getOptimizer() : model.getSpec().getOptimizer();
+      UpdateRule updates =
+          codec.computable() ? rules.computeIfAbsent(optimizer, rule).orElse(null) : null;
       records.put(
           spec.getId(),
           new ParameterRecord(
@@ -48,13 +54,21 @@ public final class ParameterRecords {
               codec,
               ModelSizes.elements(spec),
               spec.getBlockElements(),
-              codec.computable() ? rules.computeIfAbsent(optimizer, rule).orElse(null) : null,
+              updates,
               form(spec),
               spec.getParentsList().stream()
                   .map(p -> new ForkParent(p.getParameterId(), p.getVersion(), p.getWeightsOnly()))
-                  .toList()));
+                  .toList(),
+              updates == null ? null : rounds));
     }
     return records;
+  }
+
+  private static @Nullable RoundRule rounds(ModelSpec spec) {
+    QuorumSpec quorum = spec.getQuorum();
+    return spec.hasQuorum()
+        ? new RoundRule(quorum.getDropLate(), quorum.getMerge() == QuorumSpec.Merge.DIRECTION)
+        : null;
   }
 
   private static @Nullable TableSettings form(ParameterSpec spec) {

@@ -5,6 +5,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Tag;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
@@ -104,6 +105,14 @@ public record ClientPush(
   /** Whether it waits until other ranks have sent the same. */
   public boolean waitsForRanks() {
     return step != null && spec().getConsistency() == Consistency.BSP;
+  }
+
+  /**
+   * Whether it is added to rounds. Then {@link #done} is the answer of the log, and the
+   * acknowledgement may come later.
+   */
+  public boolean contributes() {
+    return push instanceof BlockPush blocks && blocks.contribution() != null;
   }
 
   long modelId() {

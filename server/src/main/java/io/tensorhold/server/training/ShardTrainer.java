@@ -43,6 +43,7 @@ final class ShardTrainer {
   private final BspBarrier loggedSteps;
   private final BspBarrier overlaySteps;
   private final SspBarrier ssp;
+  private final QuorumBarrier rounds;
   private final Roster roster;
   private final LongSupplier nanos;
   private final BooleanSupplier numbered;
@@ -72,6 +73,7 @@ final class ShardTrainer {
     this.loggedSteps = new BspBarrier(buffer, Kernels.best(), queue, roster, nanos, numbered);
     this.overlaySteps = new BspBarrier(buffer, Kernels.best(), overlay, roster, nanos, numbered);
     this.ssp = new SspBarrier(queue, roster, nanos);
+    this.rounds = new QuorumBarrier(queue, roster, nanos);
   }
 
   /**
@@ -79,7 +81,7 @@ final class ShardTrainer {
    * of their step.
    */
   long waitedNanos() {
-    return bspWaits.sum() + ssp.waitedNanos();
+    return bspWaits.sum() + ssp.waitedNanos() + rounds.waitedNanos();
   }
 
   /**
@@ -107,6 +109,9 @@ final class ShardTrainer {
         numbered.getAsBoolean()
             || (push.push() instanceof RowPush && push.ofStep().pieces() == null);
     StepPart part = push.alone(false, byNumber);
+    if (push.contributes()) {
+      return rounds.contribute(push, term, part);
+    }
     return push.spec().getConsistency() == Consistency.SSP // these are logged
         ? ssp.push(push, term, part).whenComplete((done, failure) -> ssp.release(push.modelId()))
         : sink.append(term, push.stepModel(), part, push.push(), push.parameters());
@@ -195,7 +200,8 @@ final class ShardTrainer {
             .setClosedStep(log.machine().overlay().closedStep(id))
             .addAllWaits(loggedSteps.waits(id))
             .addAllWaits(overlaySteps.waits(id))
-            .addAllWaits(ssp.waits(id));
+            .addAllWaits(ssp.waits(id))
+            .addAllWaits(rounds.waits(id));
     queue
         .ranks(id)
         .forEach(
@@ -234,10 +240,12 @@ final class ShardTrainer {
     loggedSteps.drop(now, refusal);
     overlaySteps.drop(now, refusal);
     ssp.drop(now, refusal);
+    rounds.drop(now, refusal);
     if (now.leads()) {
       loggedSteps.sweep();
       overlaySteps.sweep();
       ssp.sweep();
+      rounds.sweep();
       forgetEnded();
     }
   }

@@ -134,7 +134,7 @@ public final class Trainer implements AutoCloseable {
     return workers;
   }
 
-  /** Applies a push that was checked against its model; its answer is {@link ClientPush#done}. */
+  /** Applies a push that was checked against its model; completes with its answer. */
   public CompletableFuture<PushAck> push(ClientPush push) {
     long term = node.shard(push.shard()).leadership().requireLeads().term();
     CatalogCache catalog = node.catalogCache();

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.server.FreePort;
 import io.tensorhold.server.base.DataFiles;
+import io.tensorhold.server.catalog.FormatLevel;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.PrintStream;
@@ -118,10 +119,13 @@ class StartTest {
   @Test
   void newerFormat() throws IOException {
     Files.writeString(
-        folder.resolve("IDENTITY"), "format=4\nserver-id=a\ncluster-id=b\nshards=1\n");
+        folder.resolve("IDENTITY"),
+        "format=%d\nserver-id=a\ncluster-id=b\nshards=1\n".formatted(FormatLevel.LATEST + 1));
     assertThatThrownBy(() -> start(folder))
         .isInstanceOf(StartFailure.class)
-        .hasMessageContaining("has format 4; this server knows up to 3");
+        .hasMessageContaining(
+            "has format %d; this server knows up to %d",
+            FormatLevel.LATEST + 1, FormatLevel.LATEST);
   }
 
   /** Earlier releases open earlier formats alone, and would misread what comes with later ones. */
@@ -135,7 +139,7 @@ class StartTest {
     }
     try (TensorholdServer again = start(folder)) {
       assertThat(again.clusterId()).isNotEmpty();
-      while (!Files.readString(identity).contains("format=3")) {
+      while (!Files.readString(identity).contains("format=" + FormatLevel.LATEST)) {
         TimeUnit.MILLISECONDS.sleep(50);
       }
     }

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.tuple;
 
 import io.tensorhold.proto.v1.Codec;
+import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ListModelsRequest;
 import io.tensorhold.proto.v1.Model;
@@ -127,6 +128,26 @@ class CatalogStateTest {
     spec.addParametersBuilder().setName("t").setDtype(DType.F32).getTableBuilder().setDim(8);
     assertThatThrownBy(() -> state.check(create.build())).hasMessageContaining("clip_norm");
     state.apply(1, 1, upgrade());
+    assertThat(state.check(create.build())).isPositive();
+  }
+
+  @Test
+  void quorumIsRefusedUntilAllServersKnowRounds() {
+    CatalogState state = new CatalogState();
+    CatalogCommand.Builder before = upgrade().toBuilder();
+    before.getUpgradeBuilder().setFormatLevel(FormatLevel.RELEASE_0_3);
+    state.apply(1, 1, before.build());
+    CatalogCommand.Builder create = create(7).toBuilder();
+    create
+        .getCreateBuilder()
+        .getSpecBuilder()
+        .setConsistency(Consistency.QUORUM)
+        .getQuorumBuilder()
+        .setSize(2);
+    assertThatThrownBy(() -> state.check(create.build()))
+        .hasMessageStartingWith("the consistency QUORUM: ")
+        .hasMessageContaining("upgrade them first");
+    state.apply(1, 2, latest());
     assertThat(state.check(create.build())).isPositive();
   }
 

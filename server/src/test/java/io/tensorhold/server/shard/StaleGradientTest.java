@@ -29,6 +29,7 @@ class StaleGradientTest {
         MemorySegment.ofArray(new byte[4 * parts.length]),
         factors,
         null,
+        null,
         null);
   }
 

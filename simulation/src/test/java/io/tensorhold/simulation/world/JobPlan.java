@@ -104,6 +104,11 @@ record JobPlan(
     return !System.getProperty(KINDS, "").isEmpty();
   }
 
+  /** Whether jobs of another class are asked for, by their name. */
+  static boolean only(String kind) {
+    return System.getProperty(KINDS, "").equals(kind);
+  }
+
   /** Draws a plan of the kinds that are asked for. */
   static JobPlan draw(boolean ample, SplittableRandom random) {
     Pattern kinds = Pattern.compile(System.getProperty(KINDS, ""));

@@ -93,6 +93,9 @@ public final class World {
     boolean ranksAlone = // their steps wait for each other, and for all
         random.nextInt(3) == 0 || JobPlan.onlyKinds();
     int[] kinds = random.ints(JOBS, 0, ranksAlone ? 2 : 5).toArray();
+    if (JobPlan.only(QuorumJob.KIND)) {
+      Arrays.fill(kinds, 5);
+    }
     boolean ample = random.nextBoolean();
     List<JobPlan> plans =
         Arrays.stream(kinds)
@@ -119,6 +122,7 @@ public final class World {
         case 0, 1 -> {} // a training job
         case 2 -> all.add(new PushedInOrder(clients, "pushed-" + i, 100 + random.nextInt(200)));
         case 3 -> all.add(new CountedRows(clients, "rows-" + i, 50 + random.nextInt(200)));
+        case 5 -> all.add(new QuorumJob(clients, "rounds-" + i));
         default -> all.add(new SealedVersions(clients, "sealed-" + i, 40, 1 + random.nextInt(10)));
       }
     }

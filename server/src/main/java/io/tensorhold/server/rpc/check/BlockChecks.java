@@ -141,7 +141,10 @@ public final class BlockChecks extends RequestChecks<PushHeader> {
     ScaleFactors ofStep = stepFactors(cached, push);
     BlockPush.Factors factors = partFactors(cached, operation, parts, ofStep);
     BlockPush received = PushPayload.receive(cached, push, operation, parts, factors, frame);
-    BlockPush command = together(cached, operation) ? received : received.withoutAbsent();
+    BlockPush command =
+        contributes(cached, operation)
+            ? received.with(contribution(cached, push))
+            : together(cached, operation) ? received : received.withoutAbsent();
     return new ClientPush(
         cached,
         push.getShard(),
@@ -284,6 +287,27 @@ public final class BlockChecks extends RequestChecks<PushHeader> {
         && cached.model().getSpec().getConsistency() == Consistency.BSP;
   }
 
+  /** Whether a push is added to rounds. */
+  private static boolean contributes(CachedModel cached, Operation operation) {
+    return operation == Operation.GRADIENT && cached.model().getSpec().hasQuorum();
+  }
+
+  private static BlockPush.Contribution contribution(CachedModel cached, PushHeader push) {
+    double steps = push.getWorkSteps() == 0 ? 1 : unsigned(push.getWorkSteps());
+    double samples = push.getWorkSamples() == 0 ? steps : unsigned(push.getWorkSamples());
+    double weight =
+        switch (cached.model().getSpec().getQuorum().getWeighting()) {
+          case THROUGHPUT -> samples * samples / steps;
+          case SAMPLES -> samples;
+          case EQUAL, UNRECOGNIZED -> 1;
+        };
+    return new BlockPush.Contribution(push.getRank(), weight);
+  }
+
+  private static double unsigned(long value) {
+    return value < 0 ? value + 0x1p64 : (double) value;
+  }
+
   /** The factors that a push brings for its step; null if it brings none. */
   static @Nullable ScaleFactors stepFactors(CachedModel cached, PushHeader header) {
     boolean together = cached.model().getSpec().getConsistency() == Consistency.BSP;
@@ -329,8 +353,9 @@ public final class BlockChecks extends RequestChecks<PushHeader> {
   /** The step of a block at whose values a gradient was computed, if its effect depends on it. */
   private static long computedAt(CachedModel cached, Operation operation, BlockHeader block) {
     ModelSpec spec = cached.model().getSpec();
+    boolean anchored = spec.hasQuorum() && block.hasStep();
     if (operation != Operation.GRADIENT
-        || !(spec.getStalenessAwareRate() || spec.hasDelayCompensation())) {
+        || !(anchored || spec.getStalenessAwareRate() || spec.hasDelayCompensation())) {
       return Part.NOT_SAID;
     }
     if (!block.hasStep() || block.getStep() < 0) {

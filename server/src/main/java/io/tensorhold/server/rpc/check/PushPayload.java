@@ -65,7 +65,14 @@ final class PushPayload {
     MemorySegment payload = memory == null ? MemorySegment.NULL : memory.content();
     BlockPush command =
         new BlockPush(
-            List.of(RequestChecks.tag(push)), operation, parts, payload, factors, blocks, memory);
+            List.of(RequestChecks.tag(push)),
+            operation,
+            parts,
+            payload,
+            factors,
+            blocks,
+            memory,
+            null);
     try {
       long offset = 0;
       int checksum = 0;

@@ -134,15 +134,18 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     }
     ClientPush applied = checked;
     // Other ranks may wait for what follows; the memory for waiting gradients has its own limit.
-    boolean waits = applied != null && applied.waitsForRanks();
-    if (waits) {
-      count(-bytes);
-    }
+    CompletableFuture<?> outside = leavesWindow(applied);
+    var _ =
+        outside.thenRun(
+            () -> {
+              count(-bytes);
+              requestNext();
+            });
     var _ =
         done.whenComplete(
             (ack, failure) -> {
               durations.recordSince(begun);
-              if (waits) {
+              if (outside.isDone()) {
                 count(bytes);
               }
               acknowledge(
@@ -154,6 +157,16 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
                   bytes);
             });
     requestNext();
+  }
+
+  /** Completes, before the push is answered, if and when it only waits for other ranks. */
+  private static CompletableFuture<?> leavesWindow(@Nullable ClientPush push) {
+    if (push != null && push.contributes()) {
+      return push.done();
+    }
+    return push != null && push.waitsForRanks()
+        ? CompletableFuture.completedFuture(null)
+        : new CompletableFuture<>();
   }
 
   private synchronized void count(long bytes) {

@@ -23,6 +23,8 @@ import org.jspecify.annotations.Nullable;
  *     was received into their final memory: they are adopted, not copied. Otherwise empty
  * @param memory buffer that backs the payload, for retaining it beyond a call; null if the payload
  *     belongs to the push alone
+ * @param contribution whose gradients these are, if they are added to the open rounds of their
+ *     blocks; null if they make a step
  */
 public record BlockPush(
     List<Tag> tags,
@@ -31,27 +33,34 @@ public record BlockPush(
     MemorySegment payload,
     @Nullable Factors factors,
     List<BlockBuffer> received,
-    @Nullable RefCountedMemory memory)
+    @Nullable RefCountedMemory memory,
+    @Nullable Contribution contribution)
     implements Push {
 
   /** A push without scale factors that owns its payload. */
   public BlockPush(List<Tag> tags, Operation operation, List<Part> parts, MemorySegment payload) {
-    this(tags, operation, parts, payload, null, List.of(), null);
+    this(tags, operation, parts, payload, null, List.of(), null, null);
   }
 
   /** A push without scale factors whose payload is the content of a buffer. */
   public BlockPush(List<Tag> tags, Operation operation, List<Part> parts, RefCountedMemory memory) {
-    this(tags, operation, parts, memory.content(), null, List.of(), memory);
+    this(tags, operation, parts, memory.content(), null, List.of(), memory, null);
   }
 
   /** The same push with scale factors. */
   public BlockPush with(Factors known) {
-    return new BlockPush(tags, operation, parts, payload, known, received, memory);
+    return new BlockPush(tags, operation, parts, payload, known, received, memory, contribution);
+  }
+
+  /** The same gradients as a contribution to rounds. */
+  public BlockPush with(Contribution of) {
+    return new BlockPush(tags, operation, parts, payload, factors, received, memory, of);
   }
 
   @Override
   public BlockPush withTags(List<Tag> others) {
-    return new BlockPush(others, operation, parts, payload, factors, received, memory);
+    return new BlockPush(
+        others, operation, parts, payload, factors, received, memory, contribution);
   }
 
   @Override
@@ -88,7 +97,14 @@ public record BlockPush(
     return sent.size() == parts.size()
         ? this
         : new BlockPush(
-            tags, operation, sent, payload, factorsWithout(Part::absent), received, memory);
+            tags,
+            operation,
+            sent,
+            payload,
+            factorsWithout(Part::absent),
+            received,
+            memory,
+            contribution);
   }
 
   /** The same push without some of its parts, and with a payload of its own if there are any. */
@@ -107,7 +123,8 @@ public record BlockPush(
       return this;
     }
     MemorySegment left = joined(pieces);
-    return new BlockPush(tags, operation, kept, left, factorsWithout(removed), List.of(), null);
+    return new BlockPush(
+        tags, operation, kept, left, factorsWithout(removed), List.of(), null, contribution);
   }
 
   private static MemorySegment joined(List<MemorySegment> pieces) {
@@ -161,6 +178,16 @@ public record BlockPush(
   @SuppressWarnings("ArrayRecordComponent") // read in a loop, and never changed
   public record Factors(float gradientScale, float[] trust) {}
 
+  /**
+   * A worker's share in rounds.
+   *
+   * @param weight of its gradients if they are on time: above 0, and finite
+   */
+  public record Contribution(int rank, double weight) {
+    /** Size in the log. */
+    static final int BYTES = 4 + 8;
+  }
+
   /** Operation of a push; ids are in the log: do not change them. */
   public enum Operation {
     /** Elements become the payload. */
@@ -172,7 +199,12 @@ public record BlockPush(
     /** Weights, optimizer state and step counts become the payload: whole blocks or rows. */
     RESTORE(4),
     /** Rows only: they return to their initial state; there is no payload. */
-    EVICT(5);
+    EVICT(5),
+    /**
+     * Blocks only, and from the leader only: the open round makes an optimizer step, if its number
+     * is the part's {@code computedAt}; there is no payload.
+     */
+    CLOSE_ROUND(6);
 
     final int id;
 
@@ -186,7 +218,7 @@ public record BlockPush(
           return operation;
         }
       }
-      throw new IllegalArgumentException("operation in the log: value=%d known=1..5".formatted(id));
+      throw new IllegalArgumentException("operation in the log: value=%d known=1..6".formatted(id));
     }
   }
 
@@ -237,7 +269,7 @@ public record BlockPush(
       this(parameter, block, codec, payloadBytes, runs, NOT_SAID, Map.of());
     }
 
-    /** The part of a worker that has no gradient of a block; it is never logged. */
+    /** The part of a worker that has no gradient of a block; it is logged in contributions only. */
     public static Part absent(long parameter, int block) {
       return new Part(parameter, block, Codec.F32, 0, new int[0]);
     }

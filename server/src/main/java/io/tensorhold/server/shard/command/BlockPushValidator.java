@@ -8,6 +8,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.BlockPush.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.store.BlockLayout;
+import io.tensorhold.server.store.RoundLayout;
 import io.tensorhold.wire.WireLimits;
 import java.lang.foreign.MemorySegment;
 import java.util.function.LongFunction;
@@ -29,11 +30,15 @@ public final class BlockPushValidator {
     for (int i = 0; i < push.parts().size(); i++) {
       Part part = push.parts().get(i);
       ParameterRecord parameter = parameters.apply(part.parameter());
-      if (parameter == null) {
+      if (parameter == null || !fitsRounds(push, parameter, part)) {
         return false;
       }
       try {
         String name = "parameter " + part.parameter();
+        if (part.absent() && ofRounds(push)) {
+          checkBlock(name, parameter, Operation.GRADIENT, part);
+          continue;
+        }
         check(name, parameter, push.operation(), part);
         checkFactors(name, parameter, push.operation(), push.factors(), i);
         if (part.payloadBytes() > push.payload().byteSize() - offset) {
@@ -49,6 +54,27 @@ public final class BlockPushValidator {
     return offset == push.payload().byteSize();
   }
 
+  private static boolean ofRounds(BlockPush push) {
+    return push.contribution() != null || push.operation() == Operation.CLOSE_ROUND;
+  }
+
+  /** Whether gradients go to rounds if, and only if, their parameter has rounds. */
+  private static boolean fitsRounds(BlockPush push, ParameterRecord parameter, Part part) {
+    BlockPush.Contribution contribution = push.contribution();
+    if (parameter.rounds() == null) {
+      return !ofRounds(push);
+    }
+    return switch (push.operation()) {
+      case GRADIENT ->
+          contribution != null
+              && Integer.compareUnsigned(contribution.rank(), RoundLayout.RANKS) < 0
+              && contribution.weight() > 0
+              && Double.isFinite(contribution.weight());
+      case CLOSE_ROUND -> contribution == null && part.absent();
+      default -> contribution == null;
+    };
+  }
+
   /**
    * Validates a part.
    *
@@ -59,6 +85,13 @@ public final class BlockPushValidator {
     int elements = parameter.elementsIn(part.block());
     checkRuns(name, parameter, part, elements);
     if (op == Operation.GRADIENT && part.runs().length > 0) {
+      if (parameter.rounds() != null) {
+        throw new Refusal(
+                Reason.REQUEST_INVALID,
+                "the rounds of %s merge whole blocks: send block %d whole, zeros where nothing changed"
+                    .formatted(name, part.block()))
+            .with("parameter", name);
+      }
       checkWhole(name, parameter.rule().optimizer(), part, elements);
     }
     if (op == Operation.RESTORE) {

@@ -3,6 +3,7 @@ package io.tensorhold.server.shard.command;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.IdRanges;
+import io.tensorhold.server.shard.command.BlockPush.Contribution;
 import io.tensorhold.server.shard.command.BlockPush.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.BlockPush.Tag;
@@ -27,7 +28,8 @@ import org.jspecify.annotations.Nullable;
  *             n × (u64 parameter, u32 block, u8 codec, u32 payload bytes, u32 r, r × u32 run),
  *             if bit 7 of the operation is set: f32 gradient scale, n × f32 trust ratio;
  *             if bit 6 is set: n × i64 step of the block that the part was computed at (−1: not
- *             given); if bit 5 is set: changed hyper-parameters of the parts (HyperFormat); payloads
+ *             given); if bit 5 is set: changed hyper-parameters of the parts (HyperFormat); if bit
+ *             4 is set: u32 rank, f64 weight of a contribution to rounds; payloads
  * 2 REGISTER  a parameter record (ParameterRecord)
  * 3 DROP      u64 first, u64 last: deleted parameters, both ends included
  * 4 PUT       u64 parameter, u32 block, a whole block (BlockLayout)
@@ -99,6 +101,9 @@ public final class EntryFormat {
   /** Flag of a push's operation: changed hyper-parameters follow. */
   static final int WITH_HYPER = 0x20;
 
+  /** Flag of a push's operation: it is a contribution to rounds, whose rank and weight follow. */
+  private static final int WITH_CONTRIBUTION = 0x10;
+
   private EntryFormat() {}
 
   /** Encodes a push that belongs to no training step. */
@@ -122,6 +127,7 @@ public final class EntryFormat {
   static int headBytes(@Nullable StepPart step, BlockPush push) {
     return headBytes(push.tags().size(), push.parts(), push.factors() != null, push.saysSteps())
         + (push.changesHyper() ? HyperFormat.bytes(push.parts()) : 0)
+        + (push.contribution() == null ? 0 : Contribution.BYTES)
         + (step == null ? 0 : step.bytes());
   }
 
@@ -142,7 +148,7 @@ public final class EntryFormat {
   public static int maxHeadBytes(int tags, List<Part> parts, @Nullable StepPart step) {
     return headBytes(tags, parts, true, true)
         + HyperFormat.bytes(parts)
-        + (step == null ? StepPart.ALONE_BYTES : step.bytes());
+        + (step == null ? StepPart.ALONE_BYTES + Contribution.BYTES : step.bytes());
   }
 
   /** Writes an entry of a push up to its payload. */
@@ -155,10 +161,12 @@ public final class EntryFormat {
     }
     BlockPush.Factors factors = push.factors();
     boolean withHyper = push.changesHyper();
+    Contribution contribution = push.contribution();
     int flags =
         (factors == null ? 0 : WITH_FACTORS)
             | (push.saysSteps() ? WITH_STEPS : 0)
-            | (withHyper ? WITH_HYPER : 0);
+            | (withHyper ? WITH_HYPER : 0)
+            | (contribution == null ? 0 : WITH_CONTRIBUTION);
     out.putShort((short) push.tags().size());
     Tag.write(out, push.tags());
     out.put((byte) (push.operation().id | flags)).putInt(push.parts().size());
@@ -180,6 +188,9 @@ public final class EntryFormat {
     }
     if (withHyper) {
       HyperFormat.write(out, push.parts());
+    }
+    if (contribution != null) {
+      out.putInt(contribution.rank()).putDouble(contribution.weight());
     }
   }
 
@@ -472,7 +483,9 @@ public final class EntryFormat {
   private static BlockPush readPush(ByteBuffer in) {
     List<Tag> tags = Tag.read(in, Short.toUnsignedInt(in.getShort()));
     int flags = in.get();
-    Operation operation = Operation.ofId(flags & ~(WITH_FACTORS | WITH_STEPS | WITH_HYPER) & 0xff);
+    Operation operation =
+        Operation.ofId(
+            flags & ~(WITH_FACTORS | WITH_STEPS | WITH_HYPER | WITH_CONTRIBUTION) & 0xff);
     int count = in.getInt();
     List<Part> parts = new ArrayList<>();
     for (int i = 0; i < count; i++) {
@@ -494,7 +507,9 @@ public final class EntryFormat {
     if ((flags & WITH_HYPER) != 0) {
       HyperFormat.read(in, parts);
     }
+    Contribution contribution =
+        (flags & WITH_CONTRIBUTION) == 0 ? null : new Contribution(in.getInt(), in.getDouble());
     return new BlockPush(
-        tags, operation, parts, MemorySegment.ofBuffer(in), factors, List.of(), null);
+        tags, operation, parts, MemorySegment.ofBuffer(in), factors, List.of(), null, contribution);
   }
 }

@@ -11,6 +11,7 @@ import io.tensorhold.numerics.Schedule;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.store.BlockLayout;
+import io.tensorhold.server.store.RoundLayout;
 import io.tensorhold.server.store.RowLayout;
 import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
@@ -39,6 +40,7 @@ import org.jspecify.annotations.Nullable;
  * @param table settings of a table; null for a dense tensor
  * @param parents of a fork's tensor: a block that was not changed here is read from the first
  *     parent that has it
+ * @param rounds how gradients are merged before they make a step; null if each makes one
  */
 public record ParameterRecord(
     long id,
@@ -48,7 +50,8 @@ public record ParameterRecord(
     int blockElements,
     @Nullable UpdateRule updates,
     @Nullable TableSettings table,
-    List<ForkParent> parents) {
+    List<ForkParent> parents,
+    @Nullable RoundRule rounds) {
 
   private static final int FORMAT = 2;
 
@@ -64,8 +67,24 @@ public record ParameterRecord(
   /** Format of a fork's tensor: its parents, then the record that it would have without them. */
   private static final int FORKED = 6;
 
+  /** Format of a tensor with rounds: their rule, then the record that it would have without. */
+  private static final int ROUNDS = 7;
+
   /** Former format with only the kind and the hyper-parameters of the optimizer. */
   private static final int OPTIMIZER_ALONE = 1;
+
+  /** A parameter without rounds. */
+  public ParameterRecord(
+      long id,
+      DType dtype,
+      Codec codec,
+      long elements,
+      int blockElements,
+      @Nullable UpdateRule updates,
+      @Nullable TableSettings table,
+      List<ForkParent> parents) {
+    this(id, dtype, codec, elements, blockElements, updates, table, parents, null);
+  }
 
   /** A dense tensor. */
   public ParameterRecord(
@@ -127,12 +146,15 @@ public record ParameterRecord(
   }
 
   /**
-   * Size of the optimizer state of a block, with the past weights that delay compensation needs.
+   * Size of the optimizer state of a block, with the past weights that delay compensation needs, or
+   * its open round.
    */
   public long stateBytes(int block) {
     return updates == null
         ? 0
-        : updates.stateBytes(elementsIn(block)) + pastWeights() * weightBytes(block);
+        : updates.stateBytes(elementsIn(block))
+            + pastWeights() * weightBytes(block)
+            + (rounds == null ? 0 : RoundLayout.bytes(elementsIn(block)));
   }
 
   /** Number of past weights that a block stores for delay compensation. */
@@ -171,6 +193,7 @@ public record ParameterRecord(
    * format 5  with delay compensation: as format 2, then f64 lambda, u8 steps
    * format 6  of a fork's tensor: u8 6, u8 n, n × (u64 parameter, u64 version, u8 weights only), then
    *           a record of another format
+   * format 7  with rounds: u8 7, u8 drops late, u8 by direction, then a record of format 2
    * </pre>
    *
    * Numbers are big-endian; utf is Java's modified UTF-8 after its u16 length.
@@ -182,6 +205,13 @@ public record ParameterRecord(
         out.writeByte(FORKED);
         write(out, parents);
         out.write(with(List.of()).toBytes());
+        return bytes.toByteArray();
+      }
+      if (rounds != null) {
+        out.writeByte(ROUNDS);
+        out.writeBoolean(rounds.dropsLate());
+        out.writeBoolean(rounds.byDirection());
+        out.write(withRounds(null).toBytes());
         return bytes.toByteArray();
       }
       DelayCompensation delay = updates == null ? null : updates.delay();
@@ -234,11 +264,19 @@ public record ParameterRecord(
 
   /** The same record with an equal rule. */
   public ParameterRecord with(UpdateRule rule) {
-    return new ParameterRecord(id, dtype, codec, elements, blockElements, rule, table, parents);
+    return new ParameterRecord(
+        id, dtype, codec, elements, blockElements, rule, table, parents, rounds);
+  }
+
+  /** The same record with other rounds, or none. */
+  public ParameterRecord withRounds(@Nullable RoundRule others) {
+    return new ParameterRecord(
+        id, dtype, codec, elements, blockElements, updates, table, parents, others);
   }
 
   private ParameterRecord with(List<ForkParent> others) {
-    return new ParameterRecord(id, dtype, codec, elements, blockElements, updates, table, others);
+    return new ParameterRecord(
+        id, dtype, codec, elements, blockElements, updates, table, others, rounds);
   }
 
   private static void write(DataOutputStream out, List<ForkParent> parents) throws IOException {
@@ -281,9 +319,13 @@ public record ParameterRecord(
         List<ForkParent> parents = readParents(in);
         return of(in.readAllBytes()).with(parents);
       }
-      if (format < OPTIMIZER_ALONE || format > FORKED) {
+      if (format == ROUNDS) {
+        RoundRule rounds = new RoundRule(in.readBoolean(), in.readBoolean());
+        return of(in.readAllBytes()).withRounds(rounds);
+      }
+      if (format < OPTIMIZER_ALONE || format > ROUNDS) {
         throw new IllegalArgumentException(
-            "parameter record format: value=%d known=1..%d".formatted(format, FORKED));
+            "parameter record format: value=%d known=1..%d".formatted(format, ROUNDS));
       }
       boolean dense = format < TABLE || format == DELAY;
       TableSettings table = dense ? null : readForm(in, format == ADMITTING);

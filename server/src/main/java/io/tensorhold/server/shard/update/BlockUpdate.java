@@ -12,11 +12,14 @@ import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.RoundRule;
 import io.tensorhold.server.store.BlockLayout;
+import io.tensorhold.server.store.RoundLayout;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.function.BiFunction;
 
 /** Applies a push to blocks, run by run of the elements that it names. */
@@ -44,6 +47,14 @@ public final class BlockUpdate extends ElementUpdate {
     }
     if (operation == Operation.RESTORE) {
       BlockLayout.restore(block, push.payload().asSlice(offset, part.payloadBytes()));
+      return;
+    }
+    if (operation == Operation.CLOSE_ROUND) {
+      closeRound(block, parameter, part, index);
+      return;
+    }
+    if (push.contribution() != null) {
+      contribute(block, parameter, push, part, offset);
       return;
     }
     MemorySegment values = push.payload();
@@ -79,6 +90,58 @@ public final class BlockUpdate extends ElementUpdate {
                 length,
                 from,
                 valuesAt));
+  }
+
+  /** Adds a gradient, clipped as its worker's own, to the open round; no weight changes. */
+  private void contribute(
+      MemorySegment block, ParameterRecord parameter, BlockPush push, Part part, long offset) {
+    RoundRule rule = Objects.requireNonNull(parameter.rounds());
+    BlockPush.Contribution contribution = Objects.requireNonNull(push.contribution());
+    long late = part.absent() ? 0 : part.staleness(BlockLayout.step(block));
+    if (late > 0 && rule.dropsLate()) {
+      return;
+    }
+    MemorySegment round = RoundLayout.of(block);
+    RoundLayout.addRank(round, contribution.rank());
+    if (part.absent()) {
+      return;
+    }
+    int elements = BlockLayout.elements(block);
+    MemorySegment gradient =
+        decode(parameter, Operation.GRADIENT, part.codec(), push.payload(), offset, elements);
+    if (push.gradientScale() != 1) {
+      kernels.scale(gradient, 0, push.gradientScale(), elements);
+    }
+    double weight = RoundMerge.discounted(contribution.weight(), late);
+    RoundMerge.add(kernels, rule, round, gradient, elements, weight);
+  }
+
+  /**
+   * Makes the optimizer's step of the round that a part names, if it is open and has a gradient.
+   */
+  private void closeRound(MemorySegment block, ParameterRecord parameter, Part part, long index) {
+    MemorySegment round = RoundLayout.of(block);
+    long step = BlockLayout.step(block);
+    if (step != part.computedAt() || RoundLayout.weight(round) == 0) {
+      return;
+    }
+    int elements = BlockLayout.elements(block);
+    MemorySegment merged = valueScratch(4L * elements);
+    RoundMerge.take(kernels, Objects.requireNonNull(parameter.rounds()), round, merged, elements);
+    long seed = CounterRandom.seed(part.parameter(), part.block(), index, 0);
+    UpdateRule.Command command = new UpdateRule.Command(step + 1, 1, 1, seed);
+    BlockLayout.setStep(block, command.number());
+    update(
+        parameter,
+        Operation.GRADIENT,
+        command,
+        block,
+        BlockLayout.HEADER_BYTES,
+        elements,
+        0,
+        elements,
+        merged,
+        0);
   }
 
   /** Consecutive elements of a block, and the offset of their f32 values. */

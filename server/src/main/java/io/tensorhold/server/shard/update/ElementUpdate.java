@@ -129,7 +129,8 @@ abstract class ElementUpdate implements AutoCloseable {
             elements,
             stateScratch(rule));
       }
-      case RESTORE, EVICT -> throw new IllegalArgumentException(operation + " computes nothing");
+      case RESTORE, EVICT, CLOSE_ROUND ->
+          throw new IllegalArgumentException(operation + " computes nothing");
     }
     if (inPlace) {
       return;

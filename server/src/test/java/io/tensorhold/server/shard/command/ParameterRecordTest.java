@@ -101,12 +101,25 @@ class ParameterRecordTest {
   }
 
   @Test
+  void tensorKeepsItsRoundsAlsoInAFork() {
+    UpdateRule rule = plain("sgd", Map.of());
+    for (List<ForkParent> parents :
+        List.of(List.<ForkParent>of(), List.of(new ForkParent(7, 3, false)))) {
+      ParameterRecord record =
+          new ParameterRecord(
+              9, DType.BF16, Codec.BF16, 700, 256, rule, null, parents, new RoundRule(true, false));
+      assertThat(ParameterRecord.of(record.toBytes())).isEqualTo(record);
+      assertThat(record.stateBytes(0)).isEqualTo(528 + 4 * 256);
+    }
+  }
+
+  @Test
   void recordsOfUnknownFormatsAndCutOnesAreRefused() {
-    assertThatThrownBy(() -> ParameterRecord.of(new byte[] {7}))
-        .hasMessageContaining("value=7 known=1..6");
+    assertThatThrownBy(() -> ParameterRecord.of(new byte[] {8}))
+        .hasMessageContaining("value=8 known=1..7");
     assertThatThrownBy(() -> ParameterRecord.of(new byte[] {0}))
-        .hasMessageContaining("value=0 known=1..6");
-    for (byte format = 1; format <= 6; format++) {
+        .hasMessageContaining("value=0 known=1..7");
+    for (byte format = 1; format <= 7; format++) {
       byte[] alone = {format};
       assertThatThrownBy(() -> ParameterRecord.of(alone)).hasMessageContaining("cut short");
     }

@@ -1,0 +1,112 @@
+package io.tensorhold.server.training;
+
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.shard.command.BlockPush.Part;
+import io.tensorhold.server.shard.command.ParameterRecord;
+import java.util.ArrayList;
+import java.util.BitSet;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.TimeUnit;
+
+/**
+ * What a shard's leader knows of a round that has a gradient: enough to say when it closes. The
+ * round itself is in its block. The lock of {@link QuorumBarrier} guards it.
+ */
+final class OpenRound {
+  final CachedModel model;
+  final ParameterRecord parameter;
+  final int block;
+
+  /** The optimizer steps that its block has made before it. */
+  final long number;
+
+  /** Answers that wait for it, oldest first. */
+  final List<QuorumBarrier.Answer> answers = new ArrayList<>();
+
+  /** The latest term in which a contribution has come. */
+  long term;
+
+  /** The ranks that are in it. */
+  BitSet ranks = new BitSet();
+
+  /** Whether the command that closes it is on its way to the log. */
+  boolean closing;
+
+  private Map<String, Double> hyper = Map.of();
+  private boolean hyperOnTime;
+  private boolean quorum;
+  private long quorumSince;
+
+  OpenRound(CachedModel model, ParameterRecord parameter, int block, long number) {
+    this.model = model;
+    this.parameter = parameter;
+    this.block = block;
+    this.number = number;
+  }
+
+  /** Whether a part is a gradient of the block's present values. */
+  boolean isOnTime(Part part) {
+    return !part.absent() && part.staleness(number) == 0;
+  }
+
+  /** Notes the hyper-parameters of a part: the last that is on time counts, or else the last. */
+  void takeHyper(Part part) {
+    if (isOnTime(part) || !hyperOnTime) {
+      hyper = part.hyper();
+      hyperOnTime = isOnTime(part);
+    }
+  }
+
+  /** Whether enough ranks are in it, or all live ones; once true, it stays so. */
+  boolean hasQuorum(BitSet live, long now) {
+    if (!quorum
+        && (ranks.cardinality() >= spec().getQuorum().getSize() || missing(live).isEmpty())) {
+      quorum = true;
+      quorumSince = now;
+    }
+    return quorum;
+  }
+
+  /**
+   * The live ranks that it waits for. In the grace these include ranks that were late and have gone
+   * on: they may come on time now, and so get back in step with the others.
+   */
+  BitSet awaited(BitSet live, long now) {
+    if (!hasQuorum(live, now)) {
+      return missing(live);
+    }
+    BitSet working = (BitSet) live.clone();
+    answers.forEach(answer -> working.clear(answer.push.rank()));
+    return working;
+  }
+
+  private BitSet missing(BitSet live) {
+    BitSet missing = (BitSet) live.clone();
+    missing.andNot(ranks);
+    return missing;
+  }
+
+  /** Whether it is time to close it. */
+  boolean isDue(BitSet live, long now) {
+    if (!hasQuorum(live, now)) {
+      return !answers.isEmpty() && now - answers.getFirst().since >= BspBarrier.patience(spec());
+    }
+    return awaited(live, now).isEmpty()
+        || now - quorumSince >= TimeUnit.MILLISECONDS.toNanos(spec().getQuorum().getGraceMs());
+  }
+
+  /** The part of a push that closes it. */
+  Part closingPart() {
+    return Part.absent(parameter.id(), block).at(number).with(hyper);
+  }
+
+  long modelId() {
+    return model.model().getId();
+  }
+
+  ModelSpec spec() {
+    return model.model().getSpec();
+  }
+}

@@ -1,0 +1,335 @@
+package io.tensorhold.server.training;
+
+import io.tensorhold.proto.v1.StepWait;
+import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.ParameterIds;
+import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.raft.Leadership;
+import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.shard.command.BlockPush;
+import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.BlockPush.Part;
+import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.StepPart;
+import io.tensorhold.server.store.BlockLayout;
+import io.tensorhold.server.store.RoundLayout;
+import io.tensorhold.wire.WireLimits;
+import java.lang.foreign.MemorySegment;
+import java.util.ArrayList;
+import java.util.BitSet;
+import java.util.Collection;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.LongAdder;
+import java.util.function.LongSupplier;
+import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * The barrier of QUORUM models on one shard: it closes their rounds, and holds the answers that
+ * wait for them.
+ *
+ * <p>No gradient waits here. A contribution is logged at once, as a step of its rank under ASP is,
+ * and so counts once whatever is retried or killed. Applying it adds it to the open round of each
+ * of its blocks, which is part of the block's optimizer state: a round takes the same memory
+ * however many are in it, and is replicated, flushed and sealed with the weights.
+ *
+ * <p>What takes a clock and the live workers is decided here, and logged as a push that closes the
+ * rounds of some blocks by their numbers; a repeated one changes nothing. This class only caches
+ * what it reads in the blocks. A new leader finds the open rounds again with the retries of those
+ * who wait, or with the next contribution.
+ *
+ * <p>Blocks decide separately, so a contribution may be in round r of one block and late for it in
+ * another. That can't make workers wait for each other in a cycle, because only those wait for a
+ * quorum that are on time. If a waits for b at a block, b's last gradient of it is in a round that
+ * closed before a pulled the block. So b began its work before a did, and the worker that began
+ * first waits for none that waits. This holds while workers send the same tensors, or the same
+ * fragments in turn; for all else there is the straggler timeout.
+ */
+final class QuorumBarrier {
+  private static final Logger logger = LoggerFactory.getLogger(QuorumBarrier.class);
+
+  private final PushSink sink;
+  private final Roster roster;
+  private final LongSupplier nanos;
+  private final Map<BlockKey, OpenRound> open = new LinkedHashMap<>();
+  private final LongAdder waited = new LongAdder();
+
+  /** The acknowledgement of a contribution that is in the log. */
+  static final class Answer {
+    final ClientPush push;
+    final long since;
+    private final CompletableFuture<Void> free = new CompletableFuture<>();
+
+    /** Number of rounds that it waits for. */
+    private int rounds;
+
+    private Answer(ClientPush push, long since) {
+      this.push = push;
+      this.since = since;
+    }
+  }
+
+  /** The round that a block has: its number, whether it is without gradients, and its ranks. */
+  private record Stored(long number, boolean empty, BitSet ranks) {
+    boolean endsRound(OpenRound known) {
+      return empty || number != known.number;
+    }
+  }
+
+  QuorumBarrier(PushSink sink, Roster roster, LongSupplier nanos) {
+    this.sink = sink;
+    this.roster = roster;
+    this.nanos = nanos;
+  }
+
+  /**
+   * Logs a contribution, then completes its {@link ClientPush#done}.
+   *
+   * @param term in which this server leads the shard
+   * @param part the step as it is logged
+   * @return completes when the worker may go on
+   */
+  CompletableFuture<PushAck> contribute(ClientPush push, long term, StepPart part) {
+    return sink.append(term, push.stepModel(), part, push.push(), push.parameters())
+        .thenCompose(
+            logged -> {
+              push.done().complete(logged);
+              return enter(push, term).thenApply(free -> logged);
+            });
+  }
+
+  /** Looks at the rounds of a contribution that is applied; completes when it waits for none. */
+  private CompletableFuture<Void> enter(ClientPush push, long term) {
+    Answer answer = new Answer(push, nanos.getAsLong());
+    List<Runnable> unlocked = new ArrayList<>();
+    try {
+      enter(answer, term, unlocked);
+    } finally {
+      unlocked.forEach(Runnable::run);
+    }
+    return answer.free.whenComplete((free, why) -> waited.add(nanos.getAsLong() - answer.since));
+  }
+
+  private synchronized void enter(Answer answer, long term, List<Runnable> unlocked) {
+    ClientPush push = answer.push;
+    BitSet live = live(push.modelId());
+    List<OpenRound> rounds = new ArrayList<>();
+    for (Part part : ((BlockPush) push.push()).parts()) {
+      OpenRound round =
+          read(push.model(), push.model().record(part.parameter()), part.block(), unlocked);
+      if (round != null) {
+        rounds.add(round);
+        round.term = Math.max(round.term, term);
+        round.takeHyper(part);
+        if (round.hasQuorum(live, answer.since)
+            || (round.isOnTime(part) && round.ranks.get(push.rank()))) {
+          round.answers.add(answer);
+          answer.rounds++;
+        }
+      }
+    }
+    if (answer.rounds == 0) {
+      answer.free.complete(null);
+    }
+    closeDue(rounds, live, unlocked);
+  }
+
+  /**
+   * The open round of a block as the shard has it now; null if it has no gradient. The answers of
+   * an earlier one are released.
+   *
+   * @param unlocked receives what is to be done without the lock
+   */
+  private @Nullable OpenRound read(
+      CachedModel model, ParameterRecord parameter, int block, List<Runnable> unlocked) {
+    Stored stored = stored(parameter, block);
+    BlockKey key = new BlockKey(parameter.id(), block);
+    OpenRound known = open.get(key);
+    if (known != null && stored.endsRound(known)) {
+      end(known, null, unlocked);
+    }
+    if (stored.empty) {
+      return null;
+    }
+    OpenRound round =
+        open.computeIfAbsent(key, _ -> new OpenRound(model, parameter, block, stored.number));
+    round.ranks = stored.ranks;
+    return round;
+  }
+
+  private Stored stored(ParameterRecord parameter, int block) {
+    BlockBuffer buffer = sink.machine().read(parameter, block);
+    try {
+      MemorySegment round = RoundLayout.of(buffer.memory());
+      return new Stored(
+          BlockLayout.step(buffer.memory()),
+          RoundLayout.weight(round) == 0,
+          RoundLayout.ranks(round));
+    } finally {
+      buffer.release();
+    }
+  }
+
+  /** Forgets a round; its answers are released, or refused if there is a failure. */
+  private void end(OpenRound round, @Nullable Throwable failure, List<Runnable> unlocked) {
+    open.remove(new BlockKey(round.parameter.id(), round.block), round);
+    for (Answer answer : round.answers) {
+      if (failure != null) {
+        unlocked.add(() -> answer.free.completeExceptionally(failure));
+      } else if (--answer.rounds == 0) {
+        unlocked.add(() -> answer.free.complete(null));
+      }
+    }
+    round.answers.clear();
+  }
+
+  private BitSet live(long modelId) {
+    BitSet live = new BitSet();
+    roster.of(modelId).keySet().forEach(live::set);
+    return live;
+  }
+
+  /** Closes those rounds of one model that are due, in pushes that a log entry can take. */
+  private void closeDue(Collection<OpenRound> rounds, BitSet live, List<Runnable> unlocked) {
+    long now = nanos.getAsLong();
+    List<List<OpenRound>> pushes = new ArrayList<>();
+    long touched = 0;
+    OpenRound overdue = null;
+    for (OpenRound round : rounds) {
+      if (round.closing || !round.isDue(live, now)) {
+        continue;
+      }
+      round.closing = true;
+      overdue = round.hasQuorum(live, now) ? overdue : round;
+      long bytes = round.parameter.blockBytes(round.block);
+      if (pushes.isEmpty()
+          || pushes.getLast().size() == WireLimits.PUSH_BATCH_BLOCKS
+          || touched + bytes > Limits.TOUCHED_BYTES) {
+        pushes.add(new ArrayList<>());
+        touched = 0;
+      }
+      pushes.getLast().add(round);
+      touched += bytes;
+    }
+    if (overdue != null) {
+      logger.warn(
+          "round {} of {} of model \"{}\" lacks {} after {} ms: it closes without its quorum",
+          overdue.number + 1,
+          overdue.model.name(overdue.parameter.id()),
+          overdue.spec().getName(),
+          roster.describe(overdue.modelId(), overdue.awaited(live, now).stream().boxed().toList()),
+          BspBarrier.patience(overdue.spec()) / 1_000_000);
+    }
+    for (List<OpenRound> some : pushes) {
+      List<Part> parts = some.stream().map(OpenRound::closingPart).toList();
+      long term = some.getFirst().term;
+      unlocked.add(() -> close(some, parts, term));
+    }
+  }
+
+  private void close(List<OpenRound> rounds, List<Part> parts, long term) {
+    Set<ParameterRecord> parameters = new LinkedHashSet<>();
+    rounds.forEach(round -> parameters.add(round.parameter));
+    BlockPush push = new BlockPush(List.of(), Operation.CLOSE_ROUND, parts, MemorySegment.NULL);
+    long model = ParameterIds.of(rounds.getFirst().model.model()).first();
+    CompletableFuture<PushAck> logged;
+    try {
+      logged = sink.append(term, model, null, push, parameters);
+    } catch (RuntimeException e) {
+      logged = CompletableFuture.failedFuture(e);
+    }
+    var _ = logged.whenComplete((done, failure) -> settle(rounds));
+  }
+
+  /** Reads what the log has made of rounds; the next sweep sees to those that are still open. */
+  private void settle(List<OpenRound> rounds) {
+    List<Runnable> unlocked = new ArrayList<>();
+    synchronized (this) {
+      for (OpenRound round : rounds) {
+        round.closing = false;
+        try {
+          if (stored(round.parameter, round.block).endsRound(round)) {
+            end(round, null, unlocked);
+          }
+        } catch (RuntimeException unreadable) { // the model is deleted, or the block is lost
+          end(round, unreadable, unlocked);
+        }
+      }
+    }
+    unlocked.forEach(Runnable::run);
+  }
+
+  /** Refuses the answers of terms other than the one in which this server leads. */
+  void drop(Leadership now, Refusal refusal) {
+    List<Runnable> unlocked = new ArrayList<>();
+    synchronized (this) {
+      for (OpenRound round : List.copyOf(open.values())) {
+        if (!now.leads() || round.term != now.term()) {
+          end(round, refusal, unlocked);
+        }
+      }
+    }
+    unlocked.forEach(Runnable::run);
+  }
+
+  /** Closes the rounds whose time has come, or whose missing workers have gone. */
+  void sweep() {
+    List<Runnable> unlocked = new ArrayList<>();
+    synchronized (this) {
+      Map<Long, List<OpenRound>> byModel = new LinkedHashMap<>();
+      Map<Long, Boolean> ended = new HashMap<>();
+      for (OpenRound round : open.values()) {
+        byModel.computeIfAbsent(round.modelId(), _ -> new ArrayList<>()).add(round);
+        for (Answer answer : List.copyOf(round.answers)) {
+          long session = answer.push.session();
+          if (ended.computeIfAbsent(session, roster::ended)) {
+            round.answers.remove(answer);
+            unlocked.add(() -> answer.free.completeExceptionally(Refusals.ended(session)));
+          }
+        }
+      }
+      byModel.forEach((model, rounds) -> closeDue(rounds, live(model), unlocked));
+    }
+    unlocked.forEach(Runnable::run);
+  }
+
+  /** Total nanoseconds that answers have waited. */
+  long waitedNanos() {
+    return waited.sum();
+  }
+
+  /** The messages of a model's steps that wait now, each with the ranks that it waits for. */
+  synchronized List<StepWait> waits(long model) {
+    Map<Answer, BitSet> missing = new LinkedHashMap<>();
+    BitSet live = null;
+    for (OpenRound round : open.values()) {
+      if (!round.answers.isEmpty() && round.answers.getFirst().push.stepModel() == model) {
+        live = live == null ? live(round.modelId()) : live;
+        BitSet ofRound = round.awaited(live, nanos.getAsLong());
+        round.answers.forEach(
+            answer -> missing.computeIfAbsent(answer, _ -> new BitSet()).or(ofRound));
+      }
+    }
+    List<StepWait> waits = new ArrayList<>();
+    missing.forEach(
+        (answer, ranks) ->
+            waits.add(
+                StepWait.newBuilder()
+                    .setStep(answer.push.ofStep().number())
+                    .setPart(answer.push.ofStep().message().part())
+                    .addWaiting(answer.push.rank())
+                    .addAllMissing(ranks.stream().boxed().toList())
+                    .setAgeMs((nanos.getAsLong() - answer.since) / 1_000_000)
+                    .build()));
+    return waits;
+  }
+}

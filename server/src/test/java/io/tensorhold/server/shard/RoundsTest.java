@@ -1,0 +1,156 @@
+package io.tensorhold.server.shard;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Kernels;
+import io.tensorhold.numerics.Optimizer;
+import io.tensorhold.numerics.UpdateRule;
+import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.shard.command.BlockPush;
+import io.tensorhold.server.shard.command.BlockPush.Contribution;
+import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.BlockPush.Part;
+import io.tensorhold.server.shard.command.EntryFormat;
+import io.tensorhold.server.shard.command.Outcome;
+import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.RoundRule;
+import io.tensorhold.server.store.BlockLayout;
+import io.tensorhold.server.store.RocksDbResources;
+import io.tensorhold.server.store.ShardStore;
+import java.lang.foreign.MemorySegment;
+import java.lang.foreign.ValueLayout;
+import java.nio.ByteBuffer;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.Random;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Rounds as a shard applies them from its log. */
+class RoundsTest {
+  private static final int ELEMENTS = 200;
+  private static final UpdateRule OUTER =
+      UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 0.7, "momentum", 0.9, "nesterov", 1.0)));
+  private static final ParameterRecord PLAIN =
+      new ParameterRecord(1, DType.F32, Codec.F32, ELEMENTS, 256, OUTER);
+
+  @TempDir private Path folder;
+  private final RocksDbResources rocks = new RocksDbResources(1 << 20);
+  private final Random random = new Random(1);
+  private final List<byte[]> log = new ArrayList<>();
+  private ShardStore store;
+  private ShardMachine machine;
+
+  @BeforeEach
+  void start() {
+    store = new ShardStore(folder.resolve("db"), folder.resolve("staging"), rocks);
+    machine = new ShardMachine(0, store, () -> 64 << 20, Kernels.best());
+  }
+
+  @AfterEach
+  void stop() {
+    machine.close();
+    store.close();
+    rocks.close();
+  }
+
+  private Outcome log(byte[] entry) {
+    log.add(entry);
+    return Outcome.of(machine.apply(1, log.size(), List.of(ByteBuffer.wrap(entry)))[0]);
+  }
+
+  private BlockPush gradient(long anchor) {
+    float[] values = new float[ELEMENTS];
+    for (int i = 0; i < ELEMENTS; i++) {
+      values[i] = (float) random.nextGaussian();
+    }
+    Part part = new Part(1, 0, Codec.F32, 4 * ELEMENTS, new int[0]).at(anchor);
+    return new BlockPush(
+        List.of(), Operation.GRADIENT, List.of(part), MemorySegment.ofArray(values));
+  }
+
+  private Outcome contribute(long anchor, int rank, double weight) {
+    return log(EntryFormat.push(gradient(anchor).with(new Contribution(rank, weight))));
+  }
+
+  private Outcome close(long round) {
+    List<Part> parts = List.of(Part.absent(1, 0).at(round));
+    return log(
+        EntryFormat.push(
+            new BlockPush(List.of(), Operation.CLOSE_ROUND, parts, MemorySegment.NULL)));
+  }
+
+  private MemorySegment block() {
+    BlockBuffer block = machine.read(machine.parameter(1), 0);
+    try {
+      return MemorySegment.ofArray(block.memory().toArray(ValueLayout.JAVA_BYTE));
+    } finally {
+      block.release();
+    }
+  }
+
+  @Test
+  void closingARoundTwiceOrAnEmptyOneMakesNoStep() {
+    log(EntryFormat.register(PLAIN.withRounds(new RoundRule(false, false))));
+    close(0);
+    assertThat(BlockLayout.step(block())).isZero();
+    contribute(0, 0, 1);
+    close(0);
+    contribute(1, 1, 1);
+    MemorySegment before = block();
+
+    close(0);
+
+    assertThat(BlockLayout.step(before)).isOne();
+    assertThat(BlockLayout.same(before, block())).isTrue();
+  }
+
+  @Test
+  void replayFromAFlushInTheMiddleOfARoundGivesTheSameBitsWithOtherKernels() {
+    log(EntryFormat.register(PLAIN.withRounds(new RoundRule(false, true))));
+    for (int round = 0; round < 4; round++) {
+      contribute(round, 0, 1e30);
+      if (round == 1) {
+        ShardFlush flush = machine.beginFlush();
+        flush.run();
+        machine.endFlush(flush, true);
+      }
+      contribute(0, 4095, 3e30);
+      close(round);
+    }
+    contribute(4, 7, 0.5);
+    long checksum = machine.checksum();
+    assertThat(BlockLayout.step(block())).isEqualTo(4);
+    machine.close();
+
+    machine = new ShardMachine(0, store, () -> 64 << 20, Kernels.scalar());
+    for (int i = 0; i < log.size(); i++) {
+      var _ = machine.apply(1, i + 1, List.of(ByteBuffer.wrap(log.get(i))));
+    }
+
+    assertThat(machine.checksum()).isEqualTo(checksum);
+  }
+
+  @Test
+  void parameterWithoutRoundsTakesNoContribution() {
+    log(EntryFormat.register(PLAIN));
+    assertThat(contribute(0, 0, 1)).isEqualTo(Outcome.INVALID);
+    assertThat(close(0)).isEqualTo(Outcome.INVALID);
+  }
+
+  @Test
+  void parameterWithRoundsTakesOnlyContributionsOfARankAndAWeight() {
+    log(EntryFormat.register(PLAIN.withRounds(new RoundRule(false, false))));
+    assertThat(log(EntryFormat.push(gradient(0)))).isEqualTo(Outcome.INVALID);
+    assertThat(contribute(0, 4096, 1)).isEqualTo(Outcome.INVALID);
+    assertThat(contribute(0, 0, 0)).isEqualTo(Outcome.INVALID);
+    assertThat(contribute(0, 0, Double.NaN)).isEqualTo(Outcome.INVALID);
+    assertThat(contribute(0, 0, 1)).isEqualTo(Outcome.APPLIED);
+  }
+}
