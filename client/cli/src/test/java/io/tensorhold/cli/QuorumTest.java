@@ -367,28 +367,29 @@ class QuorumTest {
   }
 
   /** Inner steps that each move both fragments by (x, y); a fragment is sent after every one. */
-  private static CompletableFuture<Void> train(
-      Worker worker, int steps, float x, float y, long samples) {
+  private static Runnable training(Worker worker, int steps, float x, float y, long samples) {
     Parameter w = worker.model().parameter("w");
     Parameter v = worker.model().parameter("v");
     Map<Parameter, float[]> values =
         Map.of(w, new float[BLOCKS * BLOCK], v, new float[BLOCKS * BLOCK]);
     DiLoCo outer = new DiLoCo(worker, List.of(List.of(w), List.of(v)), values, 2, 0);
     float[] move = gradient(x, y, BLOCKS * BLOCK);
-    return CompletableFuture.runAsync(
-        () -> {
-          for (int step = 0; step < steps; step++) {
-            for (float[] own : values.values()) {
-              for (int i = 0; i < own.length; i++) {
-                own[i] -= move[i];
-              }
-            }
-            outer.afterInnerStep(samples);
+    return () -> {
+      for (int step = 0; step < steps; step++) {
+        for (float[] own : values.values()) {
+          for (int i = 0; i < own.length; i++) {
+            own[i] -= move[i];
           }
-          outer.finish();
-          worker.close();
-        },
-        task -> Thread.ofPlatform().daemon().start(task));
+        }
+        outer.afterInnerStep(samples);
+      }
+      outer.finish();
+      worker.close();
+    };
+  }
+
+  private static CompletableFuture<Void> start(Runnable work) {
+    return CompletableFuture.runAsync(work, task -> Thread.ofPlatform().daemon().start(task));
   }
 
   @Test
@@ -396,7 +397,9 @@ class QuorumTest {
     model(2, QuorumTest::addSecondFragment);
     Worker a = join(0);
     Worker b = join(1);
-    CompletableFuture.allOf(train(a, 5, 1, 0, 2), train(b, 5, 0, 1, 1)).join();
+    Runnable first = training(a, 5, 1, 0, 2);
+    Runnable second = training(b, 5, 0, 1, 1);
+    CompletableFuture.allOf(start(first), start(second)).join();
     assertMovedBy(weights(), 5 * 0.8, 5 * 0.2);
     assertMovedBy(client.pullFloats(client.model(name).parameter("v")), 5 * 0.8, 5 * 0.2);
   }
@@ -408,10 +411,10 @@ class QuorumTest {
     Worker a = join(0);
     assertMovedBy(step(a, 1, 1, 0).join(), 1, 0);
     Worker b = join(1);
-    CompletableFuture<Void> first = train(a, 1, 2, 0, 1);
+    CompletableFuture<Void> first = start(training(a, 1, 2, 0, 1));
     untilWaiting(a, 2);
 
-    CompletableFuture.allOf(first, train(b, 1, 0, 2, 1)).join();
+    CompletableFuture.allOf(first, start(training(b, 1, 0, 2, 1))).join();
 
     assertMovedBy(client.pullFloats(client.model(name).parameter("v")), 1, 1);
     assertMovedBy(weights(), 2, 1);

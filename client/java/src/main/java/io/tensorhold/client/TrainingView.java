@@ -2,6 +2,7 @@ package io.tensorhold.client;
 
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.GetTrainingStatusRequest;
+import io.tensorhold.proto.v1.RankSteps;
 import io.tensorhold.proto.v1.ShardSteps;
 import io.tensorhold.proto.v1.StepWait;
 import io.tensorhold.proto.v1.TrainingGrpc;
@@ -17,6 +18,7 @@ import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Predicate;
+import java.util.stream.Collectors;
 
 /**
  * The live workers and the steps of models, from the servers that answered.
@@ -120,14 +122,14 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
             .flatMap(shard -> shard.getWaitsList().stream())
             .mapToLong(StepWait::getStep)
             .max();
-    return waiting.orElseGet(
-        () ->
-            1
-                + ofModel.stream()
-                    .flatMap(shard -> shard.getRanksList().stream())
-                    .mapToLong(steps -> steps.getLastStep())
-                    .max()
-                    .orElse(0));
+    long furthest =
+        ofModel.stream()
+            .flatMap(shard -> shard.getRanksList().stream())
+            .collect(Collectors.toMap(RankSteps::getRank, RankSteps::getLastStep, Math::min))
+            .values()
+            .stream()
+            .reduce(0L, Math::max);
+    return waiting.orElse(furthest + 1);
   }
 
   /** Whether so many messages of a rank wait on the servers for ranks without a live session. */

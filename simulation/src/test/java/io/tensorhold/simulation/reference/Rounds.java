@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -96,13 +97,14 @@ public final class Rounds {
       if (late < 0 || (late > 0 && dropsLate) || (one.seen >= 0 && round > one.seen + 1)) {
         return "%s is in round %d".formatted(one, round);
       }
-      if (late == 0 && one.seen >= 0 && one.seen < round && isOnlyAttempt(one)) {
+      if (late == 0 && one.seen >= 0 && one.seen < round && attempts(one).count() == 1) {
         return "%s was on time, and acknowledged before its round had closed".formatted(one);
       }
       rounds.computeIfAbsent(round, _ -> new ArrayList<>()).add(one);
     }
     for (Sent one : sent) {
-      boolean excused = dropsLate && one.seen > one.anchor;
+      // The first attempt that arrives counts, also if it is dropped.
+      boolean excused = dropsLate && attempts(one).anyMatch(any -> one.seen > any.anchor);
       if (one.seen >= 0 && !excused && !counted.contains(List.of((long) one.rank, one.step))) {
         return "%s is in no round".formatted(one);
       }
@@ -121,9 +123,8 @@ public final class Rounds {
     return null;
   }
 
-  private boolean isOnlyAttempt(Sent one) {
-    return sent.stream().filter(other -> other.rank == one.rank && other.step == one.step).count()
-        == 1;
+  private Stream<Sent> attempts(Sent one) {
+    return sent.stream().filter(other -> other.rank == one.rank && other.step == one.step);
   }
 
   private static @Nullable String shares(long round, List<Sent> members, float[] momentum) {

@@ -28,8 +28,9 @@ import org.jspecify.annotations.Nullable;
 /**
  * A workload: ranks of different speeds train a QUORUM model, whole or in two fragments.
  *
- * <p>Promise: each block is as its {@link Rounds} allow. Where no worker is killed, rounds have
- * their quorum while all ranks are there, and the job ends without the straggler timeout.
+ * <p>Promise: each block is as its {@link Rounds} allow. Where no worker is killed and no gradient
+ * dropped, rounds have their quorum while all ranks are there, and the job ends without the
+ * straggler timeout.
  */
 final class QuorumJob implements Work {
   /** The value of {@code simulation.jobs} that asks for these. */
@@ -104,7 +105,7 @@ final class QuorumJob implements Work {
     }
     model
         .spec()
-        .setStragglerTimeoutMs(killed ? 10_000 : 86_400_000)
+        .setStragglerTimeoutMs(killed || dropsLate ? 10_000 : 86_400_000)
         .getQuorumBuilder()
         .setDropLate(dropsLate);
     try (TensorholdClient client = clients.connect()) {
@@ -161,7 +162,7 @@ final class QuorumJob implements Work {
         clients.simulation().after(host, random.nextLong(SECOND / 100), () -> kill(host, rank));
       }
       begun[rank] = Math.max(begun[rank], step);
-      step(client, worker, step, anchors, !sparse || random.nextInt(6) > 0);
+      step(client, worker, step, anchors, !sparse || (step + rank) % 5 > 0);
     }
   }
 
@@ -198,7 +199,7 @@ final class QuorumJob implements Work {
     acknowledged[worker.rank()] = step;
     pull(client, worker, fragment, anchors);
     sent.forEach((block, one) -> one.acknowledged(anchors[block]));
-    if (complete && !killed && !sparse) {
+    if (complete && !killed && !dropsLate && !sparse) {
       sent.keySet().forEach(block -> full[block] = Math.max(full[block], anchors[block]));
     }
   }
