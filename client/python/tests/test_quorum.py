@@ -42,9 +42,10 @@ def test_a_late_worker_goes_on_and_counts_in_the_next_round(client, name):
         client.pull(late.model)
         with ThreadPoolExecutor() as threads:
             assert list(threads.map(step, (a, b), (1, 1), (1, 1))) == [[1, 1], [1, 1]]
-        assert step(late, 0, 1) == [1, 1]
-        share = 1 / (1 + 2**0.5)
-        assert step(a, 1, 0) == pytest.approx([2 - share, 1 + share])
+            assert step(late, 0, 1) == [1, 1]
+            share = 2**-0.5 / (2 + 2**-0.5)
+            for moved in threads.map(step, (a, b), (1, 1), (0, 0)):
+                assert moved == pytest.approx([2 - share, 1 + share])
 
 
 def test_diloco_weights_workers_by_their_samples_and_begins_with_the_stored_values(client, name):

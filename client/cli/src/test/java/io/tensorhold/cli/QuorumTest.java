@@ -225,14 +225,19 @@ class QuorumTest {
     return all.getFirst();
   }
 
-  private static void assertHasLateThird(float[] values) {
+  /** The second round has had so many gradients (1, 0) beside the late one. */
+  private static void assertHasLateThird(float[] values, int onTime) {
     double late = 1 / Math.sqrt(2);
-    assertMovedBy(values, 1 + 1 / (1 + late), 1 + late / (1 + late));
+    assertMovedBy(values, 1 + onTime / (onTime + late), 1 + late / (onTime + late));
   }
 
   @Test
-  void lateGradientCountsInTheNextRoundWithALowerWeight() {
-    assertHasLateThird(step(lateThird(spec -> {}), 2, 1, 0).join());
+  void lateGradientCountsInTheNextRoundWithALowerWeightAndNotForItsQuorum() {
+    Worker a = lateThird(spec -> {});
+    CompletableFuture<float[]> first = step(a, 2, 1, 0);
+    untilWaiting(a, 2);
+    assertHasLateThird(step(workers.get(1), 2, 1, 0).join(), 2);
+    assertHasLateThird(first.join(), 2);
   }
 
   @Test
@@ -268,7 +273,7 @@ class QuorumTest {
       name = original + copy;
       Worker worker = join(0);
       assertThat(worker.lastStep()).isOne();
-      assertHasLateThird(step(worker, 2, 1, 0).join());
+      assertHasLateThird(step(worker, 2, 1, 0).join(), 1);
     }
   }
 
@@ -484,7 +489,9 @@ class QuorumTest {
         Worker a = lateThird(spec -> {});
         processes.kill(0);
         processes.restart(0, flags);
-        assertHasLateThird(step(a, 2, 1, 0).join());
+        CompletableFuture<float[]> other = step(workers.get(1), 2, 1, 0);
+        assertHasLateThird(step(a, 2, 1, 0).join(), 2);
+        assertHasLateThird(other.join(), 2);
 
         float[] before = weights();
         CompletableFuture<float[]> waiting = step(a, 3, 2, 0);
@@ -492,7 +499,7 @@ class QuorumTest {
         processes.kill(0);
         processes.restart(0, flags);
         assertThat(weights()).containsExactly(before);
-        var _ = step(join(1), 2, 0, 2).join();
+        var _ = step(workers.get(1), 3, 0, 2).join();
         assertMovedBy(waiting.join(), 1 - before[0], 1 - before[1]);
         leave();
       }

@@ -25,9 +25,10 @@ import java.util.concurrent.locks.LockSupport;
  * ranks: waiting, being dead, and steps that died with their worker or came too late are the rest.
  */
 final class Churn {
-  static final List<String> RUNS = List.of("bsp", "diloco", "diloco_proceed", "quorum");
+  static final List<String> RUNS =
+      List.of("bsp", "diloco", "diloco_proceed", "quorum_2", "quorum_3");
 
-  private static final int STEP_MILLIS = 100;
+  private static final int STEP_MILLIS = 250;
   private static final int SLOWER = 5;
   private static final int SECONDS = 120;
   private static final int DEAD_SECONDS = 20;
@@ -35,7 +36,7 @@ final class Churn {
   private static final int LOOK_EVERY_SECONDS = 2;
 
   /** How long both PROCEED and a quorum wait for a live worker that the others are ahead of. */
-  private static final int GRACE_MILLIS = 400;
+  private static final int GRACE_MILLIS = 1000;
 
   /** What happens to the workers. */
   enum Fate {
@@ -84,10 +85,10 @@ final class Churn {
     spec.setOptimizer(ComparedRun.outerOptimizer());
     if (run.equals("diloco_proceed")) {
       spec.setOnStraggler(StragglerPolicy.PROCEED).setStragglerTimeoutMs(GRACE_MILLIS);
-    } else if (run.equals("quorum")) {
+    } else if (run.startsWith("quorum")) {
       spec.setConsistency(Consistency.QUORUM)
           .getQuorumBuilder()
-          .setSize(2)
+          .setSize(run.equals("quorum_2") ? 2 : 3)
           .setGraceMs(GRACE_MILLIS);
     }
     return spec;

@@ -45,8 +45,8 @@ import picocli.CommandLine.Option;
       "With --weights: f32; each narrower codec that weights are stored in, and the same with",
       "-stochastic; f32-state-float8 and bf16-stochastic-state-float8. All are bsp, and the",
       "learning rate falls to 0.",
-      "With --churn: bsp, diloco, diloco_proceed (late ranks are left out after 400 ms) and",
-      "quorum (2 of 4, grace 400 ms), each for 120 s in steps of 100 ms."
+      "With --churn: bsp, diloco, diloco_proceed (late ranks are left out after 1 s),",
+      "quorum_2 and quorum_3 (of 4, grace 1 s), each for 120 s in steps of 250 ms."
     })
 public final class CompareCommand implements Callable<Integer> {
   private static final int CURVE_POINTS = 100;

@@ -11,10 +11,11 @@ import java.util.BitSet;
  *
  * <pre>
  * offset
- *   0  f64  sum of the weights of its gradients
- *   8  f64  weighted mean of their norms, if directions are merged; else 0
- *  16  512  ranks that are in it, rank 0 in the lowest bit of the first byte
- * 528  f32  for each element: weighted mean of the gradients, or of their unit vectors
+ *    0  f64  sum of the weights of its gradients
+ *    8  f64  weighted mean of their norms, if directions are merged; else 0
+ *   16  512  ranks that are in it, rank 0 in the lowest bit of the first byte
+ *  528  512  those of them that were on time
+ * 1040  f32  for each element: weighted mean of the gradients, or of their unit vectors
  * </pre>
  *
  * All numbers are little-endian.
@@ -24,9 +25,10 @@ public final class RoundLayout {
   public static final int RANKS = 4096;
 
   /** Offset of the mean. */
-  public static final int MEAN = 528;
+  public static final int MEAN = 1040;
 
   private static final int RANKS_AT = 16;
+  private static final int ON_TIME_AT = 528;
   private static final ValueLayout.OfDouble DOUBLE =
       ValueLayout.JAVA_DOUBLE_UNALIGNED.withOrder(ByteOrder.LITTLE_ENDIAN);
 
@@ -64,12 +66,28 @@ public final class RoundLayout {
 
   /** A copy of the ranks that are in the round. */
   public static BitSet ranks(MemorySegment round) {
-    return BitSet.valueOf(round.asSlice(RANKS_AT, RANKS / 8).toArray(ValueLayout.JAVA_BYTE));
+    return bits(round, RANKS_AT);
   }
 
-  /** Adds to {@link #ranks}. */
-  public static void addRank(MemorySegment round, int rank) {
-    long at = RANKS_AT + rank / 8L;
+  /** A copy of the ranks that were on time for it. */
+  public static BitSet onTime(MemorySegment round) {
+    return bits(round, ON_TIME_AT);
+  }
+
+  /** Adds to {@link #ranks}, and unless the rank is late to {@link #onTime}. */
+  public static void addRank(MemorySegment round, int rank, boolean late) {
+    set(round, RANKS_AT, rank);
+    if (!late) {
+      set(round, ON_TIME_AT, rank);
+    }
+  }
+
+  private static BitSet bits(MemorySegment round, int offset) {
+    return BitSet.valueOf(round.asSlice(offset, RANKS / 8).toArray(ValueLayout.JAVA_BYTE));
+  }
+
+  private static void set(MemorySegment round, long offset, int rank) {
+    long at = offset + rank / 8;
     byte before = round.get(ValueLayout.JAVA_BYTE, at);
     round.set(ValueLayout.JAVA_BYTE, at, (byte) (before | (1 << (rank % 8))));
   }

@@ -31,6 +31,9 @@ final class OpenRound {
   /** The ranks that are in it. */
   BitSet ranks = new BitSet();
 
+  /** How many of them were on time. */
+  int onTime;
+
   /** Whether the command that closes it is on its way to the log. */
   boolean closing;
 
@@ -59,10 +62,12 @@ final class OpenRound {
     }
   }
 
-  /** Whether enough ranks are in it, or all live ones; once true, it stays so. */
+  /**
+   * Whether enough ranks were on time, or all live ones are in it; once true, it stays so. If late
+   * ranks counted, they would close rounds of stale gradients alone, and make the others late.
+   */
   boolean hasQuorum(BitSet live, long now) {
-    if (!quorum
-        && (ranks.cardinality() >= spec().getQuorum().getSize() || missing(live).isEmpty())) {
+    if (!quorum && (onTime >= spec().getQuorum().getSize() || missing(live).isEmpty())) {
       quorum = true;
       quorumSince = now;
     }

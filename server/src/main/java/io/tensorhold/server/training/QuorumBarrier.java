@@ -81,7 +81,7 @@ final class QuorumBarrier {
   }
 
   /** The round that a block has: its number, whether it is without gradients, and its ranks. */
-  private record Stored(long number, boolean empty, BitSet ranks) {
+  private record Stored(long number, boolean empty, BitSet ranks, int onTime) {
     boolean endsRound(OpenRound known) {
       return empty || number != known.number;
     }
@@ -165,6 +165,7 @@ final class QuorumBarrier {
     OpenRound round =
         open.computeIfAbsent(key, _ -> new OpenRound(model, parameter, block, stored.number));
     round.ranks = stored.ranks;
+    round.onTime = stored.onTime;
     return round;
   }
 
@@ -175,7 +176,8 @@ final class QuorumBarrier {
       return new Stored(
           BlockLayout.step(buffer.memory()),
           RoundLayout.weight(round) == 0,
-          RoundLayout.ranks(round));
+          RoundLayout.ranks(round),
+          RoundLayout.onTime(round).cardinality());
     } finally {
       buffer.release();
     }

@@ -102,7 +102,7 @@ public final class BlockUpdate extends ElementUpdate {
       return;
     }
     MemorySegment round = RoundLayout.of(block);
-    RoundLayout.addRank(round, contribution.rank());
+    RoundLayout.addRank(round, contribution.rank(), late > 0);
     if (part.absent()) {
       return;
     }

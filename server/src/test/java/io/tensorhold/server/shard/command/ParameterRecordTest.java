@@ -109,7 +109,7 @@ class ParameterRecordTest {
           new ParameterRecord(
               9, DType.BF16, Codec.BF16, 700, 256, rule, null, parents, new RoundRule(true, false));
       assertThat(ParameterRecord.of(record.toBytes())).isEqualTo(record);
-      assertThat(record.stateBytes(0)).isEqualTo(528 + 4 * 256);
+      assertThat(record.stateBytes(0)).isEqualTo(1040 + 4 * 256);
     }
   }
 
