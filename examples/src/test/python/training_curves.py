@@ -1,8 +1,9 @@
 """Draws docs/consistency-curves.svg and docs/compression-curves.svg from docs/training-curves.json, and
-docs/loss-curves.svg from docs/loss-curves.json.
+docs/loss-curves.svg from docs/loss-curves.json, and docs/churn-curves.svg from docs/churn-curves.json.
 
     ./tensorhold compare --json docs/training-curves.json
     ./tensorhold compare --weights --json docs/loss-curves.json
+    deploy/lab/slow-link --churn=slow --inner-steps=20 --overlap=4 --json docs/churn-curves.json
     python examples/src/test/python/training_curves.py docs        # needs matplotlib
 """
 
@@ -24,6 +25,13 @@ LABELS = {
     "asp_delay": "ASP, delay compensation",
     "topk": "top-k",
     "sign1": "sign",
+}
+CHURN = {
+    "bsp": "BSP",
+    "diloco": "DiLoCo, BSP",
+    "diloco_proceed": "DiLoCo, BSP with PROCEED",
+    "quorum_2": "DiLoCo, quorum 2",
+    "quorum_3": "DiLoCo, quorum 3",
 }
 CONSISTENCY = ["bsp", "ssp", "asp", "asp_aware", "asp_delay"]
 
@@ -83,6 +91,26 @@ def draw_weights(path: pathlib.Path, report: dict) -> None:
     plt.close(figure)
 
 
+def draw_churn(path: pathlib.Path, report: dict) -> None:
+    """The loss of the stored weights over time, with one slow worker and two that are killed."""
+    runs = {run["name"]: run for run in report["runs"]}
+    figure, panel = plt.subplots(figsize=(8, 4.8))
+    for name, label in CHURN.items():
+        seconds, losses = zip(*runs[name]["curve"], strict=True)
+        above = [loss / report["optimum"] - 1 for loss in losses]
+        panel.plot(seconds, above, label=f"{label} (goodput {runs[name]['goodput']:.0%})", linewidth=1.3)
+    panel.axvspan(30, 50, color="grey", alpha=0.12, label="a worker is dead")
+    panel.axvspan(40, 60, color="grey", alpha=0.12)
+    panel.set_yscale("log")
+    panel.set_xlabel("seconds")
+    panel.set_ylabel("loss above the PCA optimum, as a share of it")
+    panel.legend(fontsize=8)
+    panel.grid(alpha=0.3)
+    figure.tight_layout()
+    figure.savefig(path, metadata={"Date": None})
+    plt.close(figure)
+
+
 def main() -> None:
     folder = pathlib.Path(sys.argv[1])
     report = json.loads((folder / "training-curves.json").read_text())
@@ -90,6 +118,7 @@ def main() -> None:
     draw(folder / "consistency-curves.svg", report, CONSISTENCY, bytes_too=False)
     draw(folder / "compression-curves.svg", report, compressed, bytes_too=True)
     draw_weights(folder / "loss-curves.svg", json.loads((folder / "loss-curves.json").read_text()))
+    draw_churn(folder / "churn-curves.svg", json.loads((folder / "churn-curves.json").read_text()))
 
 
 if __name__ == "__main__":

@@ -52,9 +52,9 @@ import org.slf4j.LoggerFactory;
  * quorum that are on time. If a waits for b at a block, b's last gradient of it is in a round that
  * closed before a pulled the block. So b began its work before a did, and the worker that began
  * first waits for none that waits. This holds while workers send the same tensors, or the same
- * fragments in turn, and each gradient is in a round. A dropped one is not: if its rank counted for
- * the quorum, a worker that was late once could stay late, and be dropped for ever. The straggler
- * timeout ends such cycles.
+ * fragments in turn, and each gradient is in a round. A dropped one is not: if it were, a worker
+ * that was late once could stay late, and be dropped for ever. The straggler timeout ends such
+ * cycles.
  */
 final class QuorumBarrier {
   private static final Logger logger = LoggerFactory.getLogger(QuorumBarrier.class);

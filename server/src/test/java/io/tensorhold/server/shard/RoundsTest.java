@@ -7,6 +7,7 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.UpdateRule;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.shard.command.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Contribution;
@@ -121,7 +122,7 @@ class RoundsTest {
         flush.run();
         machine.endFlush(flush, true);
       }
-      contribute(0, 4095, 3e30);
+      contribute(0, Limits.WORKERS - 1, 3e30);
       close(round);
     }
     contribute(4, 7, 0.5);
