@@ -14,7 +14,6 @@ from typing import Any
 import numpy as np
 import pytest
 from conftest import Server
-from tensorhold.v1 import data_pb2
 
 import tensorhold
 from tensorhold._calls import SocketCall
@@ -22,6 +21,7 @@ from tensorhold._loop import together
 from tensorhold._pool import Pool
 from tensorhold._push import PushStream
 from tensorhold.session import SessionCore
+from tensorhold.v1 import data_pb2
 
 MIB = 1 << 18  # elements of f32
 

@@ -12,7 +12,6 @@ import grpc
 import numpy as np
 import pytest
 import torch
-from tensorhold.v1 import catalog_pb2, data_pb2, training_pb2, types_pb2
 from torch import nn
 
 import tensorhold
@@ -25,6 +24,7 @@ from tensorhold.torch import (
     pull_state_dict,
     push_state_dict,
 )
+from tensorhold.v1 import catalog_pb2, data_pb2, training_pb2, types_pb2
 
 
 @pytest.fixture

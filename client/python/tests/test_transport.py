@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 import hpack
 import numpy as np
 import pytest
-from tensorhold.v1 import cluster_pb2, data_pb2
 
 import tensorhold
 from tensorhold import _http2
@@ -20,6 +19,7 @@ from tensorhold._http2 import Connection
 from tensorhold._layout import shards_of
 from tensorhold._local import use_socket
 from tensorhold._pool import Pool
+from tensorhold.v1 import cluster_pb2, data_pb2
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:

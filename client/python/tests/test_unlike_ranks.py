@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from tensorhold.v1.training_pb2 import TrainingStatus
 from test_joining_midway import wait_until
 from test_steps import waits
 from test_training import together
@@ -22,6 +21,7 @@ from tensorhold._layout import shards_of_keys
 from tensorhold._steps import StepCore
 from tensorhold._waits import training_status
 from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict
+from tensorhold.v1.training_pb2 import TrainingStatus
 
 pytestmark = pytest.mark.long
 

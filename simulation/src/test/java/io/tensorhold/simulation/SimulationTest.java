@@ -16,6 +16,10 @@ class SimulationTest {
 
   @Test
   void promisesHoldWhateverTheOrderOfEvents() {
+    runSchedules();
+  }
+
+  private static void runSchedules() {
     Schedules schedules = new Schedules(System.out);
     long first = Long.getLong("simulation.first", 1);
     long count = Long.getLong("simulation.schedules", SCHEDULES);
@@ -32,7 +36,7 @@ class SimulationTest {
     String before = System.getProperty(JOBS, "");
     System.setProperty(JOBS, "quorum");
     try {
-      promisesHoldWhateverTheOrderOfEvents();
+      runSchedules();
     } finally {
       System.setProperty(JOBS, before);
     }
