@@ -16,6 +16,10 @@ class SimulationTest {
 
   @Test
   void promisesHoldWhateverTheOrderOfEvents() {
+    runSchedules();
+  }
+
+  private static void runSchedules() {
     Schedules schedules = new Schedules(System.out);
     long first = Long.getLong("simulation.first", 1);
     long count = Long.getLong("simulation.schedules", SCHEDULES);
@@ -25,6 +29,17 @@ class SimulationTest {
           .isEmpty();
     }
     System.out.printf("%d schedules, %d events%n", count, schedules.events());
+  }
+
+  @Test
+  void roundsOfAQuorumAreThoseOfTheReference() {
+    String before = System.getProperty(JOBS, "");
+    System.setProperty(JOBS, "quorum");
+    try {
+      runSchedules();
+    } finally {
+      System.setProperty(JOBS, before);
+    }
   }
 
   @Test

@@ -2,6 +2,7 @@ package io.tensorhold.client;
 
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.GetTrainingStatusRequest;
+import io.tensorhold.proto.v1.RankSteps;
 import io.tensorhold.proto.v1.ShardSteps;
 import io.tensorhold.proto.v1.StepWait;
 import io.tensorhold.proto.v1.TrainingGrpc;
@@ -12,10 +13,12 @@ import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.OptionalLong;
 import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Predicate;
+import java.util.stream.Collectors;
 
 /**
  * The live workers and the steps of models, from the servers that answered.
@@ -108,6 +111,25 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
                             .toString()
                             .replaceAll("[\\[\\]]", ""))));
     return lines;
+  }
+
+  /** The step that a worker sends to meet the others: one that waits, or else the next. */
+  long dueStep(long modelId) {
+    List<ShardSteps> ofModel =
+        shards.stream().filter(shard -> shard.getModelId() == modelId).toList();
+    OptionalLong waiting =
+        ofModel.stream()
+            .flatMap(shard -> shard.getWaitsList().stream())
+            .mapToLong(StepWait::getStep)
+            .max();
+    long furthest =
+        ofModel.stream()
+            .flatMap(shard -> shard.getRanksList().stream())
+            .collect(Collectors.toMap(RankSteps::getRank, RankSteps::getLastStep, Math::min))
+            .values()
+            .stream()
+            .reduce(0L, Math::max);
+    return waiting.orElse(furthest + 1);
   }
 
   /** Whether so many messages of a rank wait on the servers for ranks without a live session. */

@@ -27,8 +27,11 @@ public final class FormatLevel {
    */
   public static final int RELEASE_0_3 = 3;
 
-  /** Models have editions, and versions have commits. */
-  public static final int EDITIONS = 4;
+  /** All servers know QUORUM models: the rounds in their blocks, records and log entries. */
+  public static final int ROUNDS = 4;
+
+  /** The same level: models have editions, and versions have commits. */
+  public static final int EDITIONS = ROUNDS;
 
   /** The highest that this release knows. */
   public static final int LATEST = EDITIONS;
