@@ -63,7 +63,7 @@ class UploadHistoriesTest {
         history.check(hub, client);
         if (start == 1) {
           history.checkExports(server.address(), data);
-          assertThat(UploadedFiles.in(folder.resolve("uploads"))).isEmpty();
+          assertThat(UploadedFiles.in(folder.resolve("tensorhold.uploads"))).isEmpty();
           client.delete(history.name, false);
           awaitFreed(client);
           assertThat(client.sharedBytes().stored()).isZero();

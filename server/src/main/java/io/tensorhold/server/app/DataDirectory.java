@@ -104,7 +104,7 @@ final class DataDirectory implements AutoCloseable {
       FileUtil.createDirectories(files.catalog().directory());
       FileUtil.createDirectories(files.logs());
       FileUtil.createDirectories(files.shards());
-      for (Path entry : FileUtil.list(path)) {
+      for (Path entry : FileUtil.list(path).stream().filter(files::isOwn).toList()) {
         if (Files.isDirectory(entry, LinkOption.NOFOLLOW_LINKS)) {
           restrict(entry, PRIVATE);
         } else if (Files.isRegularFile(entry, LinkOption.NOFOLLOW_LINKS)) {
@@ -131,6 +131,9 @@ final class DataDirectory implements AutoCloseable {
 
   /** The directory for native libraries, emptied. */
   static Path temporary(String dataDirectory) {
+    if (dataDirectory.isBlank()) {
+      throw new StartFailure("data-dir is empty: name a folder, or . for the present one");
+    }
     Path folder = new DataFiles(Path.of(dataDirectory).toAbsolutePath()).nativeLibraries();
     try {
       FileUtil.delete(folder);

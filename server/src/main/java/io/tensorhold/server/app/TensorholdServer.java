@@ -1,5 +1,6 @@
 package io.tensorhold.server.app;
 
+import java.util.HashMap;
 import com.sun.management.OperatingSystemMXBean;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.admin.ClusterSurvey;
@@ -336,8 +337,15 @@ public final class TensorholdServer implements AutoCloseable {
 
   private static void requireFree(Map<String, Address> ports) {
     List<String> taken = new ArrayList<>();
+    Map<Address, String> keys = new HashMap<>();
     ports.forEach(
         (key, address) -> {
+          String other = keys.putIfAbsent(address, key);
+          if (other != null && address.port() != 0) {
+            throw new StartFailure(
+                "%s and %s are both %s:%d: give each a port of its own"
+                    .formatted(other, key, address.host(), address.port()));
+          }
           try (ServerSocket probe = new ServerSocket()) {
             probe.setReuseAddress(true);
             probe.bind(new InetSocketAddress(address.host(), address.port()));

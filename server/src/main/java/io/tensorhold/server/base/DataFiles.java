@@ -1,5 +1,6 @@
 package io.tensorhold.server.base;
 
+import java.util.stream.Stream;
 import java.nio.file.Path;
 import java.util.regex.Pattern;
 
@@ -13,8 +14,8 @@ import java.util.regex.Pattern;
  * api.sock             Unix domain socket of the API
  * ACCESS               empty; there if the cluster has access control
  * audit.log            changes and refusals under access control; audit.log.1 and so on are older
- * tmp/                 native libraries; emptied at each start
- * uploads/             files that came over HTTP, until their commit; emptied at each start
+ * tensorhold.tmp/      native libraries; emptied at each start, hence a name that users' folders lack
+ * tensorhold.uploads/  files that came over HTTP, until their commit; the same
  * catalog/             this server's replica of the catalog: see {@link Replica}
  * shards/NNN/          its replica of a shard
  * raft/UUID/           the log of a Raft group: see {@link GroupLog}
@@ -32,6 +33,16 @@ public record DataFiles(Path directory) {
   /** Written in full before it is renamed to {@code file}. */
   public static Path temporary(Path file) {
     return file.resolveSibling(file.getFileName() + ".new");
+  }
+
+  /** Whether an entry of the directory is the server's, and not something that its user has there. */
+  public boolean isOwn(Path entry) {
+    String name = String.valueOf(entry.getFileName());
+    return Stream.of(
+            lock(), identity(), create(), access(), audit(), nativeLibraries(), uploads(),
+            catalog().directory(), shards(), logs())
+        .map(own -> String.valueOf(own.getFileName()))
+        .anyMatch(own -> name.equals(own) || name.matches(Pattern.quote(own) + "\\.(\\d+|new)"));
   }
 
   public Path lock() {
@@ -60,11 +71,11 @@ public record DataFiles(Path directory) {
   }
 
   public Path nativeLibraries() {
-    return directory.resolve("tmp");
+    return directory.resolve("tensorhold.tmp");
   }
 
   public Path uploads() {
-    return directory.resolve("uploads");
+    return directory.resolve("tensorhold.uploads");
   }
 
   public Replica catalog() {

@@ -117,6 +117,28 @@ class StartTest {
   }
 
   @Test
+  void filesOfTheUserStayAsTheyAre() throws IOException {
+    Path notes = Files.createFile(Files.createDirectory(folder.resolve("tmp")).resolve("notes"));
+    Path photo = Files.createFile(Files.createDirectory(folder.resolve("uploads")).resolve("photo"));
+    Path script = Files.createFile(folder.resolve("run.sh"));
+    assertThat(script.toFile().setExecutable(true)).isTrue();
+    assertThat(DataDirectory.temporary(folder.toString())).isEmptyDirectory();
+    try (DataDirectory data = DataDirectory.open(folder)) {
+      assertThat(photo.startsWith(data.files().uploads())).isFalse();
+    }
+    assertThat(notes).exists();
+    assertThat(script.toFile().canExecute()).isTrue();
+    assertThatThrownBy(() -> DataDirectory.temporary("")).hasMessageContaining("data-dir is empty");
+  }
+
+  @Test
+  void onePortIsNotTakenForTwo() {
+    assertThatThrownBy(
+            () -> start(folder, "--metrics.listen=127.0.0.1:1", "--http.listen=127.0.0.1:1"))
+        .hasMessageContaining("metrics.listen and http.listen are both 127.0.0.1:1");
+  }
+
+  @Test
   void newerFormat() throws IOException {
     Files.writeString(
         folder.resolve("IDENTITY"),
