@@ -99,11 +99,16 @@ final class FolderExport {
         .anyMatch(part -> part.startsWith(".") && !HARMLESS.contains(part));
   }
 
-  /** Paths of the files that an export of a model to a folder has, but for its tables. */
-  static Set<String> files(ModelHandle model) {
+  /**
+   * Paths of the files that a model has in a folder, but for its tables.
+   *
+   * @param uploaded whether the weights are in the files that they came in, and not in one
+   */
+  static Set<String> files(ModelHandle model, boolean uploaded) {
     Set<String> files = new TreeSet<>(model.attachments().keySet());
-    model.uploadedWeights().forEach(file -> files.add(file.getName()));
-    if (model.uploadedWeights().isEmpty() && !model.tensors().isEmpty()) {
+    if (uploaded && isUploaded(model)) {
+      model.uploadedWeights().forEach(file -> files.add(file.getName()));
+    } else if (!model.tensors().isEmpty()) {
       files.add(weights(model) + ".safetensors");
     }
     files.removeIf(path -> !FileNames.isInside(path) || isHidden(path));
@@ -148,14 +153,14 @@ final class FolderExport {
       if (!model.uploadedWeights().isEmpty()) { // readers would prefer those of an earlier export
         gone.addAll(List.of(whole, whole + ".index.json"));
       }
-      deleteOthers(gone);
+      deleteOthers(gone, true);
       batch.rename();
     }
   }
 
-  /** Deletes those of some files that the model has not. */
-  void deleteOthers(Collection<String> paths) throws IOException {
-    Set<String> own = files(model);
+  /** Deletes those of some files that are not among the model's {@link #files}. */
+  void deleteOthers(Collection<String> paths, boolean uploaded) throws IOException {
+    Set<String> own = files(model, uploaded);
     for (String path : paths) {
       if (!own.contains(path)) {
         delete(path);
@@ -187,7 +192,7 @@ final class FolderExport {
    * Points an index to the one file of all tensors, if the folder has an index or parts besides it.
    * vLLM and SGLang read the files that an index names, and without one all that there are.
    */
-  void redirectIndex() throws IOException {
+  void redirectIndex(boolean uploaded) throws IOException {
     String whole = weights + ".safetensors";
     String index = whole + ".index.json";
     boolean parts;
@@ -197,7 +202,7 @@ final class FolderExport {
               .map(file -> file.getFileName().toString())
               .anyMatch(name -> isAsWeights(name) && !name.equals(whole));
     }
-    if (parts && files(model).contains(whole)) {
+    if (parts && files(model, uploaded).contains(whole)) {
       List<TensorSpec> tensors =
           model.tensors().stream()
               .map(p -> new TensorSpec(p.name(), p.dtype(), p.shape()))

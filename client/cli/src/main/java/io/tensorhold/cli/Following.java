@@ -124,6 +124,9 @@ final class Following implements Closeable {
   /** Brings the copy to the next version as soon as there is one; null if the time runs out. */
   private @Nullable Version update(Duration patience) throws IOException {
     Version next = replaced();
+    if (next == null && !copy.whole()) { // the version that it was fetching may be gone
+      next = present(versions, named.version());
+    }
     if (next == null) {
       List<Version> sealed = next(versions, named.version(), last, patience);
       next = sealed.isEmpty() ? null : sealed.getLast();

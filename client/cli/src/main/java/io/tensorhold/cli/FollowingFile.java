@@ -67,11 +67,12 @@ final class FollowingFile implements FollowingCopy {
     if (Files.exists(written())
         && model.model().getFirstEdition() == 0) { // back before all commits
       new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
-          .deleteOthers(mayBeThere());
+          .deleteOthers(mayBeThere(), isCommit());
       Files.delete(written());
     }
     if (Files.isDirectory(path) && !model.tensors().isEmpty()) {
-      new FolderExport(versions.reader(now.getName()), model, path, bytes -> {}).redirectIndex();
+      new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
+          .redirectIndex(isCommit());
     }
     replaced = false;
     last = now;
@@ -83,9 +84,7 @@ final class FollowingFile implements FollowingCopy {
     ModelExporter exporter = new ModelExporter(versions.reader(now.getName()), model, bytes -> {});
     if (!file.equals(path)) {
       FolderExport.deleteUnfinished(path);
-      // A commit never changes, and has all of its files anew. Forks of one go on by changes.
-      if (model.model().getFirstEdition() != 0
-          || (model.parameters().isEmpty() && FolderExport.isUploaded(model))) {
+      if (isCommit()) {
         writeCommit(now);
         return;
       }
@@ -101,6 +100,12 @@ final class FollowingFile implements FollowingCopy {
     tables.write(versions.reader(now.getName()), model);
   }
 
+  /** A commit never changes, and has all of its files anew. Forks of one go on by changes. */
+  private boolean isCommit() {
+    return model.model().getFirstEdition() != 0
+        || (model.parameters().isEmpty() && FolderExport.isUploaded(model));
+  }
+
   /** Lists what this command has written to a folder, once commits can delete files. */
   private Path written() {
     return path.resolve(".tensorhold-files");
@@ -109,19 +114,19 @@ final class FollowingFile implements FollowingCopy {
   private void writeCommit(Version now) throws IOException {
     new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
         .writeUploaded(mayBeThere());
-    Files.write(written(), FolderExport.files(model));
+    Files.write(written(), FolderExport.files(model, isCommit()));
   }
 
   /** The files that any version may have left in the folder; they are noted before more come. */
   private Set<String> mayBeThere() throws IOException {
-    Set<String> all = new TreeSet<>(FolderExport.files(model));
+    Set<String> all = new TreeSet<>(FolderExport.files(model, isCommit()));
     if (Files.exists(written())) {
       all.addAll(Files.readAllLines(written()));
     } else {
       Set<Long> editions = new HashSet<>();
       for (Version version : versions.list()) {
         if (editions.add(version.getModelId())) {
-          all.addAll(FolderExport.files(versions.model(version)));
+          all.addAll(FolderExport.files(versions.model(version), true));
         }
       }
     }

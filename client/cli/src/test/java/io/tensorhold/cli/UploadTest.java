@@ -287,12 +287,34 @@ class UploadTest {
                 }
               }
             });
-    hub.commit(name, Map.of("large", random(8 * MIB, 1))).json();
+    String said;
+    do {
+      said = hub.commit(name, Map.of("README.md", text("card"))).said();
+    } while (said.contains("is being pushed to"));
+    assertThat(said).isEqualTo("200");
     assertThatThrownBy(pusher::join).hasMessageContaining("changes by commits alone");
-    ModelVersions versions = client.versions(model);
-    String last = versions.list().reversed().get(1).getName();
-    assertThat(versions.reader(last).pullFloats(model.parameter("w")))
+    assertThat(client.versions(model).reader("main").pullFloats(model.parameter("w")))
         .containsExactly(acknowledged.floatValue());
+  }
+
+  @Test
+  void aCommitThatIsRefusedOrCutOffLeavesALoadedModelAsItWas() throws Exception {
+    String name = "team/kept";
+    ModelHandle model = client.create(new NewModel(name).tensor("w", 1));
+    assertThat(hub.commit(name, Map.of(WEIGHTS, new byte[3])).said()).startsWith("400");
+    assertThat(client.versions(model).seal("first").getNumber()).isOne();
+    try (TensorholdClient killed = SharedServer.connect()) {
+      var _ = killed.versions(model).nextEdition(model.model().getSpec(), null);
+      assertThat(client.model(name).model().getReadOnly()).isTrue();
+    }
+    while (client.model(name).model().getReadOnly()) {
+      Thread.sleep(50);
+    }
+    try (Session session = client.openSession("pusher")) {
+      MemorySegment one = MemorySegment.ofArray(new float[] {1});
+      session.push(model.parameter("w"), Operation.ADD, Codec.F32, one).join();
+    }
+    assertThat(client.pullFloats(model.parameter("w"))).containsExactly(1);
   }
 
   @Test
@@ -355,6 +377,14 @@ class UploadTest {
     assertSame("cut off", UploadedFiles.in(folder), before);
     done("watch", name, "--out=" + folder, "--count=1");
     assertSame("next", visible(folder), files);
+
+    done("fork", name + "@main", "team/staged-fork");
+    done("seal", "team/staged-fork", "v1");
+    done("watch", "team/staged-fork", "--out=" + folder, "--count=1");
+    assertThat(visible(folder)).containsKey(WEIGHTS).doesNotContainKey(parts.getFirst());
+    assertThat(folder.resolve(WEIGHTS + ".index.json"))
+        .content()
+        .doesNotContain("\"model-1.safetensors\"");
   }
 
   @Test

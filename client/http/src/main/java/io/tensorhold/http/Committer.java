@@ -107,20 +107,19 @@ final class Committer {
       return publish(
           client, model, main == null ? latest(versions, model) : main, main, request, null);
     }
-    // It may have been pushed to since main was sealed, and only versions lead to it from now on.
-    Version present = sealPresent(versions, model);
-    try {
-      return publish(client, model, main == null ? present : main, main, request, present);
-    } catch (Throwable e) {
-      try {
-        if (client.model(model.name()).id() == model.id()) { // else it is published after all
-          versions.delete(present.getName());
-        }
-      } catch (TensorholdException left) {
-        e.addSuppressed(left);
-      }
-      throw e;
+    if (model.model().getReadOnly()) {
+      throw new TensorholdException("VERSION_EXISTS", "another commit is being made");
     }
+    // Followers see the version that is sealed next: not for a commit that can't be made.
+    var _ = new CommitPlan(revisions.main(client, model), request, spool, model.name());
+    if (!client.training(model).sessions().isEmpty()) {
+      throw new TensorholdException(
+          "RANK_TAKEN", "\"%s\" has workers: wait until they have left".formatted(model.name()));
+    }
+    // It may have been pushed to since main was sealed, and only versions lead to it from now on.
+    Version present =
+        versions.seal(unusedName(versions, "before-commit-" + (model.model().getEditions() + 1)));
+    return publish(client, model, main == null ? present : main, main, request, present);
   }
 
   /** Whether a model was loaded or created, and so may differ from its versions. */
@@ -128,16 +127,18 @@ final class Committer {
     return model.model().getFirstEdition() == 0 && model.model().getSpec().getParametersCount() > 0;
   }
 
-  private static Version sealPresent(ModelVersions versions, ModelHandle model) {
-    return versions.seal(
-        unusedName(versions, "before-commit-" + (model.model().getEditions() + 1)));
-  }
-
-  /** Once the next edition has stopped all pushes, keeps those that came after a version. */
-  private static void keepLastPushes(ModelVersions versions, ModelHandle model, Version sealed) {
-    Version last = sealPresent(versions, model);
-    if (versions.diff(sealed.getName(), last.getName()).isEmpty()) {
-      versions.delete(last.getName());
+  /** Once the next edition has stopped all pushes, refuses a model that had any since a version. */
+  private static void requireUnchanged(ModelVersions versions, ModelHandle model, Version sealed) {
+    String now = versions.seal(BackupVersion.name()).getName(); // which nobody follows
+    try {
+      if (!versions.diff(sealed.getName(), now).isEmpty()) {
+        throw new TensorholdException(
+            "REQUEST_INVALID",
+            "\"%s\" is being pushed to, and a commit would lose that: upload again when it has ended"
+                .formatted(model.name()));
+      }
+    } finally {
+      versions.delete(now);
     }
   }
 
@@ -186,7 +187,7 @@ final class Committer {
     NextEdition next = versions.nextEdition(spec, tuned == null ? former : tuned);
     try {
       if (present != null) {
-        keepLastPushes(versions, model, present);
+        requireUnchanged(versions, model, present);
       }
       try (EditionWriter writer = new EditionWriter(client, next.model(), before.reader())) {
         for (Parameter parameter : EditionWriter.all(next.model())) {

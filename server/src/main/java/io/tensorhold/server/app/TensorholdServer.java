@@ -1,6 +1,5 @@
 package io.tensorhold.server.app;
 
-import java.util.HashMap;
 import com.sun.management.OperatingSystemMXBean;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.admin.ClusterSurvey;
@@ -36,6 +35,7 @@ import java.net.ServerSocket;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;

@@ -1,8 +1,8 @@
 package io.tensorhold.server.base;
 
-import java.util.stream.Stream;
 import java.nio.file.Path;
 import java.util.regex.Pattern;
+import java.util.stream.Stream;
 
 /**
  * The files of a server's data directory. All their names are made here. On disk: do not change.
@@ -35,12 +35,22 @@ public record DataFiles(Path directory) {
     return file.resolveSibling(file.getFileName() + ".new");
   }
 
-  /** Whether an entry of the directory is the server's, and not something that its user has there. */
+  /**
+   * Whether an entry of the directory is the server's, and not something that its user has there.
+   */
   public boolean isOwn(Path entry) {
     String name = String.valueOf(entry.getFileName());
     return Stream.of(
-            lock(), identity(), create(), access(), audit(), nativeLibraries(), uploads(),
-            catalog().directory(), shards(), logs())
+            lock(),
+            identity(),
+            create(),
+            access(),
+            audit(),
+            nativeLibraries(),
+            uploads(),
+            catalog().directory(),
+            shards(),
+            logs())
         .map(own -> String.valueOf(own.getFileName()))
         .anyMatch(own -> name.equals(own) || name.matches(Pattern.quote(own) + "\\.(\\d+|new)"));
   }

@@ -248,7 +248,7 @@ public final class StoredModel {
   }
 
   /** Whether it is an edition that is being loaded, and is to get the name. */
-  boolean next() {
+  public boolean next() {
     return model.getFirstEdition() != 0 && state() == ModelState.LOADING;
   }
 

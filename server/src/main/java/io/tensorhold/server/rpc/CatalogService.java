@@ -145,7 +145,12 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
 
   @Override
   public void describeModel(DescribeModelRequest request, StreamObserver<Model> reply) {
-    errors.respond(reply, () -> current().thenApply(current -> find(request)));
+    errors.respond(
+        reply,
+        () ->
+            current()
+                .thenCompose(current -> thaw(request.getName()))
+                .thenApply(thawed -> find(request)));
   }
 
   @Override
@@ -162,6 +167,17 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
                           .state()
                           .list(request, model -> caller.may(Permission.READ, model));
                     }));
+  }
+
+  /** Deletes what a commit that was cut off has left, for the model takes no pushes until then. */
+  private CompletableFuture<?> thaw(String name) {
+    StoredModel left = loaders.abandonedEdition(name);
+    if (left == null) {
+      return CompletableFuture.completedFuture(null);
+    }
+    DeleteModelRequest.Builder deletion =
+        DeleteModelRequest.newBuilder().setName(name).setModelId(left.id()).setNextEdition(true);
+    return catalog.append(command().setDelete(deletion).build()).handle((done, overtaken) -> name);
   }
 
   private Model find(DescribeModelRequest request) {

@@ -201,6 +201,12 @@ final class ModelLoaders {
     return lease == null ? hasUnknownLoader(loadingModel(name)) : !lease.expired();
   }
 
+  /** The next edition of a model if its loader has ended, as far as this server leads; or null. */
+  synchronized @Nullable StoredModel abandonedEdition(String name) {
+    StoredModel model = catalog.leadership().leads() ? loadingModel(name) : null;
+    return model != null && model.next() && !isLoading(name) ? model : null;
+  }
+
   /** The lease on a name, expired or not; null if this server knows of none. */
   private synchronized @Nullable Lease present(String name) {
     Lease lease = leases.get(name);

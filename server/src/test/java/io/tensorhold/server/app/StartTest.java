@@ -119,7 +119,8 @@ class StartTest {
   @Test
   void filesOfTheUserStayAsTheyAre() throws IOException {
     Path notes = Files.createFile(Files.createDirectory(folder.resolve("tmp")).resolve("notes"));
-    Path photo = Files.createFile(Files.createDirectory(folder.resolve("uploads")).resolve("photo"));
+    Path photo =
+        Files.createFile(Files.createDirectory(folder.resolve("uploads")).resolve("photo"));
     Path script = Files.createFile(folder.resolve("run.sh"));
     assertThat(script.toFile().setExecutable(true)).isTrue();
     assertThat(DataDirectory.temporary(folder.toString())).isEmptyDirectory();
