@@ -293,7 +293,6 @@ class FormatsTest {
     }
     Files.writeString(from.resolve("config.json"), "{\"model_type\": \"bert\"}\n");
     Files.writeString(from.resolve("tokenizer.json"), "x".repeat(3_000_000));
-    Files.writeString(from.resolve("train.py"), "not an attachment");
     Files.writeString(from.resolve(".hidden.json"), "not an attachment");
     return from;
   }

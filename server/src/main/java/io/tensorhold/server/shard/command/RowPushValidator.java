@@ -16,7 +16,7 @@ public final class RowPushValidator {
   public static boolean isValid(RowPush push, ParameterRecord table) {
     try {
       check("table", table, push, push.values().byteSize());
-      return true;
+      return push.operation() != BlockPush.Operation.CLOSE_ROUND; // rows have no rounds
     } catch (Refusal e) {
       return false;
     }
