@@ -252,14 +252,14 @@ class UploadTest {
         assertThat(hub.commit(worker.model().name(), model(2)).said())
             .contains("400", "has workers");
       }
+      ModelVersions versions = client.versions(model);
+      assertThat(hub.commit(name, Map.of("README.md", text("card"))).said())
+          .contains("seal it first");
+      versions.seal("one");
       hub.commit(name, Map.of("README.md", text("card"))).json();
 
-      ModelVersions versions = client.versions(model);
-      assertThat(versions.list())
-          .map(Version::getName)
-          .containsExactly("zero", "before-commit-1", "commit-1");
-      assertThat(versions.reader("before-commit-1").pullFloats(model.parameter("w")))
-          .containsExactly(1);
+      assertThat(versions.list()).map(Version::getName).containsExactly("zero", "one", "commit-1");
+      assertThat(versions.reader("one").pullFloats(model.parameter("w"))).containsExactly(1);
       assertThat(versions.reader("main").pullFloats(model.parameter("w"))).containsExactly(0);
       for (ModelHandle edition : List.of(model, client.model(name))) {
         assertThatThrownBy(
@@ -287,10 +287,11 @@ class UploadTest {
                 }
               }
             });
-    String said;
-    do {
+    String said = hub.commit(name, Map.of("README.md", text("card"))).said();
+    for (int i = 0; said.contains("seal it first"); i++) {
+      client.versions(model).seal("v" + i);
       said = hub.commit(name, Map.of("README.md", text("card"))).said();
-    } while (said.contains("is being pushed to"));
+    }
     assertThat(said).isEqualTo("200");
     assertThatThrownBy(pusher::join).hasMessageContaining("changes by commits alone");
     assertThat(client.versions(model).reader("main").pullFloats(model.parameter("w")))

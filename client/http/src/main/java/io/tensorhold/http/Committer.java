@@ -110,15 +110,17 @@ final class Committer {
     if (model.model().getReadOnly()) {
       throw new TensorholdException("VERSION_EXISTS", "another commit is being made");
     }
-    // Followers see the version that is sealed next: not for a commit that can't be made.
-    var _ = new CommitPlan(revisions.main(client, model), request, spool, model.name());
-    if (!client.training(model).sessions().isEmpty()) {
-      throw new TensorholdException(
-          "RANK_TAKEN", "\"%s\" has workers: wait until they have left".formatted(model.name()));
+    // Only versions lead to it from now on. Which states are released is for its owner to say, so
+    // it is sealed here only if it never was, and not for a commit that can't be made.
+    Version present = latest(versions, model);
+    if (present == null) {
+      var _ = new CommitPlan(Revisions.present(client, model), request, spool, model.name());
+      if (!client.training(model).sessions().isEmpty()) {
+        throw new TensorholdException(
+            "RANK_TAKEN", "\"%s\" has workers: wait until they have left".formatted(model.name()));
+      }
+      present = versions.seal(unusedName(versions, "before-commit-1"));
     }
-    // It may have been pushed to since main was sealed, and only versions lead to it from now on.
-    Version present =
-        versions.seal(unusedName(versions, "before-commit-" + (model.model().getEditions() + 1)));
     return publish(client, model, main == null ? present : main, main, request, present);
   }
 
@@ -134,8 +136,8 @@ final class Committer {
       if (!versions.diff(sealed.getName(), now).isEmpty()) {
         throw new TensorholdException(
             "REQUEST_INVALID",
-            "\"%s\" is being pushed to, and a commit would lose that: upload again when it has ended"
-                .formatted(model.name()));
+            "\"%s\" was pushed to since its version %s, and a commit would lose that: seal it first"
+                .formatted(model.name(), sealed.getName()));
       }
     } finally {
       versions.delete(now);
@@ -162,7 +164,7 @@ final class Committer {
    *
    * @param former the version that it builds on; null: the model is empty
    * @param main the version with that tag; null: none has it
-   * @param present the version that was just sealed of a model that takes pushes; else null
+   * @param present the latest version of a model that takes pushes; else null
    */
   private Version publish(
       TensorholdClient client,
