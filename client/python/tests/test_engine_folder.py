@@ -497,3 +497,29 @@ def test_updates_of_many_tensors_are_gathered_in_little_memory(
     engine = VllmReader(folder, tmp_path)
     engine.go_to(count + 1)
     assert all((values == 2).all() for values in engine.weights.values())
+
+
+def test_no_update_is_made_of_a_state_that_the_folder_no_longer_has(client, name, tmp_path):
+    start, updates = tmp_path / "start", tmp_path / "updates"
+    start.mkdir()
+    save_file({"w": np.zeros(1000, np.float32)}, start / "model.safetensors")
+    client.create_model(name, {"w": [1000]})
+    versions = client.versions(name)
+    for at in range(2):
+        client.push(name, {"w": (np.arange(1000) <= at).astype(np.float32)})
+        versions.seal(f"v{at}")
+    first = versions.engine_folder(updates, start, "vllm")
+    assert [first.update("v0"), first.update("v1")] == [1, 2]
+
+    (updates / "patch-000000000002.safetensors").unlink()
+    second = versions.engine_folder(updates, start, "vllm")
+    with pytest.raises(tensorhold.TensorholdError, match="opened again"):
+        first.update("v1")
+    engine = VllmReader(updates, start)
+    engine.go_to(second.update("v1"))
+    assert engine.weights["w"].sum() == 2
+
+    for patch in updates.glob("patch-*"):
+        patch.unlink()
+    with pytest.raises(tensorhold.TensorholdError, match="were deleted"):
+        versions.engine_folder(updates, start, "vllm")

@@ -116,8 +116,15 @@ class EngineFolder:
         self._check(model)
         there = [one for one in self._ledger["updates"] if self._files.exists(one["number"])]
         self._last: dict[str, Any] | None = there[-1] if there else None
+        if not there and len(self._ledger["updates"]) > 1:  # a first one may have been cut short
+            raise error(
+                "FOLDER_IN_USE",
+                f"the updates in {folder} were deleted, and engines would take new ones for old "
+                "ones: name another folder, and start the engine again",
+            )
         self._ledger = self._ledger if there else initial
-        boot = self._ledger["boot"]
+        boot = self._ledger["boot"] if there[-1:] == self._ledger["updates"][-1:] else ""
+        self._turn = self._lock.turn = object()
         self._exact = bool(boot) and boot == _boot() if found else self._last is None
         self._copy: Any = None
         """A `ModelCopy`, once there was an update."""
@@ -186,6 +193,8 @@ class EngineFolder:
             its number, for the engine: it is there whole. Tell engines the latest: with an older
             one, they may have the weights of another version.
         """
+        if self._lock.turn is not self._turn:
+            raise error("FOLDER_IN_USE", f"{self._folder} was opened again since: use that object")
         to = self._versions.get(version) if isinstance(version, str) else version
         model = self._versions.model_of(to)
         if model is not self._versions.core.model:  # an upload; earlier ones may be deleted
@@ -278,6 +287,8 @@ class _Lock:
     def __init__(self, folder: Path) -> None:
         import fcntl  # not on Windows, where the rest of the client is of use
 
+        self.turn = object()
+        """Of the `EngineFolder` that was opened last: the others' state is out of date."""
         self._file = (folder / ".lock").open("w")
         try:
             fcntl.lockf(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)

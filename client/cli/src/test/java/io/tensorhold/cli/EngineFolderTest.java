@@ -197,6 +197,30 @@ class EngineFolderTest {
   }
 
   @Test
+  void anUpdateThatWasDeletedIsWrittenAgain() throws IOException {
+    ModelHandle model = client.create(spec("deleted").build());
+    startWith(0, model);
+    ModelVersions versions = client.versions(model);
+    Path updates = folder.resolve("updates");
+    Path obstacle = Files.createDirectories(updates.resolve(".tidy")); // so that none is gathered
+    try (EngineFolder first = versions.engineFolder(updates, checkpoint(), Engine.VLLM)) {
+      first.update(sealed(model, 1, "v1"));
+      first.update(sealed(model, 2, "v2"));
+    }
+    Files.deleteIfExists(obstacle);
+    Files.delete(updates.resolve("patch-000000000002.safetensors"));
+    try (EngineFolder again = versions.engineFolder(updates, checkpoint(), Engine.VLLM)) {
+      again.update(versions.get("v2"));
+    }
+    assertThat(new Running().goTo(2)).containsOnly(2);
+
+    Files.delete(updates.resolve("patch-000000000001.safetensors"));
+    Files.delete(updates.resolve("patch-000000000002.safetensors"));
+    assertThatThrownBy(() -> versions.engineFolder(updates, checkpoint(), Engine.VLLM))
+        .hasMessageContaining("its updates were deleted");
+  }
+
+  @Test
   void anUpdateLeadsOnFromAnotherUploadAlsoWhenItsWeightsWereLost() throws Exception {
     HubClient hub = new HubClient(SharedServer.http(), "");
     String name = "engine/uploaded";

@@ -125,8 +125,17 @@ public final class EngineFolder implements AutoCloseable {
     for (EngineLedger.Entry update : ledger.updates()) {
       last = files.exists(update.number()) ? update : last;
     }
+    if (last == null && ledger.updates().size() > 1) { // a first one may have been cut short
+      throw new CheckpointException(
+          folder,
+          "its updates were deleted, and engines would take new ones for old ones: name another"
+              + " folder, and start the engine again");
+    }
     ledger = last == null ? initial : ledger;
-    exact = weights.found() && ledger.describesWeights();
+    exact =
+        weights.found()
+            && ledger.describesWeights()
+            && (last == null || last.equals(ledger.updates().getLast()));
   }
 
   static EngineFolder open(
