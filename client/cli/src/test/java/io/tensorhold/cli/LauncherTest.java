@@ -137,17 +137,19 @@ class LauncherTest {
   @Test
   void aStartThatIsRefusedLeavesNoFolderAndNamesAllPorts() throws Exception {
     Path data = folder.resolve("data");
-    try (ServerSocket taken = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+    try (ServerSocket taken = new ServerSocket(0, 1, InetAddress.getLoopbackAddress());
+        ServerSocket takenToo = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
       String address = "127.0.0.1:" + taken.getLocalPort();
+      String raft = "127.0.0.1:" + takenToo.getLocalPort();
       ProcessBuilder server = launched("", Main.class);
       server.command().add("server");
       server.command().add("--data-dir=" + data);
       server.command().add("--listen=" + address);
-      server.command().add("--raft.listen=" + address);
+      server.command().add("--raft.listen=" + raft);
       Process refused = server.start();
       String said = new String(refused.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
       assertThat(refused.waitFor()).as(said).isOne();
-      assertThat(said).contains("server: listen: " + address, "; raft.listen: " + address);
+      assertThat(said).contains("server: listen: " + address, "; raft.listen: " + raft);
     }
     assertThat(data).doesNotExist();
   }
