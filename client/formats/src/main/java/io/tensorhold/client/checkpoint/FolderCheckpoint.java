@@ -60,9 +60,7 @@ final class FolderCheckpoint implements Checkpoint {
       }
       whole.leftOut.addAll(weights.leftOut());
       whole.leftOut.addAll(found.leftOut());
-      if (found.names().stream().anyMatch(PUBLISHED::contains)) {
-        whole.attachOthers(folder, name);
-      }
+      whole.attachOthers(folder, name, found.names().stream().anyMatch(PUBLISHED::contains));
       if (name.startsWith(FolderLayout.ADAPTER + ".")) {
         whole.metadata.put(FolderLayout.WEIGHTS, FolderLayout.ADAPTER);
         whole.readAdapterConfig();
@@ -76,8 +74,8 @@ final class FolderCheckpoint implements Checkpoint {
     }
   }
 
-  /** Takes small files of any kind while there is room, and names all that is not loaded. */
-  private void attachOthers(Path folder, String checkpoint) {
+  /** Takes the small files of a published folder while there is room, and names all others. */
+  private void attachOthers(Path folder, String checkpoint, boolean published) {
     // The checkpoint's own: its parts and index, external data of ONNX, and files of its tables.
     Pattern own =
         Pattern.compile(
@@ -94,7 +92,7 @@ final class FolderCheckpoint implements Checkpoint {
                     || metadata.containsValue(path));
     List<String> rest = new ArrayList<>(others.leftOut());
     for (String path : others.small()) {
-      if (!tryToAttach(path)) {
+      if (!published || !tryToAttach(path)) {
         rest.add(path);
       }
     }

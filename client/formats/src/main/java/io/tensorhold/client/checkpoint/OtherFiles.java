@@ -12,9 +12,8 @@ import java.util.function.Predicate;
 import java.util.stream.Stream;
 
 /**
- * The files of a published folder that are neither its checkpoint nor {@link FolderFiles}:
- * pictures, scripts, results. Small ones travel along, and all others are named. Hidden files are
- * neither.
+ * The files of a folder that are neither its checkpoint nor {@link FolderFiles}: pictures, scripts,
+ * results. Small ones can travel along, and all others are named. Hidden files are neither.
  *
  * @param small paths within the folder, those nearer to its top first
  * @param leftOut paths of files, and of folders with a slash at their end

@@ -106,6 +106,17 @@ class ModelFolderTest {
   }
 
   @Test
+  void folderWithoutAConfigNamesItsOtherFiles() throws IOException {
+    add("model.safetensors");
+    write(folder, "optimizer.bin", new byte[] {1});
+    write(folder, "train.py", new byte[] {1});
+    try (Checkpoint checkpoint = Checkpoint.open(folder)) {
+      assertThat(checkpoint.attachments()).isEmpty();
+      assertThat(checkpoint.leftOut()).containsExactly("optimizer.bin, train.py");
+    }
+  }
+
+  @Test
   void whatLibrariesNeedTravelsAlong() throws IOException {
     add("model.safetensors", "2_Dense/model.safetensors", "onnx/model.safetensors");
     List<String> files =
