@@ -24,17 +24,13 @@ import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.PullHeader;
 import io.tensorhold.proto.v1.PullRequest;
-import io.tensorhold.server.app.HttpListener;
 import io.tensorhold.server.app.ServerConfig;
 import io.tensorhold.wire.BearerToken;
-import io.tensorhold.wire.TlsFiles;
 import io.tensorhold.wire.channel.ChannelSettings;
 import io.tensorhold.wire.channel.TokenHeader;
 import io.tensorhold.wire.frame.DataMethods;
 import io.tensorhold.wire.frame.Frame;
 import java.lang.foreign.MemorySegment;
-import java.net.InetAddress;
-import java.net.InetSocketAddress;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -166,16 +162,7 @@ class AccessTest {
     int port = LocalCluster.freePort();
     URI models = URI.create("http://127.0.0.1:%d/api/models".formatted(port));
     AutoCloseable listening =
-        HttpListener.installed()
-            .listen(
-                new InetSocketAddress(InetAddress.getLoopbackAddress(), port),
-                server.address(),
-                "",
-                TlsFiles.NONE,
-                "",
-                HttpListener.Pages.NONE,
-                HttpListener.Blocks.NONE,
-                new HttpListener.Disk(data.resolve("uploads"), () -> 0));
+        LocalServer.listenBeside(server.address(), port, data.resolve("uploads"), () -> 0);
     try (HttpClient http = HttpClient.newHttpClient()) {
       HttpRequest.Builder request = HttpRequest.newBuilder(models);
       assertThat(http.send(request.build(), BodyHandlers.ofString()).statusCode()).isEqualTo(401);

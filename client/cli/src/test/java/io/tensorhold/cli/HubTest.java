@@ -19,11 +19,8 @@ import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
-import io.tensorhold.server.app.HttpListener;
-import io.tensorhold.wire.TlsFiles;
 import java.lang.foreign.MemorySegment;
 import java.net.InetAddress;
-import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.net.URI;
 import java.net.http.HttpClient;
@@ -62,18 +59,7 @@ class HubTest {
   static void listen(@TempDir Path uploads) throws Exception {
     int port = LocalCluster.freePort();
     remote = "127.0.0.1:" + port;
-    InetSocketAddress address = new InetSocketAddress(InetAddress.getLoopbackAddress(), port);
-    listening =
-        HttpListener.installed()
-            .listen(
-                address,
-                SharedServer.address(),
-                "",
-                TlsFiles.NONE,
-                "",
-                HttpListener.Pages.NONE,
-                HttpListener.Blocks.NONE,
-                new HttpListener.Disk(uploads, () -> 0));
+    listening = LocalServer.listenBeside(SharedServer.address(), port, uploads, () -> 0);
   }
 
   @AfterAll

@@ -2,10 +2,15 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.examples.LocalCluster;
+import io.tensorhold.server.app.HttpListener;
 import io.tensorhold.server.app.ServerConfig;
 import io.tensorhold.server.app.TensorholdServer;
+import io.tensorhold.wire.TlsFiles;
 import java.io.IOException;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
 import java.nio.file.Path;
+import java.util.function.LongSupplier;
 
 /** A server in this process, for tests that kill nobody. Its start takes a second. */
 final class LocalServer implements AutoCloseable {
@@ -163,5 +168,20 @@ final class LocalServer implements AutoCloseable {
   @Override
   public void close() {
     stop.run();
+  }
+
+  /** An HTTP listener for a server that has none of its blocks in memory, as another server's. */
+  static AutoCloseable listenBeside(String server, int port, Path uploads, LongSupplier space)
+      throws IOException {
+    return HttpListener.installed()
+        .listen(
+            new InetSocketAddress(InetAddress.getLoopbackAddress(), port),
+            server,
+            "",
+            TlsFiles.NONE,
+            "",
+            HttpListener.Pages.NONE,
+            HttpListener.Blocks.NONE,
+            new HttpListener.Disk(uploads, space));
   }
 }

@@ -11,7 +11,6 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.Version;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.time.Duration;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -72,12 +71,8 @@ class UploadHistoriesTest {
     }
   }
 
-  private static void awaitFreed(TensorholdClient client) throws InterruptedException {
-    long end = System.nanoTime() + Duration.ofMinutes(3).toNanos();
-    while (client.sharedBytes().unreached() > 0) {
-      assertThat(System.nanoTime()).as("what is deleted is freed").isLessThan(end);
-      Thread.sleep(50);
-    }
+  private static void awaitFreed(TensorholdClient client) {
+    Replicas.until("what is deleted to be freed", () -> client.sharedBytes().unreached() == 0);
   }
 
   private static final class History {

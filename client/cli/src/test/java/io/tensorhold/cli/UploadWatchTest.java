@@ -1,0 +1,130 @@
+package io.tensorhold.cli;
+
+import static io.tensorhold.cli.UploadedFiles.assertSame;
+import static io.tensorhold.cli.UploadedFiles.random;
+import static io.tensorhold.cli.UploadedFiles.safetensors;
+import static io.tensorhold.cli.UploadedFiles.text;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.tensorhold.cli.UploadedFiles.Tensor;
+import io.tensorhold.client.ModelHandle;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
+import java.util.TreeMap;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
+import org.junit.jupiter.api.Test;
+
+/** Folders that follow commits. */
+class UploadWatchTest extends Uploading {
+
+  @Test
+  void watchFollowsCommitsAndTheWayBack() throws Exception {
+    String name = created("team/watched");
+    hub.commit(name, model(1)).json();
+    Path told = folder.resolve("told");
+    Path copy = Files.createDirectory(folder.resolve("copy"));
+    CompletableFuture<String> watch =
+        CompletableFuture.supplyAsync(
+            () ->
+                done(
+                    "watch",
+                    name + "@main",
+                    "--out=" + copy,
+                    "--count=3",
+                    "--run=cp $TENSORHOLD_OUT/config.json %s-$TENSORHOLD_VERSION".formatted(told)));
+    awaitFile(Path.of(told + "-commit-1"), watch);
+    Map<String, byte[]> other =
+        Map.of("config.json", text("2"), "bin/pytorch_model.bin", text("2"));
+    hub.commit(name, other, WEIGHTS).json();
+    awaitFile(Path.of(told + "-commit-2"), watch);
+    assertSame("without safetensors", visible(copy), other);
+    client.versions(client.model(name)).tag("commit-1", "main");
+    assertThat(watch.get(1, TimeUnit.MINUTES).lines())
+        .containsExactly("commit-1", "commit-2", "commit-1");
+    assertSame("back", visible(copy), model(1));
+  }
+
+  private static Map<String, byte[]> visible(Path folder) throws IOException {
+    Map<String, byte[]> files = UploadedFiles.in(folder);
+    files.keySet().removeIf(path -> path.startsWith("."));
+    return files;
+  }
+
+  @Test
+  void watchLeavesNoFileOfTensorsBesideWeightsThatWereUploadedInAnotherFormat() throws Exception {
+    String name = created("team/pickled");
+    Path copy = Files.createDirectory(folder.resolve("copy"));
+    hub.commit(name, Map.of(WEIGHTS, safetensors(head(1)))).json();
+    done("watch", name, "--out=" + copy, "--count=1");
+    Map<String, byte[]> files = Map.of("pytorch_model.bin", random(100, 1));
+    hub.commit(name, files, WEIGHTS).json();
+    for (Path out : List.of(Files.createDirectory(folder.resolve("new")), copy)) {
+      done("watch", name, "--out=" + out, "--count=1");
+      assertSame(out.toString(), visible(out), files);
+    }
+  }
+
+  @Test
+  void watchPointsTheIndexOfAFolderToTheFileThatItKeeps() throws Exception {
+    String name = created("team/indexed");
+    hub.commit(name, model(1)).json();
+    Path copy = folder.resolve("copy");
+    done("export", name, copy.toString(), "--shard-size=1MiB");
+    Path index = copy.resolve(WEIGHTS + ".index.json");
+    assertThat(index).content().contains("model-00002-of-00002.safetensors");
+    hub.commit(name, model(2)).json();
+    done("watch", name, "--out=" + copy, "--count=1");
+    assertThat(HubClient.JSON.readTree(index.toFile()).get("weight_map"))
+        .isEqualTo(HubClient.JSON.valueToTree(Map.of("frozen", WEIGHTS, "head", WEIGHTS)));
+    done("verify", copy.toString(), "--model", name);
+  }
+
+  private static void awaitFile(Path file, Future<?> writer) {
+    Replicas.until(file.toString(), () -> Files.exists(file) || writer.isDone());
+  }
+
+  @Test
+  void aFolderKeepsItsCommitUntilAllOfTheNextIsFetched() throws Exception {
+    String name = created("team/staged");
+    List<String> parts = List.of("model-1.safetensors", "model-2.safetensors");
+    Map<String, byte[]> files = new TreeMap<>();
+    files.put(WEIGHTS + ".index.json", UploadedFiles.index(parts));
+    hub.commit(name, Map.of("README.md", text("card"))).json();
+    for (int seed = 1; seed <= 2; seed++) {
+      for (String part : parts) {
+        files.put(part, safetensors(new Tensor(part + ".w", "I32", 1, seed)));
+      }
+      files.put("only" + seed, text("in one commit"));
+      hub.commit(name, files, seed == 1 ? "README.md" : "only1").json();
+      files.remove("only1");
+    }
+    done("export", name + "@commit-2", folder.toString());
+    Map<String, byte[]> before = visible(folder);
+    ModelHandle model = client.model(name);
+    AtomicLong fetched = new AtomicLong();
+    ModelExporter cutOff =
+        new ModelExporter(
+            client.versions(model).reader("main"),
+            model,
+            _ -> assertThat(fetched.incrementAndGet()).as("cut off").isOne());
+    assertThatThrownBy(() -> cutOff.write(folder, 0)).hasMessageContaining("cut off");
+    assertSame("cut off", UploadedFiles.in(folder), before);
+    done("watch", name, "--out=" + folder, "--count=1");
+    assertSame("next", visible(folder), files);
+
+    done("fork", name + "@main", "team/staged-fork");
+    done("seal", "team/staged-fork", "v1");
+    done("watch", "team/staged-fork", "--out=" + folder, "--count=1");
+    assertThat(visible(folder)).containsKey(WEIGHTS).doesNotContainKey(parts.getFirst());
+    assertThat(folder.resolve(WEIGHTS + ".index.json"))
+        .content()
+        .doesNotContain("\"model-1.safetensors\"");
+  }
+}
