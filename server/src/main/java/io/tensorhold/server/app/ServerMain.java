@@ -48,7 +48,7 @@ public final class ServerMain {
     try {
       ServerConfig config = ConfigSource.read(args, System.getenv());
       created = DataDirectory.missing(Path.of(config.dataDir()));
-      // Native libraries are unpacked here: nothing is written outside the data directory.
+      // Native libraries are unpacked here: all that a server needs is in its data directory.
       System.setProperty("java.io.tmpdir", DataDirectory.temporary(config.dataDir()).toString());
       server = TensorholdServer.start(config);
       LastDataDirectory.note(Path.of(config.dataDir()), !created.isEmpty(), System.getenv())

@@ -135,17 +135,19 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     ClientPush applied = checked;
     // Other ranks may wait for what follows; the memory for waiting gradients has its own limit.
     CompletableFuture<?> outside = leavesWindow(applied);
-    var _ =
-        outside.thenRun(
-            () -> {
-              count(-bytes);
-              requestNext();
-            });
+    if (outside != null) {
+      var _ =
+          outside.thenRun(
+              () -> {
+                count(-bytes);
+                requestNext();
+              });
+    }
     var _ =
         done.whenComplete(
             (ack, failure) -> {
               durations.recordSince(begun);
-              if (outside.isDone()) {
+              if (outside != null && outside.isDone()) {
                 count(bytes);
               }
               acknowledge(
@@ -159,14 +161,12 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     requestNext();
   }
 
-  /** Completes, before the push is answered, if and when it only waits for other ranks. */
-  private static CompletableFuture<?> leavesWindow(@Nullable ClientPush push) {
+  /** Completes, before the push is answered, when it only waits for other ranks; null: never. */
+  private static @Nullable CompletableFuture<?> leavesWindow(@Nullable ClientPush push) {
     if (push != null && push.contributes()) {
       return push.done();
     }
-    return push != null && push.waitsForRanks()
-        ? CompletableFuture.completedFuture(null)
-        : new CompletableFuture<>();
+    return push != null && push.waitsForRanks() ? CompletableFuture.completedFuture(null) : null;
   }
 
   private synchronized void count(long bytes) {
