@@ -197,14 +197,14 @@ final class ConsoleModels {
               .formatted(tensor.name(), tensor.dtype()));
     }
     String version = exchange.value("version");
-    Reader reader =
-        version.isEmpty() ? client.reader(Duration.ZERO) : client.versions(model).reader(version);
-    if (!version.isEmpty()) {
-      ModelVersions versions = client.versions(model);
-      return summary(
-          reader, versions.model(versions.get(version)).parameter(tensor.name()).tensor());
+    if (version.isEmpty()) {
+      return summary(client.reader(Duration.ZERO), tensor.tensor());
     }
-    return summary(reader, tensor.tensor());
+    ModelVersions versions = client.versions(model);
+    Version sealed = versions.get(version); // once: a tag may be moved
+    return summary(
+        versions.reader(sealed.getName()),
+        versions.model(sealed).parameter(tensor.name()).tensor());
   }
 
   private static Map<String, Object> summary(Reader reader, Parameter tensor) {

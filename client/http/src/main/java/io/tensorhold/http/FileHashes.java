@@ -12,6 +12,7 @@ import java.security.DigestOutputStream;
 import java.security.MessageDigest;
 import java.util.ArrayList;
 import java.util.Collection;
+import java.util.Comparator;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
@@ -81,7 +82,7 @@ final class FileHashes implements AutoCloseable {
       Revision revision, Collection<ModelFile> files, String id, String sha256) throws IOException {
     Map<String, Map<String, Object>> all = new HashMap<>();
     List<ModelFile> smallFirst = new ArrayList<>(files);
-    smallFirst.sort(java.util.Comparator.comparingLong(ModelFile::bytes));
+    smallFirst.sort(Comparator.comparingLong(ModelFile::bytes));
     long allowed = AWAITED_BYTES;
     for (ModelFile file : smallFirst) {
       UploadedFile hashes = known(revision, file);
