@@ -95,6 +95,7 @@ def test_the_readmes_commands_run_as_printed(tmp_path):
         "TENSORHOLD_RAFT_LISTEN": f"127.0.0.1:{free_port()}",
         "TENSORHOLD_DISK_RESERVE": "1MiB",
         "TENSORHOLD_SERVERS": address,
+        "XDG_STATE_HOME": str(tmp_path),  # or the user's next start would point to this folder
     }
     shell = {"cwd": tmp_path, "env": environment, "text": True}
     with subprocess.Popen(["bash", "-c", f"exec {start}"], stdout=subprocess.PIPE, **shell) as one:
