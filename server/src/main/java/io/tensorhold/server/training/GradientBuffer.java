@@ -67,6 +67,11 @@ final class GradientBuffer {
     long bytes() {
       return push.push().heldBytes();
     }
+
+    /** Whether it was asked for, and is still expected. */
+    boolean isOnItsWay(long now) {
+      return asked && now - askedAt < RESERVED_NANOS;
+    }
   }
 
   private final long limit;
@@ -239,12 +244,15 @@ final class GradientBuffer {
 
   /** Whether no earlier gradients of the model wait, but those that may wait for these. */
   private boolean isFirst(Place place) {
-    Place start = Place.first(place.model());
-    Stream<Place> wanted =
-        dropped.tailMap(start).entrySet().stream()
-            .filter(one -> !one.getValue().asked)
-            .map(Map.Entry::getKey);
-    return isFirst(place, waiting.tailSet(start).stream()) && isFirst(place, wanted);
+    return isFirst(place, waiting.tailSet(Place.first(place.model())).stream())
+        && isFirst(place, droppedFrom(place.model(), one -> !one.asked));
+  }
+
+  /** The places of some dropped pushes, in order, from those of a model on. */
+  private Stream<Place> droppedFrom(long model, Predicate<Dropped> which) {
+    return dropped.tailMap(Place.first(model)).entrySet().stream()
+        .filter(one -> which.test(one.getValue()))
+        .map(Map.Entry::getKey);
   }
 
   private static boolean isFirst(Place place, Stream<Place> all) {
@@ -313,9 +321,7 @@ final class GradientBuffer {
           continue;
         }
         free -= push.bytes();
-        if (free >= 0
-            || (isFirst(place)
-                && held.keySet().stream().anyMatch(one -> yields(one, place, true)))) {
+        if (free >= 0 || getsSpace(place, now)) {
           push.asked = true;
           push.askedAt = now;
           wanted.add(push.push);
@@ -332,10 +338,20 @@ final class GradientBuffer {
     }
   }
 
+  /**
+   * Whether other gradients will give their memory to a dropped one when it comes. Not behind
+   * earlier ones that are on their way: these take that memory first.
+   */
+  private boolean getsSpace(Place place, long now) {
+    return isFirst(place)
+        && isFirst(place, droppedFrom(place.model(), one -> one.isOnItsWay(now)))
+        && held.keySet().stream().anyMatch(one -> yields(one, place, true));
+  }
+
   /** Bytes of the pushes that were asked for and are on their way. */
   private long reserved(long now) {
     return dropped.values().stream()
-        .filter(one -> one.asked && now - one.askedAt < RESERVED_NANOS)
+        .filter(one -> one.isOnItsWay(now))
         .mapToLong(Dropped::bytes)
         .sum();
   }

@@ -303,6 +303,35 @@ class BspBarrierScenarioTest {
   }
 
   @Test
+  void gradientsBehindThoseThatAreOnTheirWayAreNotAskedForWithoutSpace() {
+    gate = gate(2 * BYTES);
+    join(1, 0, 10);
+    join(1, 1, 11);
+    List<CompletableFuture<PushAck>> ahead = new ArrayList<>();
+    for (int step = 1; step <= 6; step++) {
+      ahead.add(push(1, step, new Message(0, 0, 1, 10), new Tag(10, step, 1), null, false));
+    }
+    var _ = push(1, 1, 11, 1);
+    shard.commit(true);
+    assertThat(ahead.subList(1, 3)).allMatch(asked -> refused(asked) == Reason.UNAVAILABLE);
+
+    // These take the space meanwhile. The second would give it up, but only for one gradient.
+    join(2, 0, 20);
+    for (int step = 1; step <= 2; step++) {
+      var _ = push(2, step, new Message(0, 0, 1, 20), new Tag(20, step, 1), null, false);
+    }
+    buffer.sendAgain();
+    assertThat(ahead.subList(3, 6)).noneMatch(CompletableFuture::isDone);
+
+    shard.nanos += TimeUnit.MINUTES.toNanos(1); // those that were asked for never come
+    buffer.sendAgain();
+    assertThat(refused(ahead.get(3))).isEqualTo(Reason.UNAVAILABLE);
+    assertThat(ahead.subList(4, 6)).noneMatch(CompletableFuture::isDone);
+    shard.live.clear();
+    gate.sweep();
+  }
+
+  @Test
   void stepThatWasMeasuredWithAnEndedSessionWaitsForItsRankAgain() {
     clipNorm = 1;
     join(1, 0, 10);
