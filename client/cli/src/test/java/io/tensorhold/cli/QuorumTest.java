@@ -426,6 +426,37 @@ class QuorumTest {
   }
 
   @Test
+  void diLoCoThatJoinsFollowsThoseWhoAreThereAndNotARankThatMadeMoreSteps() {
+    model(2, QuorumTest::addSecondFragment);
+    try (Worker gone = join(2)) {
+      var _ = step(gone, 1, 0, 0).join();
+      var _ = step(gone, 2, 0, 0).join(); // the first fragment would be its next
+    }
+    Worker a = join(0);
+    assertMovedBy(step(a, 1, 1, 0).join(), 1, 0);
+    Runnable second = training(join(1), 1, 0, 2, 1);
+    CompletableFuture<Void> joined = start(second);
+    untilWaiting(workers.getLast(), 2);
+
+    CompletableFuture.allOf(joined, start(training(a, 1, 2, 0, 1))).join();
+
+    assertMovedBy(client.pullFloats(client.model(name).parameter("v")), 1, 1);
+    assertMovedBy(weights(), 2, 1);
+  }
+
+  @Test
+  void diLoCosThatBeginTogetherAfterDifferentStepsMeet() {
+    model(2, QuorumTest::addSecondFragment);
+    try (Worker before = join(1)) {
+      assertMovedBy(step(before, 1, 1, 0).join(), 1, 0);
+    }
+    Runnable first = training(join(0), 1, 2, 0, 1);
+    Runnable second = training(join(1), 1, 0, 2, 1);
+    CompletableFuture.allOf(start(first), start(second)).join();
+    assertMovedBy(weights(), 2, 1);
+  }
+
+  @Test
   void whatDoesNotGoWithRoundsIsRefusedAtCreation() {
     Map<String, Consumer<ModelSpec.Builder>> wrong =
         Map.of(

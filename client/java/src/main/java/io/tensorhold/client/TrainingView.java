@@ -2,7 +2,6 @@ package io.tensorhold.client;
 
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.GetTrainingStatusRequest;
-import io.tensorhold.proto.v1.RankSteps;
 import io.tensorhold.proto.v1.ShardSteps;
 import io.tensorhold.proto.v1.StepWait;
 import io.tensorhold.proto.v1.TrainingGrpc;
@@ -10,6 +9,7 @@ import io.tensorhold.proto.v1.TrainingStatus;
 import io.tensorhold.proto.v1.WorkerSession;
 import java.util.ArrayList;
 import java.util.Collection;
+import java.util.Comparator;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -18,7 +18,6 @@ import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Predicate;
-import java.util.stream.Collectors;
 
 /**
  * The live workers and the steps of models, from the servers that answered.
@@ -113,7 +112,11 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
     return lines;
   }
 
-  /** The step that a worker sends to meet the others: one that waits, or else the next. */
+  /**
+   * The step that a worker sends to meet the others: one that waits, or else the next one of the
+   * worker that joined first. That is the same for all who begin together, whatever they made
+   * before, and never a rank that is gone.
+   */
   long dueStep(long modelId) {
     List<ShardSteps> ofModel =
         shards.stream().filter(shard -> shard.getModelId() == modelId).toList();
@@ -122,14 +125,13 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
             .flatMap(shard -> shard.getWaitsList().stream())
             .mapToLong(StepWait::getStep)
             .max();
-    long furthest =
-        ofModel.stream()
-            .flatMap(shard -> shard.getRanksList().stream())
-            .collect(Collectors.toMap(RankSteps::getRank, RankSteps::getLastStep, Math::min))
-            .values()
-            .stream()
-            .reduce(0L, Math::max);
-    return waiting.orElse(furthest + 1);
+    long ofFirst =
+        sessions.stream()
+            .filter(session -> session.getModelId() == modelId)
+            .min(Comparator.comparing(WorkerSession::getSession, Long::compareUnsigned))
+            .map(first -> lastStep(modelId, first.getRank()))
+            .orElse(0L);
+    return waiting.orElse(ofFirst + 1);
   }
 
   /** Whether so many messages of a rank wait on the servers for ranks without a live session. */
