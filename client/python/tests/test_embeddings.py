@@ -73,6 +73,28 @@ def test_a_row_makes_one_step_however_often_it_is_looked_up(client, name, kind):
     ours.close()
 
 
+@pytest.mark.parametrize("consistency", ["bsp", "ssp"])
+def test_sparse_adam_is_pytorchs_also_for_rows_that_come_late_or_rarely(client, name, consistency):
+    hyper = {"lr": 0.01, "eps": 1e-3}
+    adam, ssp = Optimizer("sparse_adam", hyper), int(consistency == "ssp")
+    with pytest.raises(tensorhold.InvalidError, match='consistency="ssp"'):
+        RemoteEmbedding(client, table(client, f"{name} without steps", adam))
+    rows = table(client, name, adam, consistency=consistency, workers=1, staleness=ssp)
+    theirs = local(client, rows)
+    optimizer = torch.optim.SparseAdam(theirs.parameters(), **hyper)
+    random = torch.Generator().manual_seed(1)
+    with client.join(name, 0, 1) as worker:
+        ours = RemoteEmbedding(client, worker.model.table("rows"), worker=worker)
+        for step in range(200):
+            ids = torch.randint(0, 1 + step * ROWS // 200, (3,), generator=random)
+            optimizer.zero_grad()
+            for embedding in (theirs, ours):
+                embedding(ids).sin().sum().backward()
+            optimizer.step()
+            worker.step({})
+    torch.testing.assert_close(weights(client, rows), theirs.weight.detach(), atol=1e-5, rtol=0)
+
+
 class Fails(torch.autograd.Function):
     @staticmethod
     def forward(ctx, x):

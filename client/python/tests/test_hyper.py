@@ -135,3 +135,19 @@ def test_the_schedule_of_a_table_counts_the_models_steps(client, name) -> None:
     assert client.pull_rows(table, [1, 2])[:, 0].tolist() == [-1.75, -1.25]
     with pytest.raises(InvalidError, match="counts the steps of workers"):
         client.push_rows(table, [1], np.ones((1, 2), "f4"), "gradient")
+
+
+def test_sparse_adam_takes_a_step_that_is_given_and_no_gradient_without_one(client, name) -> None:
+    adam = Optimizer("sparse_adam", {"lr": 1, "eps": 0})
+    table = client.create_model(name, {"rows": TableSpec(1)}, optimizer=adam).table("rows")
+    one = np.ones((1, 1), "f4")
+    with pytest.raises(InvalidError, match='sparse_adam of "rows" counts the steps of workers'):
+        client.push_rows(table, [1], one, "gradient")
+    with client.join(name) as worker:
+        worker.step({}, {"rows": ([1], one)})
+        worker.step({}, {"rows": ([2], one)}, hyper={"": {"step": 10**6}})
+        worker.step({}, {"rows": ([3], one)}, hyper={"": {"step": 0}})
+    uncorrected = 0.1 / 0.001**0.5
+    third = uncorrected * (1 - 0.999**3) ** 0.5 / (1 - 0.9**3)
+    moved = -client.pull_rows(table, [1, 2, 3])[:, 0]
+    assert moved.tolist() == pytest.approx([1, uncorrected, third], rel=1e-5)

@@ -92,6 +92,12 @@ class _Rows(torch.nn.Module):
                 "REQUEST_INVALID",
                 f"worker: rows of {model.name}, which is asp, are pushed without one; leave it out",
             )
+        if model.consistency == "asp" and table.optimizer == "sparse_adam":
+            raise error(
+                "OPTIMIZER_INVALID",
+                f"sparse_adam of {table.name} counts the steps of workers, and embeddings of an "
+                f'asp model push without them: create it with consistency="ssp", or with adam',
+            )
         if worker is not None and worker.model.id != model.id:
             raise error(
                 "REQUEST_INVALID",

@@ -102,10 +102,23 @@ final class HyperParameters {
   boolean option(String name) {
     boolean set = flag(name);
     if (!set) {
-      complete.remove(name);
-      off.add(name);
+      leaveOut(name);
     }
     return set;
+  }
+
+  /** The whole number given, or 0, which {@link #complete} leaves out. */
+  long optionalCount(String name) {
+    long count = whole(name, 0, 0, Long.MAX_VALUE);
+    if (count == 0) {
+      leaveOut(name);
+    }
+    return count;
+  }
+
+  private void leaveOut(String name) {
+    complete.remove(name);
+    off.add(name);
   }
 
   private double value(String name, double byDefault) {

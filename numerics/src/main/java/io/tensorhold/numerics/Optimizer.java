@@ -17,7 +17,10 @@ import java.util.Map;
 public abstract class Optimizer {
   /** The kinds that {@link #of} takes, for messages. */
   public static final String KINDS =
-      "sgd, adam, adamw, adagrad, adagrad_row, rmsprop, adadelta, ftrl, lion, lamb, average";
+      "sgd, adam, adamw, sparse_adam, adagrad, adagrad_row, rmsprop, adadelta, ftrl, lion, lamb, average";
+
+  /** The hyper-parameter by which an optimizer that {@link #countsModelSteps} learns the step. */
+  public static final String MODEL_STEP = "step";
 
   private final String kind;
   final HyperParameters values;
@@ -98,6 +101,14 @@ public abstract class Optimizer {
   /** Whether {@link Step#trust} must be known: it takes sums over all blocks of the parameter. */
   public boolean needsTrust() {
     return kind.equals("lamb");
+  }
+
+  /**
+   * Whether its bias correction is meant to count the steps of the model, and not those of a block
+   * or row. Each gradient then comes with {@link #MODEL_STEP}.
+   */
+  public final boolean countsModelSteps() {
+    return kind.equals("sparse_adam") && !hyper().containsKey(MODEL_STEP);
   }
 
   /** Elements that share each slot's value: more than 1 for adagrad_row only. */

@@ -115,6 +115,7 @@ final class Optimizers {
     return switch (kind) {
       case "sgd" -> sgd(values);
       case "adam", "adamw" -> adam(kind, values);
+      case "sparse_adam" -> sparseAdam(values);
       case "adagrad" -> adagrad(values);
       case "adagrad_row" -> rowAdagrad(values);
       case "rmsprop" -> rmsProp(values);
@@ -189,6 +190,37 @@ final class Optimizers {
               (float) Math.sqrt(correction(beta2, step)),
               (float) eps,
               amsgrad);
+        });
+  }
+
+  /**
+   * PyTorch's SparseAdam: Adam whose bias correction counts the steps of the model, and whose eps
+   * is added before that correction. Without {@link Optimizer#MODEL_STEP} it counts its own.
+   */
+  private static Optimizer sparseAdam(HyperParameters values) {
+    double lr = values.nonNegative("lr", 1e-3);
+    double beta1 = values.belowOne("beta1", 0.9);
+    double beta2 = values.belowOne("beta2", 0.999);
+    double eps = values.nonNegative("eps", 1e-8);
+    values.nonNegative("l1", 0);
+    long modelStep = values.optionalCount(Optimizer.MODEL_STEP);
+    return new Rule(
+        "sparse_adam",
+        values,
+        new State(2, 1),
+        own -> {
+          Optimizer.Step step = modelStep == 0 ? own : Optimizer.Step.of(modelStep);
+          double corrections = Math.sqrt(correction(beta2, step)) / correction(beta1, step);
+          return new Coefficients.Adam(
+              1f,
+              0f,
+              (float) (1 - beta1),
+              (float) beta2,
+              (float) (1 - beta2),
+              (float) (lr * own.rate() * corrections),
+              1f,
+              (float) eps,
+              false);
         });
   }
 

@@ -131,7 +131,7 @@ class OptimizerTest {
   void unknownKindsAndNamesAreRefused() {
     assertThatThrownBy(() -> Optimizer.of("adamax", Map.of()))
         .isInstanceOf(IllegalArgumentException.class)
-        .hasMessageContaining("\"adamax\" known=sgd, adam, adamw, adagrad");
+        .hasMessageContaining("\"adamax\" known=sgd, adam, adamw, sparse_adam");
     assertThatThrownBy(() -> Optimizer.of("sgd", Map.of("beta1", 0.9)))
         .isInstanceOf(IllegalArgumentException.class)
         .hasMessageContaining("\"beta1\"")

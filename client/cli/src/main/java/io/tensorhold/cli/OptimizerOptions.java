@@ -12,8 +12,8 @@ final class OptimizerOptions {
   @Option(
       names = "--optimizer",
       description =
-          "The model takes gradients, with sgd, adam, adamw, adagrad, adagrad_row, rmsprop, adadelta,"
-              + " ftrl, lion, lamb or average.")
+          "The model takes gradients, with sgd, adam, adamw, sparse_adam, adagrad, adagrad_row,"
+              + " rmsprop, adadelta, ftrl, lion, lamb or average.")
   private String kind = "";
 
   @Option(

@@ -220,9 +220,8 @@ final class CatalogCommands {
       FirstRelease.unknown(numbered)
           .ifPresent(what -> members.requireLevel(FormatLevel.RELEASE_0_2, what));
     }
-    if (spec.hasQuorum()) {
-      members.requireLevel(FormatLevel.ROUNDS, "the consistency QUORUM");
-    }
+    FormatLevel.newInLevel4(numbered)
+        .ifPresent(what -> members.requireLevel(FormatLevel.ROUNDS, what));
     StoredModel model = StoredModel.of(made, numbered);
     synchronized (lock) {
       models.owned().require(access.limits(model.owner()), model, named == null ? existing : named);

@@ -1,5 +1,10 @@
 package io.tensorhold.server.catalog;
 
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.ParameterSpec;
+import java.util.Optional;
+import java.util.stream.Stream;
+
 /**
  * Format levels of a cluster: which releases must be able to read what its servers write to logs,
  * snapshots and databases.
@@ -27,7 +32,10 @@ public final class FormatLevel {
    */
   public static final int RELEASE_0_3 = 3;
 
-  /** All servers know QUORUM models: the rounds in their blocks, records and log entries. */
+  /**
+   * All servers know QUORUM models: the rounds in their blocks, records and log entries; and
+   * sparse_adam.
+   */
   public static final int ROUNDS = 4;
 
   /** The same level: models have editions, and versions have commits. */
@@ -37,4 +45,17 @@ public final class FormatLevel {
   public static final int LATEST = EDITIONS;
 
   private FormatLevel() {}
+
+  /** The first part of a model's specification that needs the level {@link #ROUNDS}. */
+  static Optional<String> newInLevel4(ModelSpec spec) {
+    if (spec.hasQuorum()) {
+      return Optional.of("the consistency QUORUM");
+    }
+    return Stream.concat(
+            Stream.of(spec.getOptimizer()),
+            spec.getParametersList().stream().map(ParameterSpec::getOptimizer))
+        .filter(optimizer -> optimizer.getKind().equals("sparse_adam"))
+        .map(optimizer -> "the optimizer " + optimizer.getKind())
+        .findFirst();
+  }
 }

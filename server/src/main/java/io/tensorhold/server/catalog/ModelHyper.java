@@ -22,7 +22,6 @@ import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Optional;
 import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
@@ -68,7 +67,8 @@ public final class ModelHyper {
   }
 
   private static boolean countsModelSteps(Optional<UpdateRule> rule) {
-    return rule.isPresent() && rule.get().schedule().modelSteps();
+    return rule.isPresent()
+        && (rule.get().schedule().modelSteps() || rule.get().optimizer().countsModelSteps());
   }
 
   /** Whether the log has something of them: a gradient of some parameter changes them. */
@@ -238,32 +238,41 @@ public final class ModelHyper {
    *
    * @param parameter its position in the model
    * @param step of the worker that sends it; 0 if it belongs to none
-   * @throws Refusal OPTIMIZER_INVALID if the parameter's schedule counts the steps of workers, and
-   *     there is none
+   * @throws Refusal OPTIMIZER_INVALID if the parameter's schedule or optimizer counts the steps of
+   *     workers, and there is none
    */
   public Map<String, Double> of(int parameter, long step) {
     Map<String, Double> own = changes.get(parameter);
     if (!countsModelSteps(created.get(parameter))) {
       return own;
     }
+    UpdateRule rule = created.get(parameter).orElseThrow();
+    Map<String, Double> ofStep = new TreeMap<>(own);
+    if (rule.schedule().modelSteps()) {
+      requireStep(step, "the schedule (model_steps=1)", parameter);
+      String rate = rule.optimizer().rate();
+      ofStep.put(rate, value(parameter, rate) * rule.schedule().factor(step));
+    }
+    if (rule.optimizer().countsModelSteps() && own.getOrDefault(Optimizer.MODEL_STEP, 0.0) == 0) {
+      requireStep(step, rule.optimizer().kind(), parameter);
+      ofStep.put(Optimizer.MODEL_STEP, (double) step);
+    }
+    return ofStep;
+  }
+
+  private void requireStep(long step, String counter, int parameter) {
     if (step <= 0) {
       throw refusal(
-          "the schedule of %s counts the steps of workers (model_steps=1): join the model, and send its gradients with a step"
-              .formatted(name(parameter)));
+          "%s of %s counts the steps of workers: join the model, and send its gradients with a step"
+              .formatted(counter, name(parameter)));
     }
-    UpdateRule rule = created.get(parameter).orElseThrow();
-    Map<String, Double> scheduled = new TreeMap<>(own);
-    String rate = rule.optimizer().rate();
-    scheduled.put(rate, value(parameter, rate) * rule.schedule().factor(step));
-    return scheduled;
   }
 
   private double value(int parameter, String name) {
     Double changed = changes.get(parameter).get(name);
-    return changed != null
+    return changed != null // options that are off have no entry
         ? changed
-        : Objects.requireNonNull(
-            created.get(parameter).orElseThrow().optimizer().hyper().get(name));
+        : created.get(parameter).orElseThrow().optimizer().hyper().getOrDefault(name, 0.0);
   }
 
   /**

@@ -147,8 +147,18 @@ class CatalogStateTest {
     assertThatThrownBy(() -> state.check(create.build()))
         .hasMessageStartingWith("the consistency QUORUM: ")
         .hasMessageContaining("upgrade them first");
+    CatalogCommand.Builder sparse = create(7).toBuilder();
+    sparse
+        .getCreateBuilder()
+        .getSpecBuilder()
+        .getParametersBuilder(0)
+        .getOptimizerBuilder()
+        .setKind("sparse_adam");
+    assertThatThrownBy(() -> state.check(sparse.build()))
+        .hasMessageStartingWith("the optimizer sparse_adam: ");
     state.apply(1, 2, latest());
     assertThat(state.check(create.build())).isPositive();
+    assertThat(state.check(sparse.build())).isPositive();
   }
 
   /** A snapshot holds models as servers before the compact form wrote them. */
