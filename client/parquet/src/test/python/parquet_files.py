@@ -1,5 +1,6 @@
 """Makes the Parquet files of ParquetFormatTest, with pyarrow: parquet_files.py FOLDER."""
 
+import decimal
 import sys
 
 import pyarrow as pa
@@ -25,3 +26,8 @@ write("null-key", [1, None], [[1.0] * 8] * 2)
 write("null-value", [1, 2], [[1.0] * 8, [1.0] * 7 + [None]])
 write("no-list", [1, 2], [1.0, 2.0])
 write("booleans", [True, False], [[1.0] * 8] * 2)
+write("double-keys", [2.0**24 + 1, -2.0], [[1.0] * 8] * 2)
+write("nan-key", [1.0, float("nan")], [[1.0] * 8] * 2)
+write("rounded-key", pa.array([1, 2.0**24], pa.float32()), [[1.0] * 8] * 2)
+write("decimal-keys", pa.array([decimal.Decimal(1001)], pa.decimal128(18, 2)), [[1.0] * 8],
+      store_decimal_as_integer=True)

@@ -3,42 +3,71 @@ package io.tensorhold.cli;
 import static io.tensorhold.client.checkpoint.CheckpointException.quote;
 
 import io.tensorhold.client.checkpoint.CheckpointException;
+import java.math.BigDecimal;
 import java.nio.file.Path;
+import java.util.Locale;
+import java.util.Set;
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Whether the keys of a file are integers of 64 bits as they are written: {@code -5}, or {@code
- * 1001.0}, which a column of integers becomes in pandas once one is missing. Unsigned ones past
- * 2^63-1, as hashes are, are the negative numbers of the same bits.
+ * Whether the keys of a file are integers of 64 bits as they are written: {@code -5}, {@code
+ * 1001.0}, which a column of integers becomes in pandas once one is missing, or {@code 1.001e+03},
+ * as NumPy's savetxt has it. Unsigned ones past 2^63-1, as hashes are, are the negative numbers of
+ * the same bits. A null or a rounded number among integers is refused: as a text, it would make
+ * hashes of all others.
  */
 final class IntegerKeys {
-  /** Above this, a float no longer has all integers. */
-  private static final long MOST_EXACT = 1L << 53;
+  /** From this on, a float may be another integer that was rounded. */
+  private static final BigDecimal INEXACT = BigDecimal.valueOf(1L << 53);
 
-  /** The first key that is none; null: all are. */
+  /** An exponent has its sign: 1e5 may be hexadecimal. */
+  private static final Pattern FLOAT =
+      Pattern.compile("-?(?:0|[1-9]\\d{0,39})(?:,0|(?:\\.\\d{1,40})?(?:[eE][+-]\\d{1,3})?)");
+
+  private static final Set<String> NULLS =
+      Set.of("", "nan", "na", "n/a", "<na>", "null", "none", "\\n");
+
+  /** The first key that is a text; null: none is. */
   private @Nullable String other;
 
+  /** What is wrong with the first key that is lost, unless keys are texts. */
+  private @Nullable String lost;
+
+  private boolean numbers;
   private boolean negative;
   private boolean unsigned;
 
   /** Takes another key into account. */
-  void add(Path file, String key) throws CheckpointException {
+  void add(String key) {
     if (other != null) {
       return;
     }
-    String digits = withoutFraction(key);
-    if (isSigned(digits)) {
-      negative |= digits.startsWith("-");
-      if (!digits.equals(key) && Math.abs(Long.parseLong(digits)) > MOST_EXACT) {
-        throw new CheckpointException(
-            file,
+    String bare = key.strip();
+    boolean digits = bare.chars().allMatch(c -> c == '-' || Character.isDigit(c));
+    if (digits && (isSigned(bare) || isUnsigned(bare))) {
+      numbers = true;
+      negative |= bare.startsWith("-");
+      unsigned |= !isSigned(bare);
+    } else if (NULLS.contains(bare.toLowerCase(Locale.ROOT))) {
+      lose("has a null, %s, for a key: leave such rows out".formatted(quote(key)));
+    } else if (!digits && isWholeFloat(bare)) {
+      BigDecimal number = decimal(bare);
+      numbers = true;
+      negative |= number.signum() < 0;
+      if (number.scale() < 0 || number.abs().compareTo(INEXACT) >= 0) {
+        lose(
             "has the key %s, which was a float and may have lost digits: write keys as integers"
                 .formatted(quote(key)));
       }
-    } else if (isUnsigned(digits) && digits.equals(key)) {
-      unsigned = true;
     } else {
       other = key;
+    }
+  }
+
+  private void lose(String problem) {
+    if (lost == null) {
+      lost = problem;
     }
   }
 
@@ -54,8 +83,11 @@ final class IntegerKeys {
           "has the key %s, which is no integer: correct it, or leave it out"
               .formatted(quote(other)));
     }
-    if (texts != null ? texts : other != null) {
+    if (texts != null ? texts : other != null || (lost != null && !numbers)) {
       return false;
+    }
+    if (lost != null) {
+      throw new CheckpointException(file, lost + ", or use --key-type text");
     }
     if (negative && unsigned) {
       throw new CheckpointException(
@@ -66,17 +98,15 @@ final class IntegerKeys {
 
   /** The key that such a text is. */
   static long of(String key) {
-    String digits = withoutFraction(key);
-    return digits.startsWith("-") ? Long.parseLong(digits) : Long.parseUnsignedLong(digits);
+    return decimal(key.strip()).longValue();
   }
 
-  private static String withoutFraction(String key) {
-    int end = key.length();
-    while (end > 0 && key.charAt(end - 1) == '0') {
-      end--;
-    }
-    boolean zeros = end > 1 && end < key.length() && key.charAt(end - 1) == '.';
-    return zeros ? key.substring(0, end - 1) : key;
+  private static BigDecimal decimal(String text) {
+    return new BigDecimal(text.replace(',', '.'));
+  }
+
+  private static boolean isWholeFloat(String text) {
+    return FLOAT.matcher(text).matches() && decimal(text).stripTrailingZeros().scale() <= 0;
   }
 
   /** Whether a text is a number as it would be written again. */

@@ -71,7 +71,7 @@ final class StreamedTable implements Checkpoint {
     float[] unused = new float[dim];
     try (Rows all = source.open()) {
       for (String key = all.next(unused); key != null; key = all.next(unused), count++) {
-        integers.add(file, key);
+        integers.add(key);
       }
     }
     if (announced >= 0 && announced != count) {

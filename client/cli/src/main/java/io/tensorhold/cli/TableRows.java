@@ -17,11 +17,11 @@ import java.util.Set;
 
 /** Keys and values of a file of a table, from whole numbers and floats of any size. */
 final class TableRows {
-  private static final Set<DType> WHOLE =
+  private static final Set<DType> KEYS =
       Collections.unmodifiableSet(
           EnumSet.of(
-              DType.I8, DType.U8, DType.I16, DType.U16, DType.I32, DType.U32, DType.I64,
-              DType.U64));
+              DType.I8, DType.U8, DType.I16, DType.U16, DType.I32, DType.U32, DType.I64, DType.U64,
+              DType.F32, DType.F64));
   private static final Set<DType> FLOATS =
       Collections.unmodifiableSet(EnumSet.of(DType.F16, DType.BF16, DType.F32, DType.F64));
 
@@ -32,7 +32,7 @@ final class TableRows {
 
   TableRows(Checkpoint file) {
     this.file = file;
-    this.keys = tensor(file, TableFile.KEYS, WHOLE);
+    this.keys = tensor(file, TableFile.KEYS, KEYS);
     this.values = tensor(file, TableFile.VALUES, FLOATS);
     this.rows = keys.shape().elements();
   }
@@ -77,10 +77,25 @@ final class TableRows {
             case U16 -> Short.toUnsignedLong(some.getShort());
             case I32 -> some.getInt();
             case U32 -> Integer.toUnsignedLong(some.getInt());
+            case F32 -> whole(some.getFloat(), 0x1p24);
+            case F64 -> whole(some.getDouble(), 0x1p53);
             default -> some.getLong(); // unsigned ones past 2^63-1 have the same bits
           };
     }
     return batch;
+  }
+
+  /** A key that was stored as a float, of which those below a limit are exact. */
+  private static long whole(double key, double limit) {
+    if (Double.isNaN(key)) {
+      throw new BadTable("has a null, NaN, for a key: leave such rows out");
+    }
+    if (key != Math.rint(key) || Math.abs(key) >= limit) {
+      throw new BadTable(
+          "has the key %s, which is no integer or may have lost digits: write keys as integers"
+              .formatted(key));
+    }
+    return (long) key;
   }
 
   float[] values(long from, int count) throws IOException {

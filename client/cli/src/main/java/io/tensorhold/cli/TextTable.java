@@ -27,6 +27,9 @@ final class TextTable {
   /** In this order: GloVe has words that are commas, but none that are tabs. */
   private static final String SEPARATORS = "\t;, ";
 
+  /** So many values that count up are no row by chance. */
+  private static final int SURE_COUNT = 3;
+
   private final Path file;
 
   /** Columns before the one with the keys, which are left out. */
@@ -56,9 +59,7 @@ final class TextTable {
     int values = fields(row).length - 1 - before;
     dim = announced == null ? Math.min(values, width(row)) : Math.toIntExact(announced[1]);
     header =
-        keyed.name() != null
-            || announced != null
-            || (separator != ' ' && second != null && isHeader(first, second));
+        keyed.name() != null || announced != null || (second != null && isHeader(first, second));
   }
 
   private String[] fields(String line) {
@@ -145,22 +146,33 @@ final class TextTable {
   }
 
   /**
-   * Whether a line has names of columns: texts, or the numbers that pandas gives them. Above these,
-   * the column of keys has a usual name, or one that can't be a key like that of the next line.
+   * Whether a line has names of columns: texts, or numbers that count from 0 or 1. Above these, the
+   * column of keys has a usual name, or the line is unlike the next one: by its key, or since that
+   * has fractions.
    */
   private boolean isHeader(String first, String second) {
     String[] fields = fields(first);
-    String name = unquoted(fields[0]);
-    boolean texts = true;
-    boolean counted =
-        KEY_NAMES.contains(name.toLowerCase(Locale.ROOT))
-            || (!isNumber(name, separator) && isNumber(fields(second)[0], separator));
-    for (int i = 1; i < fields.length; i++) {
-      String one = unquoted(fields[i]);
-      texts &= !one.isEmpty() && !one.equalsIgnoreCase("nan") && !isNumber(one, separator);
-      counted &= one.equals(String.valueOf(i - 1));
+    String[] next = fields(second);
+    if (separator == ' ' && fields.length != next.length) {
+      return false; // words may have spaces
     }
-    return texts || counted;
+    boolean texts = true;
+    boolean fromZero = true;
+    boolean fromOne = true;
+    for (int i = 1; i < fields.length; i++) {
+      String one = unquoted(fields[i].strip());
+      texts &= !one.isEmpty() && !one.equalsIgnoreCase("nan") && !isNumber(one, separator);
+      fromZero &= one.equals(String.valueOf(i - 1));
+      fromOne &= one.equals(String.valueOf(i));
+    }
+    String name = unquoted(fields[0]);
+    boolean usual = KEY_NAMES.contains(name.toLowerCase(Locale.ROOT));
+    boolean fractions = Arrays.stream(next).skip(1).anyMatch(one -> one.matches(".*[.,].*"));
+    boolean unlike =
+        !isNumber(name, separator)
+            && (isNumber(next[0], separator)
+                || (fields.length > SURE_COUNT && (usual || fractions)));
+    return texts || (fromZero && usual) || ((fromZero || fromOne) && unlike);
   }
 
   /** A line's key; its values go into an array. */

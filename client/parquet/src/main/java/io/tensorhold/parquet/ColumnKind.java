@@ -27,6 +27,8 @@ enum ColumnKind {
   U32(DType.U32),
   /** float, float16, and double, which is rounded to it. */
   F32(DType.F32),
+  /** double that is not rounded: keys. */
+  F64(DType.F64),
   /** Texts as {@link Table#key} of them. */
   TEXT(DType.I64),
   /** Texts as rows of {@link KeyTexts}; none or null: zeros. */
@@ -92,6 +94,7 @@ enum ColumnKind {
   Type type(String name, int elements) {
     return switch (this) {
       case I64, TEXT -> Types.required(PrimitiveTypeName.INT64).named(name);
+      case F64 -> Types.required(PrimitiveTypeName.DOUBLE).named(name);
       case U32 ->
           Types.required(PrimitiveTypeName.INT32)
               .as(LogicalTypeAnnotation.intType(32, false))
@@ -115,6 +118,7 @@ enum ColumnKind {
     switch (this) {
       case I64 ->
           to.putLong(stored == PrimitiveTypeName.INT32 ? from.getInteger() : from.getLong());
+      case F64 -> to.putDouble(from.getDouble());
       case U32 -> to.putInt(from.getInteger());
       case F32 ->
           to.putFloat(
@@ -143,6 +147,7 @@ enum ColumnKind {
   void write(ByteBuffer from, int elements, RecordConsumer to) {
     switch (this) {
       case I64, TEXT -> to.addLong(from.getLong());
+      case F64 -> to.addDouble(from.getDouble());
       case U32 -> to.addInteger(from.getInt());
       case BYTES -> {
         byte[] bytes = new byte[elements];

@@ -24,6 +24,9 @@ import org.apache.parquet.hadoop.metadata.ColumnChunkMetaData;
 import org.apache.parquet.hadoop.metadata.CompressionCodecName;
 import org.apache.parquet.hadoop.metadata.ParquetMetadata;
 import org.apache.parquet.io.LocalInputFile;
+import org.apache.parquet.schema.LogicalTypeAnnotation.DecimalLogicalTypeAnnotation;
+import org.apache.parquet.schema.PrimitiveType;
+import org.jspecify.annotations.Nullable;
 
 /**
  * The columns of a Parquet file as tensors, [n] or, of lists that are all of one length, [n, dim].
@@ -56,11 +59,23 @@ final class ParquetColumns implements Checkpoint {
     }
     hasTexts = footer.getFileMetaData().getSchema().containsField(ColumnKind.TEXTS);
     for (ColumnDescriptor column : footer.getFileMetaData().getSchema().getColumns()) {
-      ColumnKind kind = ColumnKind.of(column.getPrimitiveType());
+      PrimitiveType type = column.getPrimitiveType();
+      ColumnKind kind = column.getPath()[0].equals(KEYS) ? ofKeys(type) : ColumnKind.of(type);
       if (kind != null && column.getMaxRepetitionLevel() <= 1) {
         add(column, kind, rows, values(footer, column));
       }
     }
+  }
+
+  private @Nullable ColumnKind ofKeys(PrimitiveType type) throws CheckpointException {
+    if (type.getLogicalTypeAnnotation() instanceof DecimalLogicalTypeAnnotation decimal
+        && decimal.getScale() != 0) { // stored as integers that are some powers of ten larger
+      throw new CheckpointException(
+          file, "column keys: value=%s allowed=integers, floats, texts".formatted(decimal));
+    }
+    return type.getPrimitiveTypeName() == PrimitiveType.PrimitiveTypeName.DOUBLE
+        ? ColumnKind.F64
+        : ColumnKind.of(type);
   }
 
   static ParquetColumns open(Path file) throws IOException {

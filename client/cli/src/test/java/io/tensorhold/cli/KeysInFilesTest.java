@@ -1,0 +1,85 @@
+package io.tensorhold.cli;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.tensorhold.client.Table;
+import io.tensorhold.client.checkpoint.Checkpoint;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** Keys that are numbers never become hashes of texts for the way in which they are written. */
+class KeysInFilesTest {
+  private static final Path PARQUET = Path.of("../parquet/src/test/resources");
+
+  @TempDir Path folder;
+
+  /** A file of lines, with | between them. */
+  private Path text(String lines) throws IOException {
+    return Files.writeString(folder.resolve("rows.csv"), lines.replace('|', '\n'));
+  }
+
+  private static long[] keys(Path file, KeyColumn keyed) throws IOException {
+    try (Checkpoint table = TableFile.open(file, keyed)) {
+      TableRows rows = new TableRows(table);
+      return rows.keys(0, (int) rows.count());
+    }
+  }
+
+  private static long[] keys(Path file) throws IOException {
+    return keys(file, KeyColumn.FOUND);
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      strings = {
+        "1.001000000000000000e+03 5.0e-01|-2.000000000000000000e+00 2.5e-01",
+        "1001 , 0.5|  -2 , 0.25",
+        "1001,0;0,5|-2,0;0,25",
+        "user_id,1,2|1001,0.5,1|-2,0.25,1",
+        "user_id 0 1|1001 0.5 1|-2 0.25 1",
+        "user_id a b|1001 0.5 1|-2 0.25 1"
+      })
+  void integersAreIntegersHoweverTheyAreWritten(String lines) throws IOException {
+    assertThat(keys(text(lines))).containsExactly(1001, -2);
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      strings = {
+        "term,0,1,2|cat,0.5,1,2|dog,1,2,3",
+        "term,1,2,3|cat,0.5,1,2|dog,1,2,3",
+        "cat,0,1,2|dog,3,4,5"
+      })
+  void numberedColumnsAboveTextsAreAHeaderUnlessRowsLookAlike(String lines) throws IOException {
+    assertThat(keys(text(lines))).containsExactly(Table.key("cat"), Table.key("dog"));
+  }
+
+  @ParameterizedTest
+  @CsvSource({"'', null", "nan, null", "NULL, null", "1.23457E+11, digits", "1e+16, digits"})
+  void aKeyThatIsLostIsRefusedAmongIntegersAndTakenAmongTexts(String key, String said)
+      throws IOException {
+    Path file = text("id,a|1001.0,0.5|%s,0.5".formatted(key));
+    assertThatThrownBy(() -> keys(file)).hasMessageContaining(said);
+    assertThat(keys(file, new KeyColumn(null, true)))
+        .containsExactly(Table.key("1001.0"), Table.key(key));
+    assertThat(keys(text("id,a|%s,0.5|cat,0.5".formatted(key))))
+        .containsExactly(Table.key(key), Table.key("cat"));
+  }
+
+  @Test
+  void floatsInColumnsAreKeysIfTheyAreExact() throws IOException {
+    assertThat(keys(PARQUET.resolve("double-keys.parquet"))).containsExactly(16_777_217, -2);
+    assertThatThrownBy(() -> keys(PARQUET.resolve("nan-key.parquet"))).hasMessageContaining("null");
+    assertThatThrownBy(() -> keys(PARQUET.resolve("rounded-key.parquet")))
+        .hasMessageContaining("digits");
+    assertThatThrownBy(() -> keys(PARQUET.resolve("decimal-keys.parquet")))
+        .hasMessageContaining("DECIMAL(18,2)");
+  }
+}
