@@ -56,7 +56,13 @@ final class ExportCommand implements Callable<Integer> {
       description = "The model, or MODEL/TABLE.")
   private String name = "";
 
-  @Parameters(index = "1", paramLabel = "FILE", description = "The file or folder to write.")
+  @Parameters(
+      index = "1",
+      paramLabel = "FILE",
+      description =
+          "The file to write, or a folder: one that is there, or a name with / at its end.")
+  private String target = "";
+
   private Path file = Path.of("");
 
   @Option(names = "--template", description = "The .onnx file whose graph is filled.")
@@ -83,6 +89,7 @@ final class ExportCommand implements Callable<Integer> {
 
   @Override
   public Integer call() throws Exception {
+    file = Path.of(target); // which drops a slash at the end
     if (!tables.equals("safetensors") && !tables.equals("parquet")) {
       throw new CliFailure("--tables: value=%s allowed=safetensors, parquet".formatted(tables));
     }
@@ -117,6 +124,9 @@ final class ExportCommand implements Callable<Integer> {
       ModelExporter.requireFolder(model, file);
       long most =
           shardSize == null ? 0 : Math.max(1, ByteSize.of("--shard-size", shardSize).bytes());
+      if (target.endsWith("/") && !onnx) {
+        Files.createDirectories(file);
+      }
       double seconds;
       try (Progress progress = new Progress("export " + name, ModelExporter.bytes(model))) {
         if (template != null) {

@@ -142,7 +142,7 @@ final class ModelExporter {
       throw new CliFailure(
           target
               + ": unknown kind of file; known are *.safetensors, *.pt, *.pth, *.bin, *.gguf,"
-              + " *.onnx, and a folder that is there or, with --shard-size, will be");
+              + " *.onnx, and a folder: one that is there, or a name with / at its end");
     }
   }
 
