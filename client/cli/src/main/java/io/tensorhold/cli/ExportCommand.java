@@ -48,6 +48,8 @@ import picocli.CommandLine.Parameters;
       "  tensorhold export bert-q8 bert-q8.onnx --template model.onnx"
     })
 final class ExportCommand implements Callable<Integer> {
+  private static final String ADAPTER = "adapter_config.json";
+
   @Mixin private Globals globals = new Globals();
 
   @Parameters(
@@ -136,6 +138,12 @@ final class ExportCommand implements Callable<Integer> {
           exporter.write(file, most, "." + tables);
         }
         seconds = progress.seconds();
+      }
+      Path adapter = file.resolve(ADAPTER);
+      if (Files.exists(adapter) && !model.attachments().containsKey(ADAPTER)) {
+        Output.error(
+            "%s is not of %s, and transformers would apply that adapter: delete it unless it is meant"
+                .formatted(adapter, name));
       }
       long size = Files.isDirectory(file) ? folderBytes(model) : Files.size(file);
       globals

@@ -30,6 +30,7 @@ import java.util.Set;
 import java.util.TreeSet;
 import java.util.UUID;
 import java.util.function.LongConsumer;
+import java.util.function.Predicate;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 
@@ -121,8 +122,7 @@ final class FolderExport {
   }
 
   private boolean isAsWeights(String name) {
-    return name.matches(
-        Pattern.quote(weights) + "(-\\d+-of-\\d+)?\\.safetensors(\\.index\\.json)?");
+    return named(weights, "safetensors").test(name);
   }
 
   private CliFailure notBeside(String name) {
@@ -156,6 +156,34 @@ final class FolderExport {
       deleteOthers(gone, true);
       batch.rename();
     }
+  }
+
+  /**
+   * Files in the folder that readers could take instead of the uploaded weights of the same name:
+   * all of safetensors, which they prefer, and those of PyTorch if the model has no others.
+   */
+  List<String> replacedWeights() throws IOException {
+    Set<String> own = files(model, true);
+    List<String> there;
+    try (Stream<Path> files = Files.list(folder)) {
+      there = files.map(file -> file.getFileName().toString()).toList();
+    }
+    List<String> replaced = new ArrayList<>();
+    for (String name : FolderLayout.names()) {
+      Predicate<String> safe = named(name, "safetensors");
+      Predicate<String> any = safe.or(named(name.equals("model") ? "pytorch_model" : name, "bin"));
+      if (own.stream().anyMatch(any)) {
+        there.stream().filter(own.stream().anyMatch(safe) ? safe : any).forEach(replaced::add);
+      }
+    }
+    return replaced;
+  }
+
+  /** Matches the one file of some weights, their parts, and the index of those. */
+  private static Predicate<String> named(String weights, String ending) {
+    return Pattern.compile(
+            Pattern.quote(weights) + "(-\\d+-of-\\d+)?\\." + ending + "(\\.index\\.json)?")
+        .asMatchPredicate();
   }
 
   /** Deletes those of some files that are not among the model's {@link #files}. */

@@ -117,7 +117,8 @@ final class ModelExporter {
     if (isFolder(target, shardBytes) || !model.tables().isEmpty()) {
       Files.createDirectories(target);
       if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
-        new FolderExport(reader, model, target, progress).writeUploaded(List.of());
+        FolderExport folder = new FolderExport(reader, model, target, progress);
+        folder.writeUploaded(folder.replacedWeights());
         return;
       }
       if (FolderExport.isUploaded(model) && specs.isEmpty()) {

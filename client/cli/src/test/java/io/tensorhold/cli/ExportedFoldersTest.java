@@ -1,7 +1,12 @@
 package io.tensorhold.cli;
 
 import static io.tensorhold.cli.UploadedFiles.assertSame;
+import static io.tensorhold.cli.UploadedFiles.text;
+import static org.assertj.core.api.Assertions.assertThat;
 
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.Map;
 import org.junit.jupiter.api.Test;
 
 /** Exports to folders that are not there yet, or have an earlier export. */
@@ -11,5 +16,37 @@ class ExportedFoldersTest extends Uploading {
     hub.commit(created("team/slash"), model(1)).json();
     done("export", "team/slash@commit-1", folder + "/new/first/");
     assertSame("first", UploadedFiles.in(folder.resolve("new/first")), model(1));
+  }
+
+  @Test
+  void noWeightsOfAnEarlierExportStayForReadersToPrefer() throws Exception {
+    String name = created("team/exported-again");
+    hub.commit(name, model(1)).json();
+    for (String whole : new String[] {"--shard-size=1GB", "--tables=safetensors"}) {
+      done("export", name, folder.toString(), "--shard-size=1MiB");
+      done("export", name, folder.toString(), whole);
+      assertThat(UploadedFiles.in(folder)).containsOnlyKeys(WEIGHTS, "config.json");
+    }
+    hub.commit(name, Map.of("pytorch_model.bin", text("whole")), WEIGHTS).json();
+    done("export", name, folder.toString());
+    assertSame("pickled", UploadedFiles.in(folder), hub.download(name, "main"));
+    Map<String, byte[]> parts =
+        Map.of(
+            "pytorch_model-00001-of-00001.bin", text("part"),
+            "pytorch_model.bin.index.json", text("{}"));
+    hub.commit(name, parts, "pytorch_model.bin").json();
+    done("export", name, folder.toString());
+    assertSame("parts", UploadedFiles.in(folder), hub.download(name, "main"));
+  }
+
+  @Test
+  void anAdapterThatWouldBeAppliedToTheWeightsIsNamed() throws Exception {
+    hub.commit(created("team/merged"), model(1)).json();
+    Path config = Files.writeString(folder.resolve("adapter_config.json"), "{}");
+    RanCommand ran =
+        RanCommand.of(
+            "export", "team/merged", folder.toString(), "--servers=" + SharedServer.address());
+    assertThat(ran.status()).isZero();
+    assertThat(ran.err()).contains(config.toString());
   }
 }

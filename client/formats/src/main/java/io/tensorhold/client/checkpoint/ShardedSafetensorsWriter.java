@@ -6,8 +6,11 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.regex.Pattern;
 
 /**
  * Safetensors files of a limited size being written, and their index: {@code
@@ -22,12 +25,15 @@ public final class ShardedSafetensorsWriter implements CheckpointWriter {
   private final Path folder;
   private final List<SafetensorsWriter> files = new ArrayList<>();
   private final Map<String, SafetensorsWriter> fileOf = new HashMap<>();
+  private final Set<String> names = new HashSet<>();
+  private final Pattern parts;
   private final Path whole;
   private final Path indexFile;
   private final byte[] index;
 
   private ShardedSafetensorsWriter(Path folder, String weights, byte[] index) {
     this.folder = folder;
+    this.parts = Pattern.compile(Pattern.quote(weights) + "-\\d+-of-\\d+\\.safetensors");
     this.whole = folder.resolve(weights + ".safetensors");
     this.indexFile = folder.resolve(weights + SafetensorsIndex.SUFFIX);
     this.index = index;
@@ -82,6 +88,7 @@ public final class ShardedSafetensorsWriter implements CheckpointWriter {
       throws IOException {
     SafetensorsWriter file = SafetensorsWriter.create(folder.resolve(name), tensors, text);
     files.add(file);
+    names.add(name);
     for (TensorSpec tensor : tensors) {
       fileOf.put(tensor.name(), file);
     }
@@ -115,6 +122,11 @@ public final class ShardedSafetensorsWriter implements CheckpointWriter {
       Files.deleteIfExists(whole);
     } else {
       Files.deleteIfExists(indexFile);
+    }
+    for (String name : ModelFolder.list(folder)) { // without an index, engines read all files
+      if (parts.matcher(name).matches() && !names.contains(name)) {
+        Files.deleteIfExists(folder.resolve(name));
+      }
     }
   }
 
