@@ -238,4 +238,16 @@ class UploadTest extends Uploading {
       assertThat(pulled).isEqualTo(random(4, parts));
     }
   }
+
+  @Test
+  void uploadedWeightsOfAForkStayBesideThoseInAnotherFormat() throws Exception {
+    hub.commit(created("team/origin"), model(1)).json();
+    done("fork", "team/origin@main", "team/spin-off");
+    Map<String, byte[]> files = new TreeMap<>(model(1));
+    for (String path : List.of("README.md", "pytorch_model.bin")) {
+      files.put(path, text(path));
+      hub.commit("team/spin-off", Map.of(path, text(path))).json();
+    }
+    assertSame("main", hub.download("team/spin-off", "main"), files);
+  }
 }

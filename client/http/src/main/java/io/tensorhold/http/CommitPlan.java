@@ -113,7 +113,20 @@ final class CommitPlan {
     }
   }
 
-  ModelSpec spec() {
+  /**
+   * The specification. Files that were uploaded to a model, and stay in a fork or a restored copy
+   * of it, are hashed again: they may have been trained, and weights without a hash count as made
+   * up.
+   */
+  ModelSpec spec() throws IOException {
+    for (UploadedFile.Builder listed : spec.getFilesBuilderList()) {
+      String path = listed.getName();
+      if (FileHashes.oid(listed.build()).isEmpty()
+          && !FileHashes.oid(before.snapshot().uploaded(path)).isEmpty()) {
+        ModelFile file = kept.get(path);
+        listed.mergeFrom(FileHashes.of(file.bytes(), out -> before.writeTo(file, out)));
+      }
+    }
     return spec.build();
   }
 

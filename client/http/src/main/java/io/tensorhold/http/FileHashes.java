@@ -55,7 +55,8 @@ final class FileHashes implements AutoCloseable {
         : of(file.bytes(), out -> Files.copy(file.path(), out));
   }
 
-  private static UploadedFile of(long bytes, Spool.Content content) throws IOException {
+  /** Of a file that is read for it. */
+  static UploadedFile of(long bytes, Spool.Content content) throws IOException {
     boolean large = bytes > GIT_BYTES;
     MessageDigest digest = Hash.digest(large ? "SHA-256" : "SHA-1");
     if (!large) {
