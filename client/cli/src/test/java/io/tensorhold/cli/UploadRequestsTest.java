@@ -219,4 +219,15 @@ class UploadRequestsTest extends Uploading {
       }
     }
   }
+
+  @Test
+  void weightsThatOneRankHeldAreRefused() throws Exception {
+    String name = created("team/zero-3");
+    hub.commit(name, model(1)).json();
+    byte[] empty = UploadedFiles.safetensors(new UploadedFiles.Tensor("fc.weight", "F32", 0, 1));
+    assertThat(hub.commit(name, Map.of(WEIGHTS, empty)).said())
+        .startsWith("400 " + WEIGHTS)
+        .contains("ZeRO-3");
+    assertSame("main", hub.download(name, "main"), model(1));
+  }
 }

@@ -112,10 +112,18 @@ public final class SafetensorsLayout {
    * The layout of a file that exists, which is checked whole.
    *
    * @param metadata takes that of the file, but for keys that it has
+   * @throws CheckpointException also if it has what one rank of a distributed job held
    */
   public static SafetensorsLayout read(Path path, Map<String, String> metadata) throws IOException {
     try (OpenFile file = OpenFile.open(path)) {
       SafetensorsHeader parsed = SafetensorsHeader.parse(file, HeapBudget.ofHeap(path));
+      String sliced =
+          SlicedTensors.problem(
+              parsed.metadata(),
+              parsed.tensors().stream().map(SafetensorsHeader.Located::entry).toList());
+      if (sliced != null) {
+        throw new CheckpointException(path, sliced);
+      }
       parsed.metadata().forEach(metadata::putIfAbsent);
       ByteBuffer header = ByteBuffer.allocate(Math.toIntExact(parsed.dataStart()));
       file.read(0, header);

@@ -5,6 +5,7 @@ import static io.tensorhold.client.checkpoint.CheckpointException.quote;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.Map;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
@@ -32,7 +33,7 @@ final class SlicedTensors {
 
   /** A checkpoint, if it is not closed and refused. */
   static Checkpoint whole(Path path, Checkpoint checkpoint) throws IOException {
-    String problem = problem(checkpoint);
+    String problem = problem(checkpoint.metadata(), checkpoint.tensors());
     if (problem == null) {
       return checkpoint;
     }
@@ -40,12 +41,12 @@ final class SlicedTensors {
     throw new CheckpointException(path, problem);
   }
 
-  private static @Nullable String problem(Checkpoint checkpoint) {
-    String offsets = checkpoint.metadata().get(OFFSETS);
+  /** Why the content of a file is no whole model; null: it may be one. */
+  static @Nullable String problem(Map<String, String> metadata, List<TensorEntry> tensors) {
+    String offsets = metadata.get(OFFSETS);
     if (offsets != null && LATER.matcher(offsets).find()) {
       return "has a slice of each tensor, from one rank of a distributed job: " + OF_DCP;
     }
-    List<TensorEntry> tensors = checkpoint.tensors();
     for (TensorEntry tensor : tensors) {
       if (FLAT.matcher(tensor.name()).matches()) {
         return "has %s, one rank's slice of the weights under FSDP: save the model with FULL_STATE_DICT"
