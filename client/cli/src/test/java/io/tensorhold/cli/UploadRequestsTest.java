@@ -230,4 +230,23 @@ class UploadRequestsTest extends Uploading {
         .contains("ZeRO-3");
     assertSame("main", hub.download(name, "main"), model(1));
   }
+
+  @Test
+  void partsThatAreDividedAnewCanComeOneByOne() throws Exception {
+    String name = created("team/divided");
+    List<String> parts = List.of("model-1.safetensors", "model-2.safetensors");
+    UploadedFiles.Tensor moved = new UploadedFiles.Tensor("moved", "F32", 2, 1);
+    Map<String, byte[]> files = new TreeMap<>();
+    files.put(WEIGHTS + ".index.json", UploadedFiles.index(parts));
+    files.put(parts.get(0), UploadedFiles.safetensors(FROZEN));
+    files.put(parts.get(1), UploadedFiles.safetensors(moved, head(1)));
+    hub.commit(name, files).json();
+    files.put(parts.get(0), UploadedFiles.safetensors(FROZEN, moved));
+    files.put(parts.get(1), UploadedFiles.safetensors(head(2)));
+    for (String part : parts) {
+      hub.commit(name, Map.of(part, files.get(part))).json();
+    }
+    assertSame("main", hub.download(name, "main"), files);
+    assertThat(client.model(name).tensors()).hasSize(3);
+  }
 }

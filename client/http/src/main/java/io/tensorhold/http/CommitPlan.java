@@ -64,6 +64,10 @@ final class CommitPlan {
   private final Map<String, ModelFile> kept;
 
   private final Map<String, Spool.File> sent = new HashMap<>();
+
+  /** Of files that stay and have to be read. */
+  private final Map<String, Spool.File> copies = new HashMap<>();
+
   private final ModelSpec.Builder spec;
   private final Map<String, Source> sources = new HashMap<>();
 
@@ -216,14 +220,15 @@ final class CommitPlan {
 
   /**
    * The files that transformers would load: one of this name, or else those that its index names.
-   * None if one is missing. Parts of earlier uploads may lie beside them.
+   * None if one is missing, or two have the same tensor, as while parts that were divided anew come
+   * one by one. Parts of earlier uploads may lie beside them.
    */
   private Set<String> weights(String whole, Set<String> paths) throws IOException {
     String index = whole + ".index.json";
     if (paths.contains(whole) || !paths.contains(index)) {
       return paths.contains(whole) ? Set.of(whole) : Set.of();
     }
-    Spool.File file = sent.containsKey(index) ? sent.get(index) : copy(kept.get(index));
+    Spool.File file = spooled(index);
     Set<String> parts = new HashSet<>();
     try (JsonParser json = CommitRequest.JSON.createParser(file.path().toFile())) {
       while (json.nextToken() != null) {
@@ -241,7 +246,19 @@ final class CommitPlan {
     } catch (JacksonException e) {
       throw new TensorholdException("REQUEST_INVALID", index + ": " + e.getOriginalMessage());
     }
+    Set<String> tensors = new HashSet<>();
+    for (String part : parts) {
+      if (!tensorsOf(part).stream().allMatch(tensors::add)) {
+        return Set.of();
+      }
+    }
     return parts;
+  }
+
+  private List<String> tensorsOf(String path) throws IOException {
+    return staysAs(path, true)
+        ? kept.get(path).parts().stream().map(ModelFile.Part::name).toList()
+        : layout(path, new HashMap<>()).extents().stream().map(one -> one.spec().name()).toList();
   }
 
   /** Nobody could download both. */
@@ -293,7 +310,7 @@ final class CommitPlan {
   }
 
   private UploadedFile add(String path, boolean weights) throws IOException {
-    Spool.File file = sent.containsKey(path) ? sent.get(path) : copy(kept.get(path));
+    Spool.File file = spooled(path);
     UploadedFile.Builder listed = FileHashes.of(file).toBuilder().setName(path);
     if (!weights) {
       spec.addParameters(
@@ -306,14 +323,7 @@ final class CommitPlan {
       return listed.build();
     }
     Map<String, String> metadata = new HashMap<>(spec.getMetadataMap());
-    SafetensorsLayout layout;
-    requireSmallHead(path, file);
-    try {
-      layout = SafetensorsLayout.read(file.path(), metadata);
-    } catch (CheckpointException e) {
-      throw new TensorholdException(
-          "REQUEST_INVALID", String.valueOf(e.getMessage()).replace(file.path().toString(), path));
-    }
+    SafetensorsLayout layout = layout(path, metadata);
     spec.putAllMetadata(metadata);
     for (SafetensorsLayout.Extent tensor : layout.extents()) {
       spec.addParameters(
@@ -325,6 +335,24 @@ final class CommitPlan {
       listed.addTensors(tensor.spec().name());
     }
     return listed.setHead(ByteString.copyFrom(layout.header())).build();
+  }
+
+  private SafetensorsLayout layout(String path, Map<String, String> metadata) throws IOException {
+    Spool.File file = spooled(path);
+    requireSmallHead(path, file);
+    try {
+      return SafetensorsLayout.read(file.path(), metadata);
+    } catch (CheckpointException e) {
+      throw new TensorholdException(
+          "REQUEST_INVALID", String.valueOf(e.getMessage()).replace(file.path().toString(), path));
+    }
+  }
+
+  private Spool.File spooled(String path) throws IOException {
+    if (!sent.containsKey(path) && !copies.containsKey(path)) {
+      copies.put(path, copy(kept.get(path)));
+    }
+    return sent.getOrDefault(path, copies.get(path));
   }
 
   /** Heads are parsed on the heap, and kept in the catalog. */
