@@ -249,4 +249,15 @@ class UploadRequestsTest extends Uploading {
     assertSame("main", hub.download(name, "main"), files);
     assertThat(client.model(name).tensors()).hasSize(3);
   }
+
+  @Test
+  void aLargeFileOfAnEarlierCommitNeedNotBeSentAgain() throws Exception {
+    String name = created("team/reverted");
+    byte[] content = random(11 * MIB, 2);
+    hub.commit(name, Map.of("large", content)).json();
+    assertThat(hub.link(name, content)).isEmpty();
+    hub.commit(name, Map.of("large", new byte[1])).json(); // by somebody else, meanwhile
+    hub.commit(name, Map.of("summary", "Back"), List.of(HubClient.large("large", content))).json();
+    assertSame("main", hub.download(name, "main"), Map.of("large", content));
+  }
 }

@@ -37,6 +37,7 @@ import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
 
 /**
  * The model that a commit leads to, and where the bytes of each parameter are. The files of the
@@ -56,7 +57,14 @@ final class CommitPlan {
   /** In a file of the spool. */
   record Spooled(Path file, long begin) implements Source {}
 
+  /** The commits of the repository. */
+  interface History {
+    /** One with a large file of this SHA-256; null if there is none. */
+    @Nullable Revision with(ByteString sha256);
+  }
+
   private final Revision before;
+  private final History history;
   private final CommitRequest request;
   private final Spool spool;
 
@@ -76,8 +84,10 @@ final class CommitPlan {
    *
    * @throws TensorholdException if one can't be made, or the weights are damaged
    */
-  CommitPlan(Revision before, CommitRequest request, Spool spool, String name) throws IOException {
+  CommitPlan(Revision before, History history, CommitRequest request, Spool spool, String name)
+      throws IOException {
     this.before = before;
+    this.history = history;
     this.request = request;
     this.spool = spool;
     this.kept = new HashMap<>(before.snapshot().files());
@@ -161,20 +171,22 @@ final class CommitPlan {
         sent.put(path, file.file());
       }
       case Known known -> {
-        ModelFile same = before.withSha256(known.sha256(), path);
-        if (same == null) {
+        ByteString sha256 = known.sha256();
+        Revision from = before.withSha256(sha256, path) == null ? history.with(sha256) : before;
+        ModelFile same = from == null ? null : from.withSha256(sha256, path);
+        if (from == null || same == null) {
           throw new TensorholdException(
               "REQUEST_INVALID",
-              ("%s is not in main, and was not sent to this server within the last hour: upload it"
+              ("%s is in no commit, and was not sent to this server within the last hour: upload it"
                       + " again. Behind a load balancer, all requests must reach one server")
                   .formatted(VisibleText.quote(path)));
         }
-        if (same.name().equals(path)) {
+        if (from.equals(before) && same.name().equals(path)) {
           sent.remove(path);
           kept.put(path, same);
         } else {
           kept.remove(path);
-          sent.put(path, copy(same));
+          sent.put(path, copy(from, same));
         }
       }
       case Deleted gone -> {
@@ -350,7 +362,7 @@ final class CommitPlan {
 
   private Spool.File spooled(String path) throws IOException {
     if (!sent.containsKey(path) && !copies.containsKey(path)) {
-      copies.put(path, copy(kept.get(path)));
+      copies.put(path, copy(before, kept.get(path)));
     }
     return sent.getOrDefault(path, copies.get(path));
   }
@@ -372,8 +384,8 @@ final class CommitPlan {
   }
 
   /** Takes a stored file as if it had been sent, since it gets another name or form. */
-  private Spool.File copy(ModelFile file) throws IOException {
+  private Spool.File copy(Revision from, ModelFile file) throws IOException {
     spool.requireSpace(file.bytes());
-    return request.keep(spool.write(out -> before.writeTo(file, out)));
+    return request.keep(spool.write(out -> from.writeTo(file, out)));
   }
 }

@@ -114,7 +114,7 @@ final class Committer {
     // it is sealed here only if it never was, and not for a commit that can't be made.
     Version present = latest(versions, model);
     if (present == null) {
-      var _ = new CommitPlan(Revisions.present(client, model), request, spool, model.name());
+      var _ = plan(client, model, Revisions.present(client, model), request);
       if (!client.training(model).sessions().isEmpty()) {
         throw new TensorholdException(
             "RANK_TAKEN", "\"%s\" has workers: wait until they have left".formatted(model.name()));
@@ -122,6 +122,20 @@ final class Committer {
       present = versions.seal(unusedName(versions, "before-commit-1"));
     }
     return publish(client, model, main == null ? present : main, main, request, present);
+  }
+
+  private CommitPlan plan(
+      TensorholdClient client, ModelHandle model, Revision before, CommitRequest request)
+      throws IOException {
+    CommitPlan.History history =
+        sha256 ->
+            client.versions(model).list().reversed().stream()
+                .filter(Version::hasCommit)
+                .map(version -> revisions.of(client, model, version))
+                .filter(commit -> commit.withSha256(sha256, "") != null)
+                .findFirst()
+                .orElse(null);
+    return new CommitPlan(before, history, request, spool, model.name());
   }
 
   /** Whether a model was loaded or created, and so may differ from its versions. */
@@ -182,7 +196,7 @@ final class Committer {
     }
     Revision before =
         former == null ? Revisions.present(client, model) : revisions.of(client, model, former);
-    CommitPlan plan = new CommitPlan(before, request, spool, model.name());
+    CommitPlan plan = plan(client, model, before, request);
     ModelSpec spec = plan.spec();
     Version tuned = model.tensors().isEmpty() ? baseModel(client, plan.card(), spec) : null;
     ModelVersions versions = client.versions(model);
