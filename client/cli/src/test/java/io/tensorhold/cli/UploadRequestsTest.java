@@ -260,4 +260,14 @@ class UploadRequestsTest extends Uploading {
     hub.commit(name, Map.of("summary", "Back"), List.of(HubClient.large("large", content))).json();
     assertSame("main", hub.download(name, "main"), Map.of("large", content));
   }
+
+  @Test
+  void revisionsCanBeNamedAsGitNamesThem() throws Exception {
+    String name = created("team/git-names");
+    String first = hub.commit(name, model(1)).json().get("commitOid").asText();
+    hub.commit(name, model(2)).json();
+    assertSame("short", hub.download(name, first.substring(0, 7)), model(1));
+    assertSame("tag", hub.download(name, "refs%2Ftags%2Fcommit-1"), model(1));
+    assertSame("branch", hub.download(name, "refs%2Fheads%2Fmain"), model(2));
+  }
 }

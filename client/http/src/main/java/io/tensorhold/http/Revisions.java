@@ -134,7 +134,8 @@ final class Revisions {
   /**
    * A revision of a model.
    *
-   * @param name {@link #MAIN}, a version's name, or 40 digits
+   * @param name {@link #MAIN}, a version's name, or 40 digits; also as git has them, behind {@code
+   *     refs/}, or the first 7 digits or more of a version
    * @throws TensorholdException VERSION_UNKNOWN if there is none
    */
   Revision find(TensorholdClient client, ModelHandle model, String name) {
@@ -153,8 +154,15 @@ final class Revisions {
       named =
           all.values().stream().filter(one -> one.getName().equals(name)).findAny().orElse(null);
     }
+    if (named == null && name.matches("[0-9a-f]{7,39}")) {
+      List<String> longer = all.keySet().stream().filter(one -> one.startsWith(name)).toList();
+      named = longer.size() == 1 ? all.get(longer.getFirst()) : null;
+    }
     if (named != null) {
       return of(client, model, named);
+    }
+    if (name.equals("refs/heads/" + MAIN) || name.matches("refs/tags/(?!refs/).+")) {
+      return find(client, model, name.split("/", 3)[2]);
     }
     State present = state(model.id(), 0);
     Reader reader = client.reader(Duration.ZERO);
