@@ -48,6 +48,8 @@ import picocli.CommandLine.Parameters;
       "  tensorhold export bert-q8 bert-q8.onnx --template model.onnx"
     })
 final class ExportCommand implements Callable<Integer> {
+  private static final String ADAPTER = "adapter_config.json";
+
   @Mixin private Globals globals = new Globals();
 
   @Parameters(
@@ -56,7 +58,13 @@ final class ExportCommand implements Callable<Integer> {
       description = "The model, or MODEL/TABLE.")
   private String name = "";
 
-  @Parameters(index = "1", paramLabel = "FILE", description = "The file or folder to write.")
+  @Parameters(
+      index = "1",
+      paramLabel = "FILE",
+      description =
+          "The file to write, or a folder: one that is there, or a name with / at its end.")
+  private String target = "";
+
   private Path file = Path.of("");
 
   @Option(names = "--template", description = "The .onnx file whose graph is filled.")
@@ -83,6 +91,7 @@ final class ExportCommand implements Callable<Integer> {
 
   @Override
   public Integer call() throws Exception {
+    file = Path.of(target); // which drops a slash at the end
     if (!tables.equals("safetensors") && !tables.equals("parquet")) {
       throw new CliFailure("--tables: value=%s allowed=safetensors, parquet".formatted(tables));
     }
@@ -117,6 +126,9 @@ final class ExportCommand implements Callable<Integer> {
       ModelExporter.requireFolder(model, file);
       long most =
           shardSize == null ? 0 : Math.max(1, ByteSize.of("--shard-size", shardSize).bytes());
+      if (target.endsWith("/") && !onnx) {
+        Files.createDirectories(file);
+      }
       double seconds;
       try (Progress progress = new Progress("export " + name, ModelExporter.bytes(model))) {
         if (template != null) {
@@ -126,6 +138,12 @@ final class ExportCommand implements Callable<Integer> {
           exporter.write(file, most, "." + tables);
         }
         seconds = progress.seconds();
+      }
+      Path adapter = file.resolve(ADAPTER);
+      if (Files.exists(adapter) && !model.attachments().containsKey(ADAPTER)) {
+        Output.error(
+            "%s is not of %s, and transformers would apply that adapter: delete it unless it is meant"
+                .formatted(adapter, name));
       }
       long size = Files.isDirectory(file) ? folderBytes(model) : Files.size(file);
       globals

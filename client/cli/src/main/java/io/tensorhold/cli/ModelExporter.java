@@ -117,7 +117,8 @@ final class ModelExporter {
     if (isFolder(target, shardBytes) || !model.tables().isEmpty()) {
       Files.createDirectories(target);
       if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
-        new FolderExport(reader, model, target, progress).writeUploaded(List.of());
+        FolderExport folder = new FolderExport(reader, model, target, progress);
+        folder.writeUploaded(folder.replacedWeights());
         return;
       }
       if (FolderExport.isUploaded(model) && specs.isEmpty()) {
@@ -142,7 +143,7 @@ final class ModelExporter {
       throw new CliFailure(
           target
               + ": unknown kind of file; known are *.safetensors, *.pt, *.pth, *.bin, *.gguf,"
-              + " *.onnx, and a folder that is there or, with --shard-size, will be");
+              + " *.onnx, and a folder: one that is there, or a name with / at its end");
     }
   }
 

@@ -219,4 +219,55 @@ class UploadRequestsTest extends Uploading {
       }
     }
   }
+
+  @Test
+  void weightsThatOneRankHeldAreRefused() throws Exception {
+    String name = created("team/zero-3");
+    hub.commit(name, model(1)).json();
+    byte[] empty = UploadedFiles.safetensors(new UploadedFiles.Tensor("fc.weight", "F32", 0, 1));
+    assertThat(hub.commit(name, Map.of(WEIGHTS, empty)).said())
+        .startsWith("400 " + WEIGHTS)
+        .contains("ZeRO-3");
+    assertSame("main", hub.download(name, "main"), model(1));
+  }
+
+  @Test
+  void partsThatAreDividedAnewCanComeOneByOne() throws Exception {
+    String name = created("team/divided");
+    List<String> parts = List.of("model-1.safetensors", "model-2.safetensors");
+    UploadedFiles.Tensor moved = new UploadedFiles.Tensor("moved", "F32", 2, 1);
+    Map<String, byte[]> files = new TreeMap<>();
+    files.put(WEIGHTS + ".index.json", UploadedFiles.index(parts));
+    files.put(parts.get(0), UploadedFiles.safetensors(FROZEN));
+    files.put(parts.get(1), UploadedFiles.safetensors(moved, head(1)));
+    hub.commit(name, files).json();
+    files.put(parts.get(0), UploadedFiles.safetensors(FROZEN, moved));
+    files.put(parts.get(1), UploadedFiles.safetensors(head(2)));
+    for (String part : parts) {
+      hub.commit(name, Map.of(part, files.get(part))).json();
+    }
+    assertSame("main", hub.download(name, "main"), files);
+    assertThat(client.model(name).tensors()).hasSize(3);
+  }
+
+  @Test
+  void aLargeFileOfAnEarlierCommitNeedNotBeSentAgain() throws Exception {
+    String name = created("team/reverted");
+    byte[] content = random(11 * MIB, 2);
+    hub.commit(name, Map.of("large", content)).json();
+    assertThat(hub.link(name, content)).isEmpty();
+    hub.commit(name, Map.of("large", new byte[1])).json(); // by somebody else, meanwhile
+    hub.commit(name, Map.of("summary", "Back"), List.of(HubClient.large("large", content))).json();
+    assertSame("main", hub.download(name, "main"), Map.of("large", content));
+  }
+
+  @Test
+  void revisionsCanBeNamedAsGitNamesThem() throws Exception {
+    String name = created("team/git-names");
+    String first = hub.commit(name, model(1)).json().get("commitOid").asText();
+    hub.commit(name, model(2)).json();
+    assertSame("short", hub.download(name, first.substring(0, 7)), model(1));
+    assertSame("tag", hub.download(name, "refs%2Ftags%2Fcommit-1"), model(1));
+    assertSame("branch", hub.download(name, "refs%2Fheads%2Fmain"), model(2));
+  }
 }

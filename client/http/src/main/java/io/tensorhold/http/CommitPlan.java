@@ -37,6 +37,7 @@ import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
 
 /**
  * The model that a commit leads to, and where the bytes of each parameter are. The files of the
@@ -56,7 +57,14 @@ final class CommitPlan {
   /** In a file of the spool. */
   record Spooled(Path file, long begin) implements Source {}
 
+  /** The commits of the repository. */
+  interface History {
+    /** One with a large file of this SHA-256; null if there is none. */
+    @Nullable Revision with(ByteString sha256);
+  }
+
   private final Revision before;
+  private final History history;
   private final CommitRequest request;
   private final Spool spool;
 
@@ -64,6 +72,10 @@ final class CommitPlan {
   private final Map<String, ModelFile> kept;
 
   private final Map<String, Spool.File> sent = new HashMap<>();
+
+  /** Of files that stay and have to be read. */
+  private final Map<String, Spool.File> copies = new HashMap<>();
+
   private final ModelSpec.Builder spec;
   private final Map<String, Source> sources = new HashMap<>();
 
@@ -72,8 +84,10 @@ final class CommitPlan {
    *
    * @throws TensorholdException if one can't be made, or the weights are damaged
    */
-  CommitPlan(Revision before, CommitRequest request, Spool spool, String name) throws IOException {
+  CommitPlan(Revision before, History history, CommitRequest request, Spool spool, String name)
+      throws IOException {
     this.before = before;
+    this.history = history;
     this.request = request;
     this.spool = spool;
     this.kept = new HashMap<>(before.snapshot().files());
@@ -113,7 +127,20 @@ final class CommitPlan {
     }
   }
 
-  ModelSpec spec() {
+  /**
+   * The specification. Files that were uploaded to a model, and stay in a fork or a restored copy
+   * of it, are hashed again: they may have been trained, and weights without a hash count as made
+   * up.
+   */
+  ModelSpec spec() throws IOException {
+    for (UploadedFile.Builder listed : spec.getFilesBuilderList()) {
+      String path = listed.getName();
+      if (FileHashes.oid(listed.build()).isEmpty()
+          && !FileHashes.oid(before.snapshot().uploaded(path)).isEmpty()) {
+        ModelFile file = kept.get(path);
+        listed.mergeFrom(FileHashes.of(file.bytes(), out -> before.writeTo(file, out)));
+      }
+    }
     return spec.build();
   }
 
@@ -144,20 +171,22 @@ final class CommitPlan {
         sent.put(path, file.file());
       }
       case Known known -> {
-        ModelFile same = before.withSha256(known.sha256(), path);
-        if (same == null) {
+        ByteString sha256 = known.sha256();
+        Revision from = before.withSha256(sha256, path) == null ? history.with(sha256) : before;
+        ModelFile same = from == null ? null : from.withSha256(sha256, path);
+        if (from == null || same == null) {
           throw new TensorholdException(
               "REQUEST_INVALID",
-              ("%s is not in main, and was not sent to this server within the last hour: upload it"
+              ("%s is in no commit, and was not sent to this server within the last hour: upload it"
                       + " again. Behind a load balancer, all requests must reach one server")
                   .formatted(VisibleText.quote(path)));
         }
-        if (same.name().equals(path)) {
+        if (from.equals(before) && same.name().equals(path)) {
           sent.remove(path);
           kept.put(path, same);
         } else {
           kept.remove(path);
-          sent.put(path, copy(same));
+          sent.put(path, copy(from, same));
         }
       }
       case Deleted gone -> {
@@ -203,14 +232,15 @@ final class CommitPlan {
 
   /**
    * The files that transformers would load: one of this name, or else those that its index names.
-   * None if one is missing. Parts of earlier uploads may lie beside them.
+   * None if one is missing, or two have the same tensor, as while parts that were divided anew come
+   * one by one. Parts of earlier uploads may lie beside them.
    */
   private Set<String> weights(String whole, Set<String> paths) throws IOException {
     String index = whole + ".index.json";
     if (paths.contains(whole) || !paths.contains(index)) {
       return paths.contains(whole) ? Set.of(whole) : Set.of();
     }
-    Spool.File file = sent.containsKey(index) ? sent.get(index) : copy(kept.get(index));
+    Spool.File file = spooled(index);
     Set<String> parts = new HashSet<>();
     try (JsonParser json = CommitRequest.JSON.createParser(file.path().toFile())) {
       while (json.nextToken() != null) {
@@ -228,7 +258,19 @@ final class CommitPlan {
     } catch (JacksonException e) {
       throw new TensorholdException("REQUEST_INVALID", index + ": " + e.getOriginalMessage());
     }
+    Set<String> tensors = new HashSet<>();
+    for (String part : parts) {
+      if (!tensorsOf(part).stream().allMatch(tensors::add)) {
+        return Set.of();
+      }
+    }
     return parts;
+  }
+
+  private List<String> tensorsOf(String path) throws IOException {
+    return staysAs(path, true)
+        ? kept.get(path).parts().stream().map(ModelFile.Part::name).toList()
+        : layout(path, new HashMap<>()).extents().stream().map(one -> one.spec().name()).toList();
   }
 
   /** Nobody could download both. */
@@ -280,7 +322,7 @@ final class CommitPlan {
   }
 
   private UploadedFile add(String path, boolean weights) throws IOException {
-    Spool.File file = sent.containsKey(path) ? sent.get(path) : copy(kept.get(path));
+    Spool.File file = spooled(path);
     UploadedFile.Builder listed = FileHashes.of(file).toBuilder().setName(path);
     if (!weights) {
       spec.addParameters(
@@ -293,14 +335,7 @@ final class CommitPlan {
       return listed.build();
     }
     Map<String, String> metadata = new HashMap<>(spec.getMetadataMap());
-    SafetensorsLayout layout;
-    requireSmallHead(path, file);
-    try {
-      layout = SafetensorsLayout.read(file.path(), metadata);
-    } catch (CheckpointException e) {
-      throw new TensorholdException(
-          "REQUEST_INVALID", String.valueOf(e.getMessage()).replace(file.path().toString(), path));
-    }
+    SafetensorsLayout layout = layout(path, metadata);
     spec.putAllMetadata(metadata);
     for (SafetensorsLayout.Extent tensor : layout.extents()) {
       spec.addParameters(
@@ -312,6 +347,24 @@ final class CommitPlan {
       listed.addTensors(tensor.spec().name());
     }
     return listed.setHead(ByteString.copyFrom(layout.header())).build();
+  }
+
+  private SafetensorsLayout layout(String path, Map<String, String> metadata) throws IOException {
+    Spool.File file = spooled(path);
+    requireSmallHead(path, file);
+    try {
+      return SafetensorsLayout.read(file.path(), metadata);
+    } catch (CheckpointException e) {
+      throw new TensorholdException(
+          "REQUEST_INVALID", String.valueOf(e.getMessage()).replace(file.path().toString(), path));
+    }
+  }
+
+  private Spool.File spooled(String path) throws IOException {
+    if (!sent.containsKey(path) && !copies.containsKey(path)) {
+      copies.put(path, copy(before, kept.get(path)));
+    }
+    return sent.getOrDefault(path, copies.get(path));
   }
 
   /** Heads are parsed on the heap, and kept in the catalog. */
@@ -331,8 +384,8 @@ final class CommitPlan {
   }
 
   /** Takes a stored file as if it had been sent, since it gets another name or form. */
-  private Spool.File copy(ModelFile file) throws IOException {
+  private Spool.File copy(Revision from, ModelFile file) throws IOException {
     spool.requireSpace(file.bytes());
-    return request.keep(spool.write(out -> before.writeTo(file, out)));
+    return request.keep(spool.write(out -> from.writeTo(file, out)));
   }
 }
