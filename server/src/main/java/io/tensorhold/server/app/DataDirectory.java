@@ -80,12 +80,14 @@ final class DataDirectory implements AutoCloseable {
   /**
    * Locks a directory, which is created if it does not exist.
    *
-   * @throws StartFailure if another process holds it, or it can't be written to
+   * @throws StartFailure if another process holds it, it can't be written to, or it has files of
+   *     unknown origin where the server keeps its own
    */
   static DataDirectory open(Path path) {
     DataFiles files = new DataFiles(path);
     try {
       FileUtil.createDirectories(path);
+      requireIdentified(files);
       restrict(path, TOP);
       FileChannel file =
           FileChannel.open(files.lock(), StandardOpenOption.CREATE, StandardOpenOption.WRITE);
@@ -116,6 +118,39 @@ final class DataDirectory implements AutoCloseable {
       throw new StartFailure(
           "the data directory %s can't be written to: %s".formatted(path, e.getMessage()));
     }
+  }
+
+  /**
+   * A server writes its identity before any log or replica. Files there without one are the user's,
+   * which it would delete, or another cluster's, which it would take for its own.
+   */
+  private static void requireIdentified(DataFiles files) throws IOException {
+    if (Files.exists(files.identity())) {
+      return;
+    }
+    for (Path own : List.of(files.logs(), files.shards(), files.catalog().directory())) {
+      Path found = anyFile(own);
+      if (found != null && !Files.exists(files.identity())) { // another start may have written it
+        throw new StartFailure(
+            ("the data directory %s has no IDENTITY, but has %s, where a server keeps its own files."
+                    + " If that file is yours, choose another --data-dir. If it is a server's, restore"
+                    + " IDENTITY from a backup, or empty the directory to start without its data")
+                .formatted(files.directory(), files.directory().relativize(found)));
+      }
+    }
+  }
+
+  private static @Nullable Path anyFile(Path tree) throws IOException {
+    if (!Files.isDirectory(tree)) {
+      return Files.exists(tree) ? tree : null;
+    }
+    for (Path entry : FileUtil.list(tree)) {
+      Path found = entry.endsWith("lost+found") ? null : anyFile(entry); // of a mounted disk
+      if (found != null) {
+        return found;
+      }
+    }
+    return null;
   }
 
   private static void restrict(Path path, String permissions) {

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.server.FreePort;
 import io.tensorhold.server.base.DataFiles;
+import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.catalog.FormatLevel;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
@@ -28,6 +29,8 @@ import java.util.concurrent.atomic.AtomicLong;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** What keeps a server from starting, and what its operator reads then. */
 class StartTest {
@@ -130,6 +133,40 @@ class StartTest {
     assertThat(notes).exists();
     assertThat(script.toFile().canExecute()).isTrue();
     assertThatThrownBy(() -> DataDirectory.temporary("")).hasMessageContaining("data-dir is empty");
+  }
+
+  /** A server deletes what it does not expect in its own folders. */
+  @ParameterizedTest
+  @ValueSource(strings = {"raft/tweets/train.csv", "shards/000/staging/a", "catalog/transfer/a"})
+  void foldersOfTheUserWithTheNamesOfItsOwnAreRefused(String name) throws IOException {
+    Path file = folder.resolve(name);
+    Files.createDirectories(file.getParent());
+    Files.createFile(file);
+    assertThatThrownBy(() -> stop(start(folder)))
+        .isInstanceOf(StartFailure.class)
+        .hasMessageContainingAll("has no IDENTITY", name, "another --data-dir");
+    assertThat(file).exists();
+  }
+
+  /** A new cluster gives its models the ids that the stored ones have. */
+  @Test
+  void noClusterIsCreatedOverTheDataOfAnother() throws IOException {
+    stop(start(folder));
+    DataFiles files = new DataFiles(folder);
+    Files.delete(files.identity());
+    FileUtil.delete(files.logs());
+    assertThatThrownBy(() -> stop(start(folder)))
+        .isInstanceOf(StartFailure.class)
+        .hasMessageContaining("has no IDENTITY");
+  }
+
+  @Test
+  void whatIsPutBesideTheLogsStays() throws IOException {
+    stop(start(folder));
+    Path copy = Files.createDirectory(new DataFiles(folder).logs().resolve("tweets"));
+    Path file = Files.createFile(copy.resolve("train.csv"));
+    stop(start(folder));
+    assertThat(file).exists();
   }
 
   @Test

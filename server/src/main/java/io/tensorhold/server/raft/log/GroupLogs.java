@@ -161,7 +161,10 @@ public record GroupLogs(DataFiles files) {
    */
   public void deleteWithoutMembers() throws IOException {
     for (Path group : FileUtil.list(files.logs())) {
-      deleteWithoutMembers(new GroupLog(group));
+      boolean own = DataFiles.GROUP.matcher(String.valueOf(group.getFileName())).matches();
+      if (own || group.equals(files.removedLogs())) {
+        deleteWithoutMembers(new GroupLog(group));
+      }
     }
   }
 
