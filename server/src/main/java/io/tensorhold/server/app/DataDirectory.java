@@ -35,6 +35,9 @@ final class DataDirectory implements AutoCloseable {
   /** The directory itself lets its group through, to the socket alone. */
   private static final String TOP = "rwx--x---";
 
+  /** Marks a directory that users share, such as /tmp; none can rename another's entries there. */
+  private static final int STICKY = 01000;
+
   private static final String PRIVATE = "rwx------";
   private static final String PRIVATE_FILE = "rw-------";
 
@@ -88,7 +91,9 @@ final class DataDirectory implements AutoCloseable {
     try {
       FileUtil.createDirectories(path);
       requireIdentified(files);
-      restrict(path, TOP);
+      if ((mode(path) & STICKY) == 0) {
+        restrict(path, TOP);
+      }
       FileChannel file =
           FileChannel.open(files.lock(), StandardOpenOption.CREATE, StandardOpenOption.WRITE);
       FileLock lock;
@@ -151,6 +156,10 @@ final class DataDirectory implements AutoCloseable {
       }
     }
     return null;
+  }
+
+  private static int mode(Path path) throws IOException {
+    return (int) Files.getAttribute(path, "unix:mode") & 07777;
   }
 
   private static void restrict(Path path, String permissions) {

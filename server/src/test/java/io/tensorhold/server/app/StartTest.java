@@ -160,6 +160,14 @@ class StartTest {
         .hasMessageContaining("has no IDENTITY");
   }
 
+  /** As root it would close /tmp to everybody else. */
+  @Test
+  void folderThatUsersShareStaysOpen() throws IOException {
+    Files.setAttribute(folder, "unix:mode", 01777);
+    DataDirectory.open(folder).close();
+    assertThat((int) Files.getAttribute(folder, "unix:mode") & 07777).isEqualTo(01777);
+  }
+
   @Test
   void whatIsPutBesideTheLogsStays() throws IOException {
     stop(start(folder));
