@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import io.tensorhold.numerics.Kernels;
+import io.tensorhold.server.base.FileUtil;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.nio.charset.StandardCharsets;
@@ -168,6 +169,25 @@ class LauncherTest {
     if (!data.contains("..")) {
       assertThat(folder.resolve("new")).doesNotExist();
     }
+  }
+
+  @Test
+  void aStartThatIsRefusedLeavesAFolderOfTheUserAsItWas() throws Exception {
+    Path kept = Files.createFile(folder.resolve("kept"));
+    Path shards = Files.createDirectory(folder.resolve("shards"));
+    Files.setPosixFilePermissions(folder, PosixFilePermissions.fromString("rwxr-xr-x"));
+    try (ServerSocket taken = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+      ProcessBuilder server = launched("", Main.class);
+      String listen = "--listen=127.0.0.1:" + taken.getLocalPort();
+      server.command().addAll(List.of("server", "--data-dir=" + folder, listen));
+      Process refused = server.start();
+      String said = new String(refused.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+      assertThat(refused.waitFor()).as(said).isOne();
+      assertThat(said).contains("can't be listened on");
+    }
+    assertThat(FileUtil.list(folder)).containsExactly(kept, shards);
+    assertThat(PosixFilePermissions.toString(Files.getPosixFilePermissions(folder)))
+        .isEqualTo("rwxr-xr-x");
   }
 
   /** A class in a JVM with the flags of the launcher and one more; its arguments can be added. */

@@ -9,14 +9,12 @@ import java.nio.channels.FileChannel;
 import java.nio.channels.FileLock;
 import java.nio.channels.OverlappingFileLockException;
 import java.nio.charset.StandardCharsets;
-import java.nio.file.DirectoryNotEmptyException;
 import java.nio.file.Files;
 import java.nio.file.LinkOption;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.nio.file.attribute.UserPrincipal;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.Properties;
@@ -158,7 +156,8 @@ final class DataDirectory implements AutoCloseable {
     return null;
   }
 
-  private static int mode(Path path) throws IOException {
+  /** The permissions of a file, with the sticky bit and the like. */
+  static int mode(Path path) throws IOException {
     return (int) Files.getAttribute(path, "unix:mode") & 07777;
   }
 
@@ -185,44 +184,6 @@ final class DataDirectory implements AutoCloseable {
     } catch (IOException e) {
       throw new StartFailure(
           "the data directory %s can't be written to: %s".formatted(dataDirectory, e.getMessage()));
-    }
-  }
-
-  /** The directories that a start would create: the data directory, then its parents. */
-  static List<Path> missing(Path path) {
-    List<Path> missing = new ArrayList<>();
-    Path one = path.toAbsolutePath().normalize(); // "new/../old" is missing until new is created
-    while (one != null && Files.notExists(one, LinkOption.NOFOLLOW_LINKS)) {
-      missing.add(one);
-      one = one.getParent();
-    }
-    return missing;
-  }
-
-  /**
-   * Deletes the directories that a refused start has created, unless another server has them now.
-   *
-   * @param created what was {@link #missing} before
-   */
-  static void deleteUnused(List<Path> created) {
-    if (created.isEmpty() || !Files.isDirectory(created.getFirst())) {
-      return;
-    }
-    Path path = created.getFirst();
-    DataFiles files = new DataFiles(path);
-    try (FileChannel file =
-            FileChannel.open(files.lock(), StandardOpenOption.CREATE, StandardOpenOption.WRITE);
-        FileLock lock = file.tryLock()) {
-      if (lock != null && !Files.exists(files.identity())) {
-        FileUtil.delete(path);
-        for (Path parent : created.subList(1, created.size())) {
-          Files.delete(parent);
-        }
-      }
-    } catch (DirectoryNotEmptyException e) {
-      // Somebody else uses the parent by now.
-    } catch (IOException e) {
-      log.warn("{} is empty, and can't be deleted: {}", path, e.toString());
     }
   }
 

@@ -7,7 +7,6 @@ import java.lang.foreign.ValueLayout;
 import java.lang.invoke.MethodHandle;
 import java.nio.file.Path;
 import java.time.Duration;
-import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
@@ -44,23 +43,9 @@ public final class ServerMain {
     JdkLogging.forward();
     restrictNewFiles();
     TensorholdServer server;
-    List<Path> created = List.of();
     try {
-      ServerConfig config = ConfigSource.read(args, System.getenv());
-      created = DataDirectory.missing(Path.of(config.dataDir()));
-      // Native libraries are unpacked here: all that a server needs is in its data directory.
-      System.setProperty("java.io.tmpdir", DataDirectory.temporary(config.dataDir()).toString());
-      server = TensorholdServer.start(config);
-      LastDataDirectory.note(Path.of(config.dataDir()), !created.isEmpty(), System.getenv())
-          .ifPresent(
-              last ->
-                  log.warn(
-                      "{} is new, and empty. Last time it was {}: for the models there, stop this"
-                          + " server, and start it with that as --data-dir",
-                      config.dataDir(),
-                      last));
+      server = start(ConfigSource.read(args, System.getenv()));
     } catch (StartFailure e) {
-      DataDirectory.deleteUnused(created);
       say(e.text());
       return e.status();
     } catch (RuntimeException e) {
@@ -106,6 +91,29 @@ public final class ServerMain {
     }
     stopped.countDown();
     return status;
+  }
+
+  private static TensorholdServer start(ServerConfig config) {
+    Path data = Path.of(config.dataDir());
+    DirectoryBeforeStart before = new DirectoryBeforeStart(data);
+    TensorholdServer server;
+    try {
+      // Native libraries are unpacked here: all that a server needs is in its data directory.
+      System.setProperty("java.io.tmpdir", DataDirectory.temporary(config.dataDir()).toString());
+      server = TensorholdServer.start(config);
+    } catch (RuntimeException e) {
+      before.restore();
+      throw e;
+    }
+    LastDataDirectory.note(data, before.isNew(), System.getenv())
+        .ifPresent(
+            last ->
+                log.warn(
+                    "{} is new, and has no models. Last time it was {}: for the models there, stop"
+                        + " this server, and start it with that as --data-dir",
+                    data,
+                    last));
+    return server;
   }
 
   /** Says why the process ends: in a log of objects as one of them, or its reader misses it. */
