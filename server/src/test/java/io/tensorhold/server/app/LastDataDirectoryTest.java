@@ -31,4 +31,29 @@ class LastDataDirectoryTest {
     Files.writeString(noted, elsewhere.toString());
     assertThat(LastDataDirectory.note(Path.of("second"), true, environment)).isEmpty();
   }
+
+  private Map<String, String> afterAStartIn(Path directory) throws IOException {
+    Files.createFile(Files.createDirectories(directory).resolve("IDENTITY"));
+    Map<String, String> environment = Map.of("HOME", home.toString());
+    Path relative = Path.of("").toAbsolutePath().relativize(directory);
+    assertThat(LastDataDirectory.note(relative, true, environment)).isEmpty();
+    return environment;
+  }
+
+  /** Clients that find no server name {@code tensorhold server}, without flags. */
+  @Test
+  void defaultDirectoryTellsOfTheLastOneOfAnyName() throws IOException {
+    Path elsewhere = home.resolve("project/data");
+    Path standard = Path.of(ServerConfig.DEFAULTS.dataDir());
+    assertThat(LastDataDirectory.note(standard, true, afterAStartIn(elsewhere)))
+        .contains(elsewhere);
+  }
+
+  @Test
+  void startsWithOtherNamesDoNotHideIt() throws IOException {
+    Path elsewhere = home.resolve("project/data");
+    Map<String, String> environment = afterAStartIn(elsewhere);
+    assertThat(LastDataDirectory.note(Path.of("second"), true, environment)).isEmpty();
+    assertThat(LastDataDirectory.note(Path.of("../data"), true, environment)).contains(elsewhere);
+  }
 }
