@@ -211,6 +211,21 @@ public final class Main implements Callable<Integer> {
         break;
       }
     }
+    if (!unmatched.isEmpty() && !command.subcommands().isEmpty()) {
+      String word = unmatched.getFirst().replaceFirst("=.*", "");
+      for (String name : args) {
+        CommandLine later = command.subcommands().get(name);
+        if (later != null && later.getCommandSpec().optionsMap().containsKey(word)) {
+          Output.error(
+              "options follow the command: %s %s"
+                  .formatted(later.getCommandSpec().qualifiedName(), word));
+          return CommandLine.ExitCode.USAGE;
+        }
+      }
+      if (!word.startsWith("-")) {
+        text = "there is no command '%s'".formatted(word);
+      }
+    }
     if (!unmatched.isEmpty()) {
       String word = unmatched.getFirst().replaceFirst("=.*", "");
       String meant =

@@ -323,6 +323,14 @@ class CommandTest {
   }
 
   @Test
+  void optionBeforeTheCommandIsToldItsPlace() {
+    assertThat(bare("--servers", server.address(), "ls")).isEqualTo(2);
+    assertThat(err).contains("options follow the command: tensorhold ls --servers");
+    assertThat(bare("lod", "model.safetensors", "--name", "m")).isEqualTo(2);
+    assertThat(err).startsWith("tensorhold: there is no command 'lod'; did you mean load?");
+  }
+
+  @Test
   void restoreSaysTheNewName() throws IOException {
     String archive = folder.resolve("backups").toString();
     assertThat(run("load", checkpoint(1).toString(), "--name", "m")).as(err).isZero();

@@ -63,8 +63,8 @@ final class ConfigSource {
    * @throws StartFailure naming what is wrong, and where
    */
   static ServerConfig read(String[] args, Map<String, String> environment) {
-    Map<String, String> flags = flags(args);
     ConfigSource source = new ConfigSource(environment);
+    Map<String, String> flags = source.flags(args);
     String file = flags.remove("config");
     if (file == null) {
       file = environment.get("TENSORHOLD_CONFIG");
@@ -78,13 +78,7 @@ final class ConfigSource {
         source.set(key, value);
       }
     }
-    flags.forEach(
-        (key, value) -> {
-          if (!source.keys.contains(key)) {
-            throw source.unknown("flag --" + key, key);
-          }
-          source.set(key, value);
-        });
+    flags.forEach(source::set);
     return source.section("", ServerConfig.class);
   }
 
@@ -149,7 +143,7 @@ final class ConfigSource {
     return List.copyOf(new ConfigSource(Map.of()).keys);
   }
 
-  private static Map<String, String> flags(String[] args) {
+  private Map<String, String> flags(String[] args) {
     Map<String, String> flags = new LinkedHashMap<>();
     for (int i = 0; i < args.length; i++) {
       if (!args[i].startsWith("--")) {
@@ -157,10 +151,14 @@ final class ConfigSource {
             "argument \"%s\": flags are --key value; see --help".formatted(args[i]));
       }
       int equals = args[i].indexOf('=');
+      String key = args[i].substring(2, equals > 0 ? equals : args[i].length());
+      if (!keys.contains(key) && !key.equals("config")) {
+        throw unknown("flag --" + key, key);
+      }
       if (equals > 0) {
-        flags.put(args[i].substring(2, equals), args[i].substring(equals + 1));
-      } else if (i + 1 < args.length) {
-        flags.put(args[i].substring(2), args[++i]);
+        flags.put(key, args[i].substring(equals + 1));
+      } else if (i + 1 < args.length && !args[i + 1].startsWith("--")) {
+        flags.put(key, args[++i]);
       } else {
         throw new StartFailure("flag %s has no value".formatted(args[i]));
       }
@@ -289,6 +287,9 @@ final class ConfigSource {
   }
 
   private @Nullable String nearest(String key) {
+    if (Set.of("host", "port", "bind", "address").contains(key)) { // as other servers call it
+      return "listen";
+    }
     String tail = key.substring(key.lastIndexOf('.') + 1);
     for (String known : keys) {
       if (known.endsWith(tail) || known.replace("-", "").equals(key.replace("_", ""))) {

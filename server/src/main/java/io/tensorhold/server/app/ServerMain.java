@@ -7,6 +7,7 @@ import java.lang.foreign.ValueLayout;
 import java.lang.invoke.MethodHandle;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
@@ -36,7 +37,7 @@ public final class ServerMain {
 
   /** Runs a server until the process is asked to stop; the exit status. */
   public static int run(String[] args) {
-    if (args.length > 0 && (args[0].equals("--help") || args[0].equals("-h"))) {
+    if (Arrays.stream(args).anyMatch(word -> word.equals("--help") || word.equals("-h"))) {
       ServerHelp.print(System.out);
       return 0;
     }

@@ -30,6 +30,7 @@ import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** What keeps a server from starting, and what its operator reads then. */
@@ -287,6 +288,25 @@ class StartTest {
     assertThatThrownBy(() -> ConfigSource.read(new String[] {"--config=" + file}, Map.of()))
         .hasMessageContaining("memory.bugdet")
         .hasMessageContaining("server.yaml");
+  }
+
+  @ParameterizedTest
+  @CsvSource({
+    "--verbose --data-dir x, unknown flag --verbose",
+    "--data-dir x --verbose, unknown flag --verbose",
+    "--port 7070, did you mean listen?",
+    "--data-dir --shards 2, flag --data-dir has no value",
+    "--data-dir --shards=2, flag --data-dir has no value"
+  })
+  void theFlagThatIsWrongIsNamed(String flags, String named) {
+    assertThatThrownBy(() -> ConfigSource.read(flags.split(" ", -1), Map.of()))
+        .isInstanceOf(StartFailure.class)
+        .hasMessageContaining(named);
+  }
+
+  @Test
+  void helpIsAskedForAfterOtherFlags() {
+    assertThat(ServerMain.run(new String[] {"--shards", "2", "--help"})).isZero();
   }
 
   private ServerConfig config(String yaml) throws IOException {
