@@ -9,14 +9,12 @@ import java.nio.channels.FileChannel;
 import java.nio.channels.FileLock;
 import java.nio.channels.OverlappingFileLockException;
 import java.nio.charset.StandardCharsets;
-import java.nio.file.DirectoryNotEmptyException;
 import java.nio.file.Files;
 import java.nio.file.LinkOption;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.nio.file.attribute.UserPrincipal;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.Properties;
@@ -34,6 +32,9 @@ final class DataDirectory implements AutoCloseable {
 
   /** The directory itself lets its group through, to the socket alone. */
   private static final String TOP = "rwx--x---";
+
+  /** Marks a directory that users share, such as /tmp; none can rename another's entries there. */
+  private static final int STICKY = 01000;
 
   private static final String PRIVATE = "rwx------";
   private static final String PRIVATE_FILE = "rw-------";
@@ -80,13 +81,17 @@ final class DataDirectory implements AutoCloseable {
   /**
    * Locks a directory, which is created if it does not exist.
    *
-   * @throws StartFailure if another process holds it, or it can't be written to
+   * @throws StartFailure if another process holds it, it can't be written to, or it has files of
+   *     unknown origin where the server keeps its own
    */
   static DataDirectory open(Path path) {
     DataFiles files = new DataFiles(path);
     try {
       FileUtil.createDirectories(path);
-      restrict(path, TOP);
+      requireIdentified(files);
+      if ((mode(path) & STICKY) == 0) {
+        restrict(path, TOP);
+      }
       FileChannel file =
           FileChannel.open(files.lock(), StandardOpenOption.CREATE, StandardOpenOption.WRITE);
       FileLock lock;
@@ -118,6 +123,44 @@ final class DataDirectory implements AutoCloseable {
     }
   }
 
+  /**
+   * A server writes its identity before any log or replica. Files there without one are the user's,
+   * which it would delete, or another cluster's, which it would take for its own.
+   */
+  private static void requireIdentified(DataFiles files) throws IOException {
+    if (Files.exists(files.identity())) {
+      return;
+    }
+    for (Path own : List.of(files.logs(), files.shards(), files.catalog().directory())) {
+      Path found = anyFile(own);
+      if (found != null && !Files.exists(files.identity())) { // another start may have written it
+        throw new StartFailure(
+            ("the data directory %s has no IDENTITY, but has %s, where a server keeps its own files."
+                    + " If that file is yours, choose another --data-dir. If it is a server's, restore"
+                    + " IDENTITY from a backup, or empty the directory to start without its data")
+                .formatted(files.directory(), files.directory().relativize(found)));
+      }
+    }
+  }
+
+  private static @Nullable Path anyFile(Path tree) throws IOException {
+    if (!Files.isDirectory(tree)) {
+      return Files.exists(tree) ? tree : null;
+    }
+    for (Path entry : FileUtil.list(tree)) {
+      Path found = entry.endsWith("lost+found") ? null : anyFile(entry); // of a mounted disk
+      if (found != null) {
+        return found;
+      }
+    }
+    return null;
+  }
+
+  /** The permissions of a file, with the sticky bit and the like. */
+  static int mode(Path path) throws IOException {
+    return (int) Files.getAttribute(path, "unix:mode") & 07777;
+  }
+
   private static void restrict(Path path, String permissions) {
     try {
       Files.setPosixFilePermissions(path, PosixFilePermissions.fromString(permissions));
@@ -141,44 +184,6 @@ final class DataDirectory implements AutoCloseable {
     } catch (IOException e) {
       throw new StartFailure(
           "the data directory %s can't be written to: %s".formatted(dataDirectory, e.getMessage()));
-    }
-  }
-
-  /** The directories that a start would create: the data directory, then its parents. */
-  static List<Path> missing(Path path) {
-    List<Path> missing = new ArrayList<>();
-    Path one = path.toAbsolutePath().normalize(); // "new/../old" is missing until new is created
-    while (one != null && Files.notExists(one, LinkOption.NOFOLLOW_LINKS)) {
-      missing.add(one);
-      one = one.getParent();
-    }
-    return missing;
-  }
-
-  /**
-   * Deletes the directories that a refused start has created, unless another server has them now.
-   *
-   * @param created what was {@link #missing} before
-   */
-  static void deleteUnused(List<Path> created) {
-    if (created.isEmpty() || !Files.isDirectory(created.getFirst())) {
-      return;
-    }
-    Path path = created.getFirst();
-    DataFiles files = new DataFiles(path);
-    try (FileChannel file =
-            FileChannel.open(files.lock(), StandardOpenOption.CREATE, StandardOpenOption.WRITE);
-        FileLock lock = file.tryLock()) {
-      if (lock != null && !Files.exists(files.identity())) {
-        FileUtil.delete(path);
-        for (Path parent : created.subList(1, created.size())) {
-          Files.delete(parent);
-        }
-      }
-    } catch (DirectoryNotEmptyException e) {
-      // Somebody else uses the parent by now.
-    } catch (IOException e) {
-      log.warn("{} is empty, and can't be deleted: {}", path, e.toString());
     }
   }
 

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.server.FreePort;
 import io.tensorhold.server.base.DataFiles;
+import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.catalog.FormatLevel;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
@@ -28,6 +29,9 @@ import java.util.concurrent.atomic.AtomicLong;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** What keeps a server from starting, and what its operator reads then. */
 class StartTest {
@@ -130,6 +134,48 @@ class StartTest {
     assertThat(notes).exists();
     assertThat(script.toFile().canExecute()).isTrue();
     assertThatThrownBy(() -> DataDirectory.temporary("")).hasMessageContaining("data-dir is empty");
+  }
+
+  /** A server deletes what it does not expect in its own folders. */
+  @ParameterizedTest
+  @ValueSource(strings = {"raft/tweets/train.csv", "shards/000/staging/a", "catalog/transfer/a"})
+  void foldersOfTheUserWithTheNamesOfItsOwnAreRefused(String name) throws IOException {
+    Path file = folder.resolve(name);
+    Files.createDirectories(file.getParent());
+    Files.createFile(file);
+    assertThatThrownBy(() -> stop(start(folder)))
+        .isInstanceOf(StartFailure.class)
+        .hasMessageContainingAll("has no IDENTITY", name, "another --data-dir");
+    assertThat(file).exists();
+  }
+
+  /** A new cluster gives its models the ids that the stored ones have. */
+  @Test
+  void noClusterIsCreatedOverTheDataOfAnother() throws IOException {
+    stop(start(folder));
+    DataFiles files = new DataFiles(folder);
+    Files.delete(files.identity());
+    FileUtil.delete(files.logs());
+    assertThatThrownBy(() -> stop(start(folder)))
+        .isInstanceOf(StartFailure.class)
+        .hasMessageContaining("has no IDENTITY");
+  }
+
+  /** As root it would close /tmp to everybody else. */
+  @Test
+  void folderThatUsersShareStaysOpen() throws IOException {
+    Files.setAttribute(folder, "unix:mode", 01777);
+    DataDirectory.open(folder).close();
+    assertThat((int) Files.getAttribute(folder, "unix:mode") & 07777).isEqualTo(01777);
+  }
+
+  @Test
+  void whatIsPutBesideTheLogsStays() throws IOException {
+    stop(start(folder));
+    Path copy = Files.createDirectory(new DataFiles(folder).logs().resolve("tweets"));
+    Path file = Files.createFile(copy.resolve("train.csv"));
+    stop(start(folder));
+    assertThat(file).exists();
   }
 
   @Test
@@ -242,6 +288,25 @@ class StartTest {
     assertThatThrownBy(() -> ConfigSource.read(new String[] {"--config=" + file}, Map.of()))
         .hasMessageContaining("memory.bugdet")
         .hasMessageContaining("server.yaml");
+  }
+
+  @ParameterizedTest
+  @CsvSource({
+    "--verbose --data-dir x, unknown flag --verbose",
+    "--data-dir x --verbose, unknown flag --verbose",
+    "--port 7070, did you mean listen?",
+    "--data-dir --shards 2, flag --data-dir has no value",
+    "--data-dir --shards=2, flag --data-dir has no value"
+  })
+  void theFlagThatIsWrongIsNamed(String flags, String named) {
+    assertThatThrownBy(() -> ConfigSource.read(flags.split(" ", -1), Map.of()))
+        .isInstanceOf(StartFailure.class)
+        .hasMessageContaining(named);
+  }
+
+  @Test
+  void helpIsAskedForAfterOtherFlags() {
+    assertThat(ServerMain.run(new String[] {"--shards", "2", "--help"})).isZero();
   }
 
   private ServerConfig config(String yaml) throws IOException {
