@@ -7,6 +7,7 @@ import contextlib
 import pickle
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import numpy as np
@@ -113,6 +114,31 @@ def test_a_model_that_exists_names_the_next_step(client, name):
     create_from_module(client, name, nn.Linear(2, 1))
     with pytest.raises(tensorhold.ExistsError, match=r"tensorhold rm.*exist_ok=True"):
         create_from_module(client, name, nn.Linear(2, 1))
+
+
+def test_a_script_that_creates_a_model_can_be_run_twice(client, name):
+    def create(shape=(2, 3), dim=4, **options):
+        parameters = {"w": np.zeros(shape, "f4"), "rows": tensorhold.TableSpec(dim, texts=True)}
+        return client.create_model(name, parameters, **{"optimizer": "sgd", **options})
+
+    with ThreadPoolExecutor(3) as pool:
+        ids = {one.id for one in pool.map(lambda _: create(exist_ok=True), range(3))}
+    client.push(name, {"w": np.ones((2, 3), "f4")}, "add")
+    with pytest.raises(tensorhold.ExistsError, match=r"tensorhold rm.*exist_ok=True"):
+        create()
+    assert ids == {create(exist_ok=True).id}
+    assert client.pull(name)["w"].all()
+    for other in ({"shape": (3, 2)}, {"dim": 5}, {"optimizer": "adam"}, {"workers": 2}):
+        with pytest.raises(tensorhold.ExistsError, match=r"another one: .*existing="):
+            create(exist_ok=True, **other)
+    with pytest.warns(UserWarning, match="exists with lr=0.001, and keeps it: value=2"):
+        create(exist_ok=True, optimizer=tensorhold.Optimizer("sgd", {"lr": 2}))
+
+
+@pytest.mark.parametrize("servers", [7070, ("127.0.0.1", 7070)])
+def test_an_address_is_a_text(servers):
+    with pytest.raises(tensorhold.InvalidError, match='allowed="HOST:PORT"'):
+        tensorhold.connect(servers)
 
 
 def test_a_server_that_is_gone_is_named():

@@ -21,6 +21,7 @@ from tensorhold._arrays import memory as memory_of
 from tensorhold._catalog import Catalog
 from tensorhold._checkpoint import checkpoint
 from tensorhold._cluster import Cluster
+from tensorhold._existing import require_same
 from tensorhold._hyper import Hyper
 from tensorhold._map import MAP_SECONDS
 from tensorhold._rows import RowStream, pull_rows, row_of
@@ -29,7 +30,7 @@ from tensorhold._sharing import stored_bytes
 from tensorhold._specs import enum_of, parameter_specs
 from tensorhold._tensors import pull_slice, pull_tensors, updated_arrays
 from tensorhold._token import Token
-from tensorhold.errors import TensorholdError, error
+from tensorhold.errors import ExistsError, TensorholdError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor, codec_of
 from tensorhold.session import SessionCore, WorkerCore, this_process
 from tensorhold.tables import Table, TableSpec
@@ -50,7 +51,10 @@ async def connect(
     token: str | os.PathLike[str] | None = None,
 ) -> AsyncClient:
     """Connects to the cluster of any servers; see `tensorhold.connect`."""
-    names = servers.split(",") if isinstance(servers, str) else list(servers)
+    given = servers.split(",") if isinstance(servers, str) else servers
+    names = list(given) if isinstance(given, Iterable) else [given]
+    if not all(isinstance(one, str) for one in names):
+        raise error("REQUEST_INVALID", f'servers: value={servers!r} allowed="HOST:PORT", or a list')
     if in_flight < 1 << 20:
         raise error("REQUEST_INVALID", f"in_flight: value={in_flight} allowed=at least 1 MiB")
     files = TlsFiles.from_environment() if tls is None else tls
@@ -136,6 +140,7 @@ class AsyncClient:
         aliases: Mapping[str, str] | None = None,
         loading: bool = False,
         quorum: Quorum | int | None = None,
+        exist_ok: bool = False,
     ) -> Model:
         """Creates a model; see `tensorhold.Client.create_model`."""
         arrays = {key: value for key, value in parameters.items() if isinstance(value, np.ndarray)}
@@ -166,8 +171,24 @@ class AsyncClient:
         if optimizer is not None:
             known = Optimizer(optimizer) if isinstance(optimizer, str) else optimizer
             spec.optimizer.CopyFrom(known.to_proto())
-        hidden = loading or bool(arrays)
-        model = await self._catalog.create(spec, loading=hidden)
+        while True:
+            try:
+                return await self._create(spec, arrays, loading)
+            except ExistsError as exists:
+                if exists.reason != "MODEL_EXISTS":
+                    raise
+                if not exist_ok:
+                    text = f"{exists.args[0]}; create_model and create_from_module take exist_ok=True"
+                    raise error(exists.reason, text, exists.details) from None
+            with contextlib.suppress(UnknownNameError):  # who was storing it has died: take over
+                existing = await self.wait_for_model(name)
+                require_same(spec, existing.spec)
+                return existing
+
+    async def _create(
+        self, spec: types_pb2.ModelSpec, arrays: Mapping[str, Array], loading: bool
+    ) -> Model:
+        model = await self._catalog.create(spec, loading=loading or bool(arrays))
         if arrays:
             try:
                 await self.push(model, arrays)

@@ -146,6 +146,7 @@ class Client(Closing):
         aliases: Mapping[str, str] | None = None,
         loading: bool = False,
         quorum: Quorum | int | None = None,
+        exist_ok: bool = False,
     ) -> Model:
         """Creates a model.
 
@@ -167,6 +168,12 @@ class Client(Closing):
             loading: hidden until `publish`.
             quorum: a Quorum, or its size; the consistency then is quorum. A round that does not
                 reach it closes after straggler_timeout seconds.
+            exist_ok: return the model of that name if there is one, with the values that it has.
+                Any number of processes may call it at once.
+
+        Raises:
+            ExistsError: MODEL_EXISTS; with `exist_ok`, it has other names or shapes of parameters,
+                another consistency, number of workers or kind of optimizer.
         """
         return self._loop.run(
             self.core.create_model(
@@ -187,6 +194,7 @@ class Client(Closing):
                 aliases=aliases,
                 loading=loading,
                 quorum=quorum,
+                exist_ok=exist_ok,
             )
         )
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 import torch
 
+from tensorhold._existing import require_traits, warn_of_hyper
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model, Optimizer
@@ -115,25 +115,9 @@ def existing(
     ):
         asked = (optimizer.kind if optimizer else "") if key == "optimizer" else options.get(key)
         has[f"its {key}"], wanted[f"its {key}"] = value, value if asked is None else asked
-    differ = [
-        f"{key}: value={wanted.get(key)} existing={has.get(key)}"
-        for key in [*wanted, *(has.keys() - wanted.keys())]
-        if wanted.get(key) != has.get(key)
-    ]
-    if differ:
-        raise error(
-            "MODEL_EXISTS",
-            f'model "{name}" exists and is another one: {"; ".join(differ[:5])}',
-        )
+    require_traits(name, wanted, has)
     kept = {"": optimizer, **own} if optimizer else {}
     for key, asked in kept.items():
         hyper = dict(model.spec.optimizer.hyper) if key == "" else model[key].hyper
-        for option, rate in asked.hyper.items():
-            if hyper.get(option) != rate:
-                of = f"{option} of {key}" if key else option
-                warnings.warn(
-                    f'model "{name}" exists with {of}={hyper.get(option)}, and keeps it: '
-                    f"value={rate}",
-                    stacklevel=3,
-                )
+        warn_of_hyper(name, key, asked.hyper, hyper)
     return model

@@ -193,11 +193,8 @@ def create_from_module(
                 optimizer=known, **options,
             )  # fmt: skip
         except ExistsError as exists:
-            if exists.reason != "MODEL_EXISTS":
+            if exists.reason != "MODEL_EXISTS" or not exist_ok:
                 raise
-            if not exist_ok:
-                text = f"{exists.args[0]}; exist_ok=True goes on with it"
-                raise error(exists.reason, text, exists.details) from None
             with contextlib.suppress(UnknownNameError):  # who was storing it has died: take over
                 model = existing(client, name, state, known, own if known else {}, options)
     remember(model, module)

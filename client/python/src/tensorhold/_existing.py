@@ -1,0 +1,65 @@
+"""Whether a model that is there already is the one that a program was about to create."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Mapping
+from typing import Any
+
+from tensorhold.errors import error
+from tensorhold.v1 import types_pb2
+
+
+def _traits(spec: types_pb2.ModelSpec) -> dict[str, Any]:
+    """What programs rely on, by the name that an error gives it."""
+    traits: dict[str, Any] = {alias.name: tuple(alias.dims) for alias in spec.aliases}
+    for one in spec.parameters:
+        if one.HasField("table"):
+            traits[one.name] = f"rows of {one.table.dim}"
+        elif not one.attachment:
+            traits[one.name] = tuple(one.dims)
+    return traits | {
+        "its consistency": types_pb2.Consistency.Name(spec.consistency).lower(),
+        "its workers": spec.workers,
+        "its optimizer": spec.optimizer.kind,
+    }
+
+
+def require_traits(name: str, wanted: Mapping[str, Any], has: Mapping[str, Any]) -> None:
+    """Raises MODEL_EXISTS, naming what differs."""
+    differ = [
+        f"{key}: value={wanted.get(key)} existing={has.get(key)}"
+        for key in [*wanted, *(has.keys() - wanted.keys())]
+        if wanted.get(key) != has.get(key)
+    ]
+    if differ:
+        raise error(
+            "MODEL_EXISTS",
+            f'model "{name}" exists and is another one: {"; ".join(differ[:5])}',
+        )
+
+
+def warn_of_hyper(name: str, of: str, asked: Mapping[str, float], has: Mapping[str, float]) -> None:
+    """Warns of hyper-parameters that stay as they are: they may have been changed on purpose.
+
+    Args:
+        of: the parameter; empty: the model's.
+    """
+    for option, value in asked.items():
+        if has.get(option) != value:
+            which = f"{option} of {of}" if of else option
+            warnings.warn(
+                f'model "{name}" exists with {which}={has.get(option)}, and keeps it: '
+                f"value={value}",
+                stacklevel=4,
+            )
+
+
+def require_same(wanted: types_pb2.ModelSpec, existing: types_pb2.ModelSpec) -> None:
+    """Compares names, shapes, consistency, workers and optimizer.
+
+    Raises:
+        ExistsError: MODEL_EXISTS, it is another one.
+    """
+    require_traits(wanted.name, _traits(wanted), _traits(existing))
+    warn_of_hyper(wanted.name, "", wanted.optimizer.hyper, existing.optimizer.hyper)
