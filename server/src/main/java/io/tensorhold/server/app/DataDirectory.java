@@ -177,6 +177,9 @@ final class DataDirectory implements AutoCloseable {
     if (dataDirectory.isBlank()) {
       throw new StartFailure("data-dir is empty: name a folder, or . for the present one");
     }
+    if (Files.isRegularFile(Path.of(dataDirectory))) {
+      throw new StartFailure("data-dir %s is a file: name a folder".formatted(dataDirectory));
+    }
     Path folder = new DataFiles(Path.of(dataDirectory).toAbsolutePath()).nativeLibraries();
     try {
       FileUtil.delete(folder);

@@ -86,7 +86,7 @@ public final class ServerMain {
     int status = failure == null ? 0 : failure.status();
     Thread.ofPlatform().name("stop-limit").daemon().start(() -> endIfItHangs(server, status));
     server.close();
-    if (failure == null) {
+    if (failure == null && server.stoppedCleanly()) {
       log.info(
           "the server has stopped, and its data is on disk: the next start goes on from there");
     }

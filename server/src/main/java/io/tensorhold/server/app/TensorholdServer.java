@@ -57,6 +57,8 @@ public final class TensorholdServer implements AutoCloseable {
   /** The part that is being closed, and since when; null if none is. */
   private volatile @Nullable Closing closing;
 
+  private boolean stoppedCleanly = true;
+
   private record Closing(String part, long since) {}
 
   private @Nullable Readiness readiness;
@@ -386,6 +388,11 @@ public final class TensorholdServer implements AutoCloseable {
     return now != null && System.nanoTime() - now.since > limit.toNanos() ? now.part : null;
   }
 
+  /** Whether no part has failed in {@link #close}. */
+  boolean stoppedCleanly() {
+    return stoppedCleanly;
+  }
+
   /** Stops: no new calls, what was taken is finished, everything is flushed. */
   @Override
   public void close() {
@@ -404,6 +411,7 @@ public final class TensorholdServer implements AutoCloseable {
         closing = new Closing(part.getClass().getSimpleName(), System.nanoTime());
         part.close();
       } catch (Exception e) {
+        stoppedCleanly = false;
         log.error("{} did not stop cleanly", part.getClass().getSimpleName(), e);
       } finally {
         closing = null;

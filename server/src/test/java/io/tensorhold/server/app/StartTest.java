@@ -134,6 +134,8 @@ class StartTest {
     assertThat(notes).exists();
     assertThat(script.toFile().canExecute()).isTrue();
     assertThatThrownBy(() -> DataDirectory.temporary("")).hasMessageContaining("data-dir is empty");
+    assertThatThrownBy(() -> DataDirectory.temporary(script.toString()))
+        .hasMessageContaining("is a file");
   }
 
   /** A server deletes what it does not expect in its own folders. */
