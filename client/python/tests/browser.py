@@ -29,7 +29,9 @@ class Browser:
         script = f'exec "$0" "$@" 3<&{theirs} 4>&{answers}'
         self._process = subprocess.Popen(
             ["bash", "-c", script, CHROMIUM, "--headless=new", "--remote-debugging-pipe",
-             "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run",
+             *(["--no-sandbox"] if os.geteuid() == 0 else []),  # root can't have one
+             "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run", "--disable-quic",
+             "--disable-background-networking", "--disable-component-update", "--disable-sync",
              f"--user-data-dir={self._profile}", "about:blank"],
             pass_fds=(theirs, answers), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
         )  # fmt: skip
