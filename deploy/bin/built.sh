@@ -22,3 +22,20 @@ tensorhold_current() {
   [ -e "$stamp" ] && [ -z "$(find "$1"/{proto,numerics,server,client/{formats,java,parquet,s3,http,cli},examples}/{pom.xml,src/main} \
       "$1"/bench/{pom.xml,src/main/java} "$1/pom.xml" -newer "$stamp" -print -quit)" ]
 }
+tensorhold_ticking() { # copies its input; on a terminal, the seconds so far stand below it
+  [ -t 1 ] && [ "${BASH_VERSINFO[0]}" -ge 4 ] || { cat; return; } # an older bash can't tell a timeout from the end
+  local line= more status began=$SECONDS
+  while true; do
+    IFS= read -r -t 1 more && status=0 || status=$?
+    line+=$more
+    printf '\r\033[K'
+    if [ $status = 0 ]; then
+      printf '%s\n' "$line"
+      line=
+    elif [ $status -le 128 ]; then # the end, not a second without a line
+      printf '%s' "$line"
+      return
+    fi
+    printf '  %d s' $((SECONDS - began))
+  done
+}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import pty
 import subprocess
 import sys
 import time
@@ -44,6 +46,35 @@ def ended(address: str) -> bool:
     except tensorhold.UnavailableError:
         return True
     return False
+
+
+def test_a_start_says_that_the_server_is_built_first(tmp_path, monkeypatch, caplog) -> None:
+    command = tmp_path / "tensorhold"
+    command.write_text(f'#!/bin/sh\necho "tensorhold: building"\nexec "{_server._command()}" "$@"')
+    command.chmod(0o700)
+    monkeypatch.setattr(_server, "_command", lambda: str(command))
+    with tensorhold.start_server(config=SMALL) as server:
+        assert caplog.text.count(f"built first, in some minutes: see {server.log}") == 1
+
+
+def test_a_silent_build_counts_seconds_on_a_terminal_alone() -> None:
+    script = Path(_server._command()).parent / "deploy" / "bin" / "built.sh"
+    ticking = ["bash", "-euc", '. "$0"; tensorhold_ticking', str(script)]
+    assert subprocess.check_output(ticking, input=b"one\ntwo\n") == b"one\ntwo\n"
+    screen, terminal = pty.openpty()
+    with subprocess.Popen(ticking, stdin=subprocess.PIPE, stdout=terminal, bufsize=0) as process:
+        assert process.stdin is not None
+        process.stdin.write(b"half a")
+        shown = b""
+        while shown.count(b" s") < 2:
+            shown += os.read(screen, 1024)
+        process.stdin.write(b" line\n")
+        while b"\n" not in shown:
+            shown += os.read(screen, 1024)
+    os.close(screen)
+    os.close(terminal)
+    assert b"\x1b[Khalf a line\r\n" in shown
+    assert process.returncode == 0
 
 
 def test_a_server_goes_with_its_temporary_folder() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import random
 import re
@@ -16,6 +17,8 @@ from pathlib import Path
 
 from tensorhold._loop import LoopThread
 from tensorhold.errors import error
+
+logger = logging.getLogger("tensorhold")
 
 _KEPT = ("TENSORHOLD_HEAP", "TENSORHOLD_JVM", "TENSORHOLD_LOG_LEVEL")
 """Other variables configure servers, and would have this one join their cluster."""
@@ -64,6 +67,7 @@ class Server:
             raise
 
     def _until_it_serves(self, begin: int) -> str:
+        told = False
         while True:
             ended = self._process.poll() is not None
             printed = self.log.read_bytes()[begin:].decode(errors="replace")
@@ -73,6 +77,9 @@ class Server:
             if ended:
                 last = (printed.splitlines() or ["it printed nothing"])[-1]
                 raise error("INVALID_ARGUMENT", f"the server did not start: {last}")
+            if not told and re.search(r"^tensorhold: .*build", printed, re.MULTILINE):
+                told = True
+                logger.warning("the server is built first, in some minutes: see %s", self.log)
             time.sleep(0.05)
 
     def close(self) -> None:

@@ -178,7 +178,9 @@ class AsyncClient:
                 if exists.reason != "MODEL_EXISTS":
                     raise
                 if not exist_ok:
-                    text = f"{exists.args[0]}; create_model and create_from_module take exist_ok=True"
+                    text = (
+                        f"{exists.args[0]}; create_model and create_from_module take exist_ok=True"
+                    )
                     raise error(exists.reason, text, exists.details) from None
             with contextlib.suppress(UnknownNameError):  # who was storing it has died: take over
                 existing = await self.wait_for_model(name)
