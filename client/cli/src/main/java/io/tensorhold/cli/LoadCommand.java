@@ -164,6 +164,9 @@ final class LoadCommand implements Callable<Integer> {
       throw new CliFailure("--dtype: value=%s allowed=f32, f16, bf16".formatted(dtype));
     }
     selection.renames();
+    if (version != null) {
+      NextVersion.checkName(version);
+    }
     try (Checkpoint whole = Checkpoint.open(file)) {
       ModelTables tables = selection.takesAll() ? ModelTables.of(file, whole) : ModelTables.NONE;
       load(selection.select(file, whole), tables, turned);
@@ -252,11 +255,11 @@ final class LoadCommand implements Callable<Integer> {
                 () -> {
                   ofRows[0] = tables.load(client, loading, base != null, progress::add);
                   new ModelLoader(client, progress::add).load(checkpoint, loading);
+                  if (version != null) {
+                    new NextVersion(client, loading, version).sealFirst();
+                  }
                 });
         seconds = progress.seconds();
-      }
-      if (version != null) {
-        new NextVersion(client, model, version).sealPublished();
       }
       report(model, bytes, base == null ? ofRows[0] + blocks(model) : own(client, model), seconds);
     }

@@ -174,19 +174,50 @@ public final class ModelLoader {
       for (int i = 0; i < BUFFERS; i++) {
         buffers.add(arena.allocate(BUFFER_BYTES));
       }
-      Batch batch = new Batch(session, model);
+      Batch batch = new Batch(session, model, new BlockReader(checkpoint, arena));
       for (Parameter parameter : model.parameters()) {
-        batch.addAll(checkpoint, tensors.get(parameter.name()), parameter, arena);
+        batch.addAll(tensors.get(parameter.name()), parameter);
       }
       for (Parameter parameter : model.attachments().values()) {
         TensorEntry file = attachments.get(parameter.name());
         if (file != null
             && file.shape().equals(parameter.shape())) { // else the model keeps its own
-          batch.addAll(checkpoint, file, parameter, arena);
+          batch.addAll(file, parameter);
         }
       }
       batch.send();
       session.flush();
+    }
+  }
+
+  /** Reads the whole checkpoint, and refuses it if the model would refuse one of its values. */
+  static void requireFinite(Checkpoint checkpoint, ModelHandle model) throws IOException {
+    if (model.model().getSpec().getAllowNonfinite()) {
+      return;
+    }
+    Map<String, TensorEntry> tensors = new HashMap<>();
+    checkpoint.tensors().forEach(tensor -> tensors.put(tensor.name(), tensor));
+    try (Arena arena = Arena.ofShared()) {
+      BlockReader reader = new BlockReader(checkpoint, arena);
+      MemorySegment memory = arena.allocate(BUFFER_BYTES);
+      for (Parameter parameter : model.parameters()) {
+        Codec codec = parameter.codec();
+        for (int block = 0; codec.computable() && block < parameter.blocks(); block++) {
+          int elements = parameter.elementsIn(block);
+          MemorySegment stored = memory.asSlice(0, codec.bytes(parameter.dtype(), elements));
+          var _ = reader.read(tensors.get(parameter.name()), parameter, block, stored);
+          int at = codec.firstNonFinite(Kernels.best(), stored, 0, elements);
+          if (at >= 0) {
+            throw new CliFailure(
+                "element %d of %s is NaN or infinite as %s, which model %s does not take; nothing was loaded"
+                    .formatted(
+                        (long) block * parameter.blockElements() + at,
+                        parameter.name(),
+                        codec.label(),
+                        model.name()));
+          }
+        }
+      }
     }
   }
 
@@ -203,28 +234,25 @@ public final class ModelLoader {
   private final class Batch {
     private final Session session;
     private final ModelHandle model;
+    private final BlockReader reader;
     private List<BlockPayload> blocks = new ArrayList<>();
     private MemorySegment memory = buffer();
     private long used;
     private long read;
-    private @Nullable MemorySegment raw;
-    private @Nullable MemorySegment values;
 
-    Batch(Session session, ModelHandle model) {
+    Batch(Session session, ModelHandle model, BlockReader reader) {
+      this.reader = reader;
       this.session = session;
       this.model = model;
     }
 
-    void addAll(Checkpoint checkpoint, TensorEntry tensor, Parameter parameter, Arena arena)
-        throws IOException {
+    void addAll(TensorEntry tensor, Parameter parameter) throws IOException {
       for (int block = 0; block < parameter.blocks(); block++) {
-        add(checkpoint, tensor, parameter, block, arena);
+        add(tensor, parameter, block);
       }
     }
 
-    private void add(
-        Checkpoint checkpoint, TensorEntry tensor, Parameter parameter, int block, Arena arena)
-        throws IOException {
+    private void add(TensorEntry tensor, Parameter parameter, int block) throws IOException {
       Codec codec = parameter.codec();
       int elements = parameter.elementsIn(block);
       long bytes = codec.bytes(tensor.dtype(), elements);
@@ -233,36 +261,9 @@ public final class ModelLoader {
         memory = buffer();
       }
       MemorySegment target = memory.asSlice(used, bytes);
-      Codec natural = tensor.codec();
-      long offset = natural.bytes(tensor.dtype(), (long) block * parameter.blockElements());
-      long natives = natural.bytes(tensor.dtype(), elements);
-      if (codec == natural && parameter.dtype() == tensor.dtype()) {
-        checkpoint.read(tensor, offset, target.asByteBuffer());
-      } else {
-        if (raw == null) {
-          raw = arena.allocate(BUFFER_BYTES);
-          values = arena.allocate(BUFFER_BYTES);
-        }
-        checkpoint.read(tensor, offset, raw.asSlice(0, natives).asByteBuffer());
-        MemorySegment f32 = java.util.Objects.requireNonNull(values);
-        if (tensor.dtype() == DType.F64) {
-          narrow(raw, f32, elements);
-        } else {
-          natural.decode(Kernels.best(), raw, 0, f32, 0, elements);
-        }
-        codec.encode(Kernels.best(), f32, 0, target, 0, elements);
-      }
+      read += reader.read(tensor, parameter, block, target);
       blocks.add(new BlockPayload(parameter, block, codec, target));
       used += (bytes + 7) & ~7L;
-      read += natives;
-    }
-
-    /** Doubles to floats, rounded to nearest, as PyTorch does before it narrows further. */
-    private static void narrow(MemorySegment doubles, MemorySegment floats, int n) {
-      for (int i = 0; i < n; i++) {
-        double value = doubles.getAtIndex(ValueLayout.JAVA_DOUBLE_UNALIGNED, i);
-        floats.setAtIndex(ValueLayout.JAVA_FLOAT_UNALIGNED, i, (float) value);
-      }
     }
 
     void send() {
@@ -283,6 +284,54 @@ public final class ModelLoader {
       blocks = new ArrayList<>();
       used = 0;
       read = 0;
+    }
+  }
+
+  /** Reads blocks of a checkpoint in the codecs of a model. */
+  private static final class BlockReader {
+    private final Checkpoint checkpoint;
+    private final Arena arena;
+    private @Nullable MemorySegment raw;
+    private @Nullable MemorySegment values;
+
+    BlockReader(Checkpoint checkpoint, Arena arena) {
+      this.checkpoint = checkpoint;
+      this.arena = arena;
+    }
+
+    /** Fills the target with a block; returns the bytes that it has in the checkpoint. */
+    long read(TensorEntry tensor, Parameter parameter, int block, MemorySegment target)
+        throws IOException {
+      Codec codec = parameter.codec();
+      int elements = parameter.elementsIn(block);
+      Codec natural = tensor.codec();
+      long offset = natural.bytes(tensor.dtype(), (long) block * parameter.blockElements());
+      long natives = natural.bytes(tensor.dtype(), elements);
+      if (codec == natural && parameter.dtype() == tensor.dtype()) {
+        checkpoint.read(tensor, offset, target.asByteBuffer());
+      } else {
+        if (raw == null) {
+          raw = arena.allocate(BUFFER_BYTES);
+          values = arena.allocate(BUFFER_BYTES);
+        }
+        checkpoint.read(tensor, offset, raw.asSlice(0, natives).asByteBuffer());
+        MemorySegment f32 = java.util.Objects.requireNonNull(values);
+        if (tensor.dtype() == DType.F64) {
+          narrow(raw, f32, elements);
+        } else {
+          natural.decode(Kernels.best(), raw, 0, f32, 0, elements);
+        }
+        codec.encode(Kernels.best(), f32, 0, target, 0, elements);
+      }
+      return natives;
+    }
+
+    /** Doubles to floats, rounded to nearest, as PyTorch does before it narrows further. */
+    private static void narrow(MemorySegment doubles, MemorySegment floats, int n) {
+      for (int i = 0; i < n; i++) {
+        double value = doubles.getAtIndex(ValueLayout.JAVA_DOUBLE_UNALIGNED, i);
+        floats.setAtIndex(ValueLayout.JAVA_FLOAT_UNALIGNED, i, (float) value);
+      }
     }
   }
 }

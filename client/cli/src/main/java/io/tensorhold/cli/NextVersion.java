@@ -14,6 +14,9 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.proto.v1.AliasSpec;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.ModelCheck;
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.Collection;
@@ -60,6 +63,7 @@ final class NextVersion {
     sayKeptMetadata(checkpoint.metadata());
     try (Worker writer = client.joinAlone(model, "load " + name)) {
       requireNewName(); // now that no other load can take it
+      ModelLoader.requireFinite(checkpoint, model);
       if (!versions.tags().containsKey(MAIN)) {
         versions.tag(former().getName(), MAIN);
       }
@@ -76,9 +80,33 @@ final class NextVersion {
     }
   }
 
+  /** Refuses a name that no loaded version can have. */
+  static void checkName(String name) {
+    try {
+      ModelCheck.checkVersionName("version", name);
+    } catch (Refusal refusal) {
+      throw new CliFailure("--seal: " + refusal.getMessage());
+    }
+    if (name.equals(MAIN)) {
+      throw new CliFailure(
+          "--seal: %s is a tag that load sets itself: choose another name".formatted(name));
+    }
+  }
+
   private void requireNewName() {
-    if (versions.list().stream().anyMatch(one -> one.getName().equals(name))) {
+    List<Version> all = versions.list();
+    if (all.stream().anyMatch(one -> one.getName().equals(name))) {
       throw new CliFailure("model %s has a version named %s already".formatted(model.name(), name));
+    }
+    if (versions.tags().containsKey(name)) {
+      throw new CliFailure(
+          "%s is a tag of model %s: choose another name, and move the tag with tensorhold tag"
+              .formatted(name, model.name()));
+    }
+    if (all.size() >= Limits.VERSIONS) {
+      throw new CliFailure(
+          "model %s has %d versions, limit=%d: delete some"
+              .formatted(model.name(), all.size(), Limits.VERSIONS));
     }
   }
 
@@ -91,24 +119,14 @@ final class NextVersion {
         .orElseGet(() -> versions.seal(former));
   }
 
-  /** Names the present state, and shows it to readers. */
-  private Version seal() {
-    return versions.tag(versions.seal(name).getName(), MAIN);
+  /** Seals the first version of a model that is still LOADING, so that both appear at once. */
+  void sealFirst() {
+    versions.tag(versions.seal(name).getName(), MAIN);
   }
 
-  /**
-   * The same, of a model that this process has just published. Another load can have begun to write
-   * to it since; that one has sealed a version before.
-   */
-  void sealPublished() {
-    Version sealed = versions.seal(name);
-    if (sealed.getNumber() > 1) {
-      versions.delete(name);
-      throw new CliFailure(
-          "model %s is loaded, but another client has sealed a version of it before %s: load it again, as its next version"
-              .formatted(model.name(), name));
-    }
-    versions.tag(name, MAIN);
+  /** Names the present state, and shows it to readers. */
+  private void seal() {
+    versions.tag(versions.seal(name).getName(), MAIN);
   }
 
   private void requireSameTensors(Checkpoint checkpoint) {

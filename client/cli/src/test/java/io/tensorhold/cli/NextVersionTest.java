@@ -16,20 +16,24 @@ import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.Shape;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
-import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.function.LongConsumer;
+import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
@@ -85,17 +89,67 @@ class NextVersionTest {
     client.joinModel(model.name(), options).close();
   }
 
-  /** A load publishes a new model, and is paused before it seals its first version. */
+  /** A file with the tensors t0, t1 and so on of 32 × 32 elements, each filled with one value. */
+  private String file(float... values) throws IOException {
+    Path file = Files.createTempFile(folder, "weights", ".safetensors");
+    List<TensorSpec> tensors =
+        IntStream.range(0, values.length)
+            .mapToObj(
+                i -> new TensorSpec("t" + i, io.tensorhold.numerics.DType.F32, Shape.of(32, 32)))
+            .toList();
+    try (SafetensorsWriter writer = SafetensorsWriter.create(file, tensors, Map.of())) {
+      for (int i = 0; i < values.length; i++) {
+        ByteBuffer bytes = ByteBuffer.allocate(4096).order(ByteOrder.LITTLE_ENDIAN);
+        while (bytes.hasRemaining()) {
+          bytes.putFloat(values[i]);
+        }
+        writer.write("t" + i, 0, bytes.flip());
+      }
+      writer.finish();
+    }
+    return file.toString();
+  }
+
+  private static RanCommand run(String... args) {
+    return RanCommand.of(
+        Stream.concat(Stream.of(args), Stream.of("-s", SharedServer.address()))
+            .toArray(String[]::new));
+  }
+
+  private static RanCommand done(String... args) {
+    RanCommand ran = run(args);
+    assertThat(ran.status()).as(ran.err()).isZero();
+    return ran;
+  }
+
   @Test
-  void firstVersionHasNothingOfAnotherLoad() throws IOException {
-    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("loaded by two");
-    spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(2);
-    ModelHandle model = client.create(spec.build());
-    NextVersion first = new NextVersion(client, model, "v0");
-    load(model, pushed -> assertThatThrownBy(first::sealPublished).hasMessageContaining("v0"));
-    ModelVersions versions = client.versions(model);
-    assertThat(versions.list()).extracting(Version::getName).containsExactly("before-v1", "v1");
-    assertThat(versions.tags().get("main").getName()).isEqualTo("v1");
+  void refusedNameOfAVersionChangesNothing() throws IOException {
+    done("load", file(1), "--name=misnamed", "--seal=v1");
+    done("tag", "misnamed@v1", "production");
+    ModelHandle model = client.model("misnamed");
+    for (String name : List.of("v1", "production", "main", "v@2", "", "v".repeat(513))) {
+      assertThat(run("load", file(2), "--name=misnamed", "--seal", name).status()).isOne();
+      assertThat(client.pullFloats(model.parameter("t0"))).as(name).containsOnly(1);
+    }
+    for (String name : List.of("main", "v@2")) {
+      assertThat(run("load", file(2), "--name=never made", "--seal", name).status()).isOne();
+      assertThat(client.list("never made", true)).isEmpty();
+    }
+  }
+
+  /** The file is sent in several pushes, of which only the last has the value. */
+  @Test
+  void refusedValueChangesNothing() throws IOException {
+    float[] values = new float[600];
+    done("load", file(values), "--name=diverged", "--seal=v1", "--codec=f16");
+    ModelHandle model = client.model("diverged");
+    Arrays.fill(values, 2);
+    for (float refused : new float[] {Float.NaN, 1e6f}) {
+      values[599] = refused;
+      RanCommand ran = run("load", file(values), "--name=diverged", "--seal=v2");
+      assertThat(ran.err()).contains("t599 is NaN or infinite");
+      assertThat(client.pullFloats(model.parameter("t0"))).containsOnly(0);
+    }
   }
 
   /**

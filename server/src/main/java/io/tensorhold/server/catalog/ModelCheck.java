@@ -309,4 +309,20 @@ public final class ModelCheck {
   private static int utf8(String text) {
     return text.getBytes(StandardCharsets.UTF_8).length;
   }
+
+  /**
+   * Checks the name of a version or a tag.
+   *
+   * @throws Refusal NAME_INVALID
+   */
+  public static void checkVersionName(String what, String name) {
+    checkName(what, name);
+    if (name.contains("@")) {
+      throw new Refusal(
+              Reason.NAME_INVALID,
+              "a %s's name has no @, which stands between the model's and its own: value=\"%s\""
+                  .formatted(what, name))
+          .with("value", name);
+    }
+  }
 }

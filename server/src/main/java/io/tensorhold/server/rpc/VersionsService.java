@@ -19,7 +19,6 @@ import io.tensorhold.proto.v1.Version;
 import io.tensorhold.proto.v1.VersionsGrpc;
 import io.tensorhold.server.admin.SharingReport;
 import io.tensorhold.server.base.Limits;
-import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelCheck;
 import io.tensorhold.server.catalog.ModelVersions;
@@ -65,7 +64,7 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
     errors.respond(
         reply,
         () -> {
-          checkName("version", request.getName());
+          ModelCheck.checkVersionName("version", request.getName());
           SealVersionRequest signed = request.hasCommit() ? withAuthor(request) : request;
           return node.catalog().fence().thenApplyAsync(led -> seal(signed), server.executor());
         });
@@ -90,23 +89,12 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
     return request.toBuilder().setCommit(commit).build();
   }
 
-  private static void checkName(String what, String name) {
-    ModelCheck.checkName(what, name);
-    if (name.contains("@")) {
-      throw new Refusal(
-              Reason.NAME_INVALID,
-              "a %s's name has no @, which stands between the model's and its own: value=\"%s\""
-                  .formatted(what, name))
-          .with("value", name);
-    }
-  }
-
   @Override
   public void tagVersion(TagVersionRequest request, StreamObserver<Version> reply) {
     errors.respond(
         reply,
         () -> {
-          checkName("tag", request.getTag());
+          ModelCheck.checkVersionName("tag", request.getTag());
           return node.catalog()
               .append(CatalogCommand.newBuilder().setTagVersion(request).build())
               .thenApply(CatalogReply::getVersion);
