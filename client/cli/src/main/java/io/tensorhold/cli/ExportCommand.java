@@ -112,6 +112,7 @@ final class ExportCommand implements Callable<Integer> {
             "of a model, all or a table is exported: tensorhold pull %s --out FILE"
                 .formatted(name));
       }
+      NextVersion.requireWhole(client, named);
       ModelHandle model = named.model();
       Reader reader = named.reader(client, Duration.ZERO);
       ModelExporter.requireFolder(model, file);

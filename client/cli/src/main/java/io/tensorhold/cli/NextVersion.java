@@ -41,6 +41,9 @@ final class NextVersion {
   /** What readers get over HTTP who name no revision. */
   static final String MAIN = "main";
 
+  private static final String UNFINISHED =
+      io.tensorhold.server.catalog.ModelVersions.UNFINISHED_LOAD;
+
   private final ModelHandle model;
   private final ModelVersions versions;
   private final String name;
@@ -67,11 +70,12 @@ final class NextVersion {
       if (!versions.tags().containsKey(MAIN)) {
         versions.tag(former().getName(), MAIN);
       }
+      versions.tag(MAIN, UNFINISHED);
       new ModelLoader(client, progress).load(checkpoint, model, writer.session());
       if (model.model().getSpec().getDurability() == Durability.CHECKPOINTED) {
         client.checkpoint(model); // fails if a leader has lost some of it
       }
-      seal();
+      seal(client, writer);
     } catch (TensorholdException e) {
       if (e.reason().equals("RANK_TAKEN")) {
         throw new CliFailure("the version can't be loaded now: " + e.getMessage());
@@ -87,7 +91,7 @@ final class NextVersion {
     } catch (Refusal refusal) {
       throw new CliFailure("--seal: " + refusal.getMessage());
     }
-    if (name.equals(MAIN)) {
+    if (name.equals(MAIN) || name.equals(UNFINISHED)) {
       throw new CliFailure(
           "--seal: %s is a tag that load sets itself: choose another name".formatted(name));
     }
@@ -112,6 +116,10 @@ final class NextVersion {
 
   /** The state before the load, which one that was killed has perhaps sealed already. */
   private Version former() {
+    Version marked = versions.tags().get(UNFINISHED);
+    if (marked != null) {
+      return marked;
+    }
     String former = "before-" + name;
     return versions.list().stream()
         .filter(one -> one.getName().equals(former))
@@ -124,9 +132,41 @@ final class NextVersion {
     versions.tag(versions.seal(name).getName(), MAIN);
   }
 
-  /** Names the present state, and shows it to readers. */
-  private void seal() {
-    versions.tag(versions.seal(name).getName(), MAIN);
+  /**
+   * Names the present state, and shows it to readers. A writer that was paused beyond its lease may
+   * have been followed by another, whose weights must not get this name.
+   */
+  private void seal(TensorholdClient client, Worker writer) {
+    if (!holds(client, writer)) {
+      throw overtaken();
+    }
+    versions.deleteTag(UNFINISHED);
+    Version sealed = versions.seal(name);
+    if (!holds(client, writer)) {
+      versions.delete(name);
+      throw overtaken();
+    }
+    versions.tag(sealed.getName(), MAIN);
+  }
+
+  private boolean holds(TensorholdClient client, Worker writer) {
+    return client.training(model).sessions().stream()
+        .anyMatch(one -> one.getSession() == writer.session().id());
+  }
+
+  private CliFailure overtaken() {
+    return new CliFailure(
+        "the lease of this load on model %s has ended, and others may have written to it: load %s again"
+            .formatted(model.name(), name));
+  }
+
+  /** Refuses to read a present state that a load has written a part of. */
+  static void requireWhole(TensorholdClient client, ModelAt named) {
+    if (named.version() == null && client.versions(named.model()).tags().containsKey(UNFINISHED)) {
+      throw new CliFailure(
+          "model %s has a part of a load that has not finished: name a version, such as %1$s@%s"
+              .formatted(named.label(), MAIN));
+    }
   }
 
   private void requireSameTensors(Checkpoint checkpoint) {

@@ -4,6 +4,9 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowableOfType;
 
+import io.grpc.Grpc;
+import io.grpc.InsecureChannelCredentials;
+import io.grpc.ManagedChannel;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
@@ -18,11 +21,16 @@ import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Shape;
 import io.tensorhold.proto.v1.DType;
+import io.tensorhold.proto.v1.LeaveRequest;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.TrainingGrpc;
+import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.foreign.MemorySegment;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Files;
@@ -31,6 +39,7 @@ import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.LongConsumer;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
@@ -243,5 +252,71 @@ class NextVersionTest {
             "load", file.toString(), "--name=epochs", "--seal=2", "-s", SharedServer.address());
     assertThat(ran.status()).isZero();
     assertThat(ran.err()).contains("for all of its versions: metadata epoch, loss");
+  }
+
+  @Test
+  void partOfALoadIsNotSealedTrainedOrExported() throws IOException {
+    float[] values = new float[600];
+    done("load", file(values), "--name=cut short", "--seal=v1", "--allow-nonfinite");
+    ModelHandle model = client.model("cut short");
+    ModelVersions versions = client.versions(model);
+    Arrays.fill(values, 2);
+    CompletableFuture<Void> pushed = new CompletableFuture<>();
+    try (Checkpoint whole = Checkpoint.open(Path.of(file(values)))) {
+      InvocationHandler unreadable =
+          (proxy, method, args) -> {
+            if (method.getName().equals("read") && args[0].equals(whole.tensors().getLast())) {
+              pushed.join();
+              assertThatThrownBy(() -> versions.seal("during")).hasMessageContaining("finished");
+              throw new IOException("gone");
+            }
+            return method.invoke(whole, args);
+          };
+      Checkpoint cut =
+          (Checkpoint)
+              Proxy.newProxyInstance(
+                  getClass().getClassLoader(), new Class<?>[] {Checkpoint.class}, unreadable);
+      NextVersion next = new NextVersion(client, model, "v2");
+      assertThatThrownBy(() -> next.load(client, cut, bytes -> pushed.complete(null)))
+          .hasMessage("gone");
+    }
+    assertThatThrownBy(() -> versions.seal("after")).hasMessageContaining("not finished");
+    assertThatThrownBy(() -> client.joinModel(model.name(), new JoinOptions(null, 0)))
+        .hasMessageContaining("not finished");
+    String out = folder.resolve("out.safetensors").toString();
+    assertThat(run("export", "cut short", out).err()).contains("such as cut short@main");
+    done("export", "cut short@main", out);
+
+    done("load", file(values), "--name=cut short", "--seal=v3");
+    assertThat(versions.tags()).containsOnlyKeys("main");
+    assertThat(versions.list()).extracting(Version::getName).containsExactly("v1", "v3");
+    done("export", "cut short", out);
+  }
+
+  /** Between its last push and its seal, a load loses its lease and another one runs. */
+  @Test
+  void overtakenLoadSealsNothing() throws IOException {
+    done("load", file(1), "--name=overtaken", "--seal=v1");
+    ModelHandle model = client.model("overtaken");
+    String later = file(3);
+    LongConsumer paused =
+        bytes -> {
+          long session = client.training(model).sessions().getFirst().getSession();
+          ManagedChannel channel =
+              Grpc.newChannelBuilder(SharedServer.address(), InsecureChannelCredentials.create())
+                  .build();
+          var _ =
+              TrainingGrpc.newBlockingStub(channel)
+                  .leave(LeaveRequest.newBuilder().setSession(session).build());
+          channel.shutdownNow();
+          done("load", later, "--name=overtaken", "--seal=v3");
+        };
+    try (Checkpoint checkpoint = Checkpoint.open(Path.of(file(2)))) {
+      NextVersion next = new NextVersion(client, model, "v2");
+      assertThatThrownBy(() -> next.load(client, checkpoint, paused)).hasMessageContaining("lease");
+    }
+    assertThat(client.versions(model).list())
+        .extracting(Version::getName)
+        .containsExactly("v1", "v3");
   }
 }

@@ -457,6 +457,9 @@ final class CatalogCommands {
       throw new Refusal(Reason.REQUEST_INVALID, "a commit is for an edition that is being loaded");
     }
     Version former = versions.repeated(seal);
+    if (former == null && !logged && !BackupVersion.is(seal.getName())) {
+      versions.requireWhole(model);
+    }
     return former == null
         ? new Plan(
             ModelVersions.bytesOf(seal.getName()) + 2L * seal.getCommit().getSerializedSize(),
@@ -534,6 +537,9 @@ final class CatalogCommands {
     WorkerSession former = workers.repeated(request);
     int rank =
         former == null ? workers.rank(request, model, sessions.untagged(how)) : former.getRank();
+    if (!logged && !request.getAlone()) {
+      versions.requireWhole(model);
+    }
     return new Plan(
         WORKER_BYTES,
         reply -> {

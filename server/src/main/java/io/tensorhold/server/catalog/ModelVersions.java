@@ -34,6 +34,13 @@ import org.jspecify.annotations.Nullable;
  * all of them, but in {@link #dropAllOf} and {@link #anyOther}.
  */
 public final class ModelVersions {
+  /**
+   * The tag that a model has while its present state may be a part of one checkpoint and a part of
+   * another. A load sets it before its first push and deletes it after its last, so it outlasts a
+   * load that is killed.
+   */
+  public static final String UNFINISHED_LOAD = "unfinished-load";
+
   /** Heap of a version's objects, with its entries in maps. */
   private static final int OBJECT_BYTES = 400;
 
@@ -254,6 +261,18 @@ public final class ModelVersions {
               "the version %s can't be deleted: it is tagged %s; move the tag to another version, or delete it"
                   .formatted(quote(version.getName()), String.join(", ", tags)))
           .with("tags", String.join(", ", tags));
+    }
+  }
+
+  /** Refuses to build on a present state that a load has written a part of. */
+  void requireWhole(StoredModel model) {
+    if (tags(model.id()).containsKey(UNFINISHED_LOAD)) {
+      throw new Refusal(
+              Reason.REQUEST_INVALID,
+              ("model %s has a part of a load that has not finished: wait for it, or load again. To"
+                      + " go on with the mixture, delete the tag %s")
+                  .formatted(quote(model.name()), UNFINISHED_LOAD))
+          .with("model", model.name());
     }
   }
 
