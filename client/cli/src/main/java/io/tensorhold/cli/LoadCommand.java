@@ -14,9 +14,13 @@ import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.MeasureModelResponse;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.StragglerPolicy;
+import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.ModelCheck;
 import java.io.IOException;
 import java.nio.file.Path;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
@@ -24,6 +28,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.Callable;
+import java.util.function.Function;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -175,30 +180,27 @@ final class LoadCommand implements Callable<Integer> {
     return 0;
   }
 
-  /** The options that say what a new model is. */
-  private static final List<String> OF_NEW_MODEL =
-      List.of(
-          "--codec",
-          "--dtype",
-          "--base",
-          "--durability",
-          "--consistency",
-          "--workers",
-          "--staleness",
-          "--staleness-aware-rate",
-          "--delay-compensation",
-          "--delay-steps",
-          "--on-straggler",
-          "--straggler-timeout",
-          "--allow-nonfinite",
-          "--optimizer",
-          "--hyper",
-          "--schedule",
-          "--schedule-hyper",
-          "--clip-value",
-          "--clip-norm",
-          "--state-codec",
-          "--stochastic-rounding");
+  /** The options that say how a model is trained, and what each sets. */
+  private static final Map<String, Function<ModelSpec, Object>> SETTINGS =
+      Map.ofEntries(
+          Map.entry("--durability", ModelSpec::getDurability),
+          Map.entry("--consistency", ModelSpec::getConsistency),
+          Map.entry("--workers", ModelSpec::getWorkers),
+          Map.entry("--staleness", ModelSpec::getStaleness),
+          Map.entry("--staleness-aware-rate", ModelSpec::getStalenessAwareRate),
+          Map.entry("--delay-compensation", ModelSpec::getDelayCompensation),
+          Map.entry("--delay-steps", ModelSpec::getDelayCompensation),
+          Map.entry("--on-straggler", ModelSpec::getOnStraggler),
+          Map.entry("--straggler-timeout", ModelSpec::getStragglerTimeoutMs),
+          Map.entry("--allow-nonfinite", ModelSpec::getAllowNonfinite),
+          Map.entry("--optimizer", ModelSpec::getOptimizer),
+          Map.entry("--hyper", ModelSpec::getOptimizer),
+          Map.entry("--schedule", ModelSpec::getOptimizer),
+          Map.entry("--schedule-hyper", ModelSpec::getOptimizer),
+          Map.entry("--clip-value", ModelSpec::getOptimizer),
+          Map.entry("--clip-norm", ModelSpec::getOptimizer),
+          Map.entry("--state-codec", ModelSpec::getOptimizer),
+          Map.entry("--stochastic-rounding", ModelSpec::getOptimizer));
 
   /** The model whose next version this is; null: it is a new one. */
   private @Nullable ModelHandle existing(TensorholdClient client, ModelTables tables)
@@ -206,18 +208,56 @@ final class LoadCommand implements Callable<Integer> {
     if (version == null || client.list(name, false).stream().noneMatch(this::isNamed)) {
       return null;
     }
-    ParseResult given = Objects.requireNonNull(command).commandLine().getParseResult();
-    for (String option : OF_NEW_MODEL) {
-      if (given.hasMatchedOption(option)) {
-        throw new CliFailure(
-            "model %s exists, and keeps what %s says of a new one: leave it out"
-                .formatted(name, option));
-      }
-    }
     if (tables.bytes() > 0) {
       throw new CliFailure("a version with tables can't be loaded into a model that exists");
     }
     return client.model(name);
+  }
+
+  /**
+   * Refuses options that would make another model than the one that exists. Those that it was
+   * created with pass, so that one command line serves for every version.
+   */
+  private void requireSameOptions(
+      TensorholdClient client, ModelHandle model, Checkpoint checkpoint, @Nullable DType turned)
+      throws IOException {
+    ParseResult given = Objects.requireNonNull(command).commandLine().getParseResult();
+    ModelAt from = base == null ? null : ModelAt.version(client, base);
+    if (from != null) {
+      long asked = client.versions(from.model()).get(from.requireVersion()).getId();
+      requireSame("--base", asked == model.model().getBase().getVersion());
+    }
+    List<String> settings =
+        SETTINGS.keySet().stream().filter(given::hasMatchedOption).sorted().toList();
+    if (settings.isEmpty() && codecs.isEmpty() && turned == null) {
+      return;
+    }
+    ModelSpec had = model.model().getSpec();
+    ModelSpec asked;
+    try {
+      asked = ModelCheck.complete(spec(checkpoint, ModelTables.NONE, turned, from));
+    } catch (Refusal refusal) {
+      throw new CliFailure(String.valueOf(refusal.getMessage()));
+    }
+    for (String option : settings) {
+      Function<ModelSpec, Object> setting = SETTINGS.get(option);
+      requireSame(option, setting.apply(asked).equals(setting.apply(had)));
+    }
+    Map<String, ParameterSpec> stored = new HashMap<>();
+    had.getParametersList().forEach(one -> stored.put(one.getName(), one));
+    for (ParameterSpec one : asked.getParametersList()) {
+      ParameterSpec same = stored.getOrDefault(one.getName(), one);
+      requireSame("--dtype", turned == null || one.getDtypeValue() == same.getDtypeValue());
+      requireSame("--codec", codecs.isEmpty() || one.getCodecValue() == same.getCodecValue());
+    }
+  }
+
+  private void requireSame(String option, boolean same) {
+    if (!same) {
+      throw new CliFailure(
+          "model %s exists, and is not as %s says: leave it out, or load under another name"
+              .formatted(name, option));
+    }
   }
 
   private boolean isNamed(ListModelsResponse.Entry model) {
@@ -241,6 +281,7 @@ final class LoadCommand implements Callable<Integer> {
       ModelHandle existing = existing(client, tables);
       try (Progress progress = new Progress("load " + name, bytes)) {
         if (existing != null && version != null) {
+          requireSameOptions(client, existing, checkpoint, turned);
           new NextVersion(client, existing, version).load(client, checkpoint, progress::add);
           report(existing, bytes, -1, progress.seconds());
           return;

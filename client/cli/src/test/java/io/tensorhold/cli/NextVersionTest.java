@@ -319,4 +319,21 @@ class NextVersionTest {
         .extracting(Version::getName)
         .containsExactly("v1", "v3");
   }
+
+  @Test
+  void oneCommandLineLoadsEveryVersion() throws IOException {
+    done("load", file(1), "--name=nightly base", "--seal=v", "--codec=q8_0", "--dtype=bf16");
+    String options =
+        "--base=nightly base@v,--codec=q8_0,--dtype=bf16,--optimizer=adam,--hyper=lr=0.1,"
+            + "--consistency=bsp,--workers=2,--allow-nonfinite";
+    for (int night = 1; night <= 2; night++) {
+      done("load,%s,--name=nightly,--seal=%d,%s".formatted(file(night), night, options).split(","));
+    }
+    for (String other :
+        List.of("--codec=q4_0", "--dtype=f16", "--optimizer=sgd", "--base=nightly@1")) {
+      assertThat(run("load", file(3), "--name=nightly", "--seal=3", other).err())
+          .contains("is not as " + other.substring(0, other.indexOf('=')));
+    }
+    assertThat(client.versions(client.model("nightly")).list()).hasSize(2);
+  }
 }
