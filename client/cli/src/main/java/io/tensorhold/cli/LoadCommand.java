@@ -282,6 +282,9 @@ final class LoadCommand implements Callable<Integer> {
       try (Progress progress = new Progress("load " + name, bytes)) {
         if (existing != null && version != null) {
           requireSameOptions(client, existing, checkpoint, turned);
+          if (turned == null) {
+            NextVersion.sayConverted(checkpoint, existing);
+          }
           new NextVersion(client, existing, version).load(client, checkpoint, progress::add);
           report(existing, bytes, -1, progress.seconds());
           return;

@@ -217,6 +217,23 @@ final class NextVersion {
     }
   }
 
+  /** Says which tensors get another dtype, since a model's dtypes never change. */
+  static void sayConverted(Checkpoint checkpoint, ModelHandle model) {
+    Map<String, DType> had = new HashMap<>();
+    model.tensors().forEach(one -> had.put(one.name(), one.dtype()));
+    List<TensorEntry> other =
+        checkpoint.tensors().stream()
+            .filter(one -> one.dtype().computable() || one.dtype() == DType.F64)
+            .filter(one -> had.getOrDefault(one.name(), one.dtype()) != one.dtype())
+            .toList();
+    if (!other.isEmpty()) {
+      TensorEntry first = other.getFirst();
+      Output.error(
+          "converted to the model's dtypes: %d tensors, such as %s from %s to %s"
+              .formatted(other.size(), first.name(), first.dtype(), had.get(first.name())));
+    }
+  }
+
   /** All versions of a model share its metadata, and an export has them. */
   private void sayKeptMetadata(Map<String, String> read) {
     Map<String, String> had = model.model().getSpec().getMetadataMap();

@@ -336,4 +336,11 @@ class NextVersionTest {
     }
     assertThat(client.versions(client.model("nightly")).list()).hasSize(2);
   }
+
+  @Test
+  void roundingToTheModelsDtypeIsNamed() throws IOException {
+    done("load", file(1), "--name=narrow", "--seal=v1", "--dtype=bf16");
+    assertThat(done("load", file(1.001f), "--name=narrow", "--seal=v2").err())
+        .contains("such as t0 from F32 to BF16");
+  }
 }
