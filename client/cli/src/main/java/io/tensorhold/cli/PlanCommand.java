@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.checkpoint.TensorAlias;
 import io.tensorhold.client.checkpoint.TensorCodecs;
 import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.plan.ModelConfig;
@@ -13,7 +14,9 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.Callable;
+import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 import picocli.CommandLine.Command;
 import picocli.CommandLine.Mixin;
@@ -111,7 +114,11 @@ final class PlanCommand implements Callable<Integer> {
       return Plan.of(model, request.withCodec(codec()));
     }
     try (Checkpoint checkpoint = Checkpoint.open(path)) {
-      return Plan.of(stored(checkpoint.tensors()), request);
+      Set<String> aliases =
+          checkpoint.aliases().stream().map(TensorAlias::name).collect(Collectors.toSet());
+      List<TensorEntry> own =
+          checkpoint.tensors().stream().filter(one -> !aliases.contains(one.name())).toList();
+      return Plan.of(stored(own), request);
     }
   }
 

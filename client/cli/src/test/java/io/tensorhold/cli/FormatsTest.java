@@ -236,6 +236,19 @@ class FormatsTest {
   }
 
   @Test
+  void planCountsTiedTensorsOnce() throws IOException {
+    Path file = folder.resolve("tied.safetensors");
+    List<TensorSpec> specs = List.of(new TensorSpec("embed", DType.F32, Shape.of(2, 64)));
+    try (SafetensorsWriter writer =
+        SafetensorsWriter.create(file, specs, Map.of("head", "embed"))) {
+      writer.write("embed", 0, ByteBuffer.allocate(512));
+      writer.finish();
+    }
+    assertThat(RanCommand.of("plan", file.toString(), "--json").out())
+        .contains("\"parameters\" : 128,", "\"weight_bytes\" : 512,");
+  }
+
+  @Test
   void newModelTakesCodecsByPatternsForTensorsWithoutOne() {
     NewModel model = new NewModel("by-patterns").tensor("embed", 8, 32).tensor("up", 8, 32);
     model.tensor("bias", 32).tensor("head", DType.F32, Codec.BF16, 8, 32);
