@@ -98,3 +98,18 @@ def test_what_engines_would_misread_keeps_its_own_names(server, name, tmp_path):
     assert "llama9" in done.stderr
     written = {one.name for one in gguf.GGUFReader(tmp_path / "model.gguf").tensors}
     assert "model.embed_tokens.weight" in written
+
+
+@pytest.mark.parametrize("tied", [False, True])
+def test_the_output_matrix_is_left_out_only_if_it_is_the_embedding(server, name, tmp_path, tied):
+    model = _saved(tmp_path, "llama", tie_word_embeddings=tied)
+    (tmp_path / "model.safetensors").unlink()
+    torch.save(model.state_dict(), tmp_path / "pytorch_model.bin")
+    model.config.tie_word_embeddings = True
+    model.config.save_pretrained(tmp_path)
+    server.command("load", str(tmp_path), "--name", name)
+    server.command("export", name, str(tmp_path / "model.gguf"))
+    written = {one.name for one in gguf.GGUFReader(tmp_path / "model.gguf").tensors}
+    assert ("output.weight" in written) != tied
+    opened = AutoModelForCausalLM.from_pretrained(tmp_path, gguf_file="model.gguf")
+    assert torch.equal(_logits(opened), _logits(model))

@@ -90,11 +90,22 @@ record GgufExport(
     GgufExport file = empty(gguf.entries());
     for (Map.Entry<String, Placed> placed : gguf.tensors().entrySet()) {
       Parameter parameter = named.get(placed.getKey());
+      if (placed.getKey().equals("lm_head.weight") && isEmbedding(parameter, named)) {
+        continue; // engines take the embedding where a file has no output matrix
+      }
       // Engines take vectors as f32 only.
       DType dtype = parameter.shape().isVector() ? DType.F32 : parameter.dtype();
       file.add(target, placed.getValue(), parameter, dtype);
     }
     return file;
+  }
+
+  /** By what is stored: a config.json may call two tensors tied that were trained apart. */
+  private static boolean isEmbedding(Parameter head, Map<String, Parameter> named) {
+    Parameter embedding = named.get("model.embed_tokens.weight");
+    return head.tensor().id() == embedding.tensor().id()
+        && head.firstElement() == embedding.firstElement()
+        && head.shape().equals(embedding.shape());
   }
 
   private static GgufExport empty(ByteBuffer entries) {

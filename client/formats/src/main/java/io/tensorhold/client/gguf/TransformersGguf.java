@@ -166,8 +166,8 @@ public record TransformersGguf(ByteBuffer entries, Map<String, Placed> tensors) 
     Map<String, Placed> placed = new LinkedHashMap<>();
     for (TensorSpec tensor : tensors) {
       String name = tensor.name();
-      if (name.endsWith(".rotary_emb.inv_freq") || (tied && name.equals("lm_head.weight"))) {
-        continue; // computed by engines, or the embedding once more
+      if (name.endsWith(".rotary_emb.inv_freq")) {
+        continue; // computed by engines
       }
       Matcher layer = LAYER.matcher(name);
       String part = layer.matches() ? PARTS.get(layer.group(2)) : null;
