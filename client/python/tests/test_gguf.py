@@ -113,3 +113,12 @@ def test_the_output_matrix_is_left_out_only_if_it_is_the_embedding(server, name,
     assert ("output.weight" in written) != tied
     opened = AutoModelForCausalLM.from_pretrained(tmp_path, gguf_file="model.gguf")
     assert torch.equal(_logits(opened), _logits(model))
+
+
+def test_quantized_vectors_are_written_as_f32(server, name, tmp_path):
+    _saved(tmp_path, "qwen2")
+    server.command("load", str(tmp_path), "--name", name, "--codec", "model.layers.*=q8_0")
+    server.command("export", name, str(tmp_path / "model.gguf"))
+    tensors = gguf.GGUFReader(tmp_path / "model.gguf").tensors
+    kinds = {(len(one.shape), one.tensor_type.name) for one in tensors if "blk" in one.name}
+    assert kinds == {(1, "F32"), (2, "Q8_0")}

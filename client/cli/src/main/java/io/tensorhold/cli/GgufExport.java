@@ -64,7 +64,7 @@ record GgufExport(
     GgufExport file = empty(entries == null ? ByteBuffer.allocate(0) : content.apply(entries));
     for (Map.Entry<String, Parameter> tensor : named.entrySet()) {
       Parameter parameter = tensor.getValue();
-      file.add(target, new Placed(tensor.getKey(), 0), parameter, parameter.dtype());
+      file.add(target, new Placed(tensor.getKey(), 0), parameter, false);
     }
     return file;
   }
@@ -94,8 +94,7 @@ record GgufExport(
         continue; // engines take the embedding where a file has no output matrix
       }
       // Engines take vectors as f32 only.
-      DType dtype = parameter.shape().isVector() ? DType.F32 : parameter.dtype();
-      file.add(target, placed.getValue(), parameter, dtype);
+      file.add(target, placed.getValue(), parameter, parameter.shape().isVector());
     }
     return file;
   }
@@ -113,10 +112,11 @@ record GgufExport(
         entries, new LinkedHashMap<>(), new LinkedHashMap<>(), new HashMap<>(), new HashMap<>());
   }
 
-  private void add(Path target, Placed placed, Parameter parameter, DType dtype)
+  private void add(Path target, Placed placed, Parameter parameter, boolean asF32)
       throws IOException {
+    DType dtype = asF32 ? DType.F32 : parameter.dtype();
     TensorSpec spec = new TensorSpec(placed.name(), dtype, parameter.shape());
-    boolean decoded = parameter.isView() || dtype != parameter.dtype();
+    boolean decoded = parameter.isView() || asF32;
     Codec form = decoded ? Codec.nativeOf(dtype) : parameter.codec();
     stored.put(spec, form);
     tensors.put(placed.name(), parameter);
