@@ -122,3 +122,9 @@ def test_quantized_vectors_are_written_as_f32(server, name, tmp_path):
     tensors = gguf.GGUFReader(tmp_path / "model.gguf").tensors
     kinds = {(len(one.shape), one.tensor_type.name) for one in tensors if "blk" in one.name}
     assert kinds == {(1, "F32"), (2, "Q8_0")}
+
+
+def test_biases_that_transformers_would_not_read_are_named(server, name, tmp_path):
+    _saved(tmp_path, "llama", attention_bias=True)
+    server.command("load", str(tmp_path), "--name", name)
+    assert "attention_bias" in server.run(("export", name, str(tmp_path / "model.gguf"))).stderr

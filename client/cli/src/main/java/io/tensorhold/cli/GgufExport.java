@@ -87,6 +87,12 @@ record GgufExport(
     List<TensorSpec> specs = new ArrayList<>();
     named.forEach((name, p) -> specs.add(new TensorSpec(name, p.dtype(), p.shape())));
     TransformersGguf gguf = TransformersGguf.of(target, model.name(), read, specs);
+    if (gguf.tensors().values().stream()
+        .anyMatch(one -> one.name().matches(".*\\.(attn_output|ffn_[a-z]+)\\.bias"))) {
+      Output.error(
+          "the file has the biases of attention_bias or mlp_bias, which transformers' reader of"
+              + " GGUF leaves out: it computes other logits");
+    }
     GgufExport file = empty(gguf.entries());
     for (Map.Entry<String, Placed> placed : gguf.tensors().entrySet()) {
       Parameter parameter = named.get(placed.getKey());
