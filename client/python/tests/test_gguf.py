@@ -98,3 +98,33 @@ def test_what_engines_would_misread_keeps_its_own_names(server, name, tmp_path):
     assert "llama9" in done.stderr
     written = {one.name for one in gguf.GGUFReader(tmp_path / "model.gguf").tensors}
     assert "model.embed_tokens.weight" in written
+
+
+@pytest.mark.parametrize("tied", [False, True])
+def test_the_output_matrix_is_left_out_only_if_it_is_the_embedding(server, name, tmp_path, tied):
+    model = _saved(tmp_path, "llama", tie_word_embeddings=tied)
+    (tmp_path / "model.safetensors").unlink()
+    torch.save(model.state_dict(), tmp_path / "pytorch_model.bin")
+    model.config.tie_word_embeddings = True
+    model.config.save_pretrained(tmp_path)
+    server.command("load", str(tmp_path), "--name", name)
+    server.command("export", name, str(tmp_path / "model.gguf"))
+    written = {one.name for one in gguf.GGUFReader(tmp_path / "model.gguf").tensors}
+    assert ("output.weight" in written) != tied
+    opened = AutoModelForCausalLM.from_pretrained(tmp_path, gguf_file="model.gguf")
+    assert torch.equal(_logits(opened), _logits(model))
+
+
+def test_quantized_vectors_are_written_as_f32(server, name, tmp_path):
+    _saved(tmp_path, "qwen2")
+    server.command("load", str(tmp_path), "--name", name, "--codec", "model.layers.*=q8_0")
+    server.command("export", name, str(tmp_path / "model.gguf"))
+    tensors = gguf.GGUFReader(tmp_path / "model.gguf").tensors
+    kinds = {(len(one.shape), one.tensor_type.name) for one in tensors if "blk" in one.name}
+    assert kinds == {(1, "F32"), (2, "Q8_0")}
+
+
+def test_biases_that_transformers_would_not_read_are_named(server, name, tmp_path):
+    _saved(tmp_path, "llama", attention_bias=True)
+    server.command("load", str(tmp_path), "--name", name)
+    assert "attention_bias" in server.run(("export", name, str(tmp_path / "model.gguf"))).stderr

@@ -64,7 +64,7 @@ record GgufExport(
     GgufExport file = empty(entries == null ? ByteBuffer.allocate(0) : content.apply(entries));
     for (Map.Entry<String, Parameter> tensor : named.entrySet()) {
       Parameter parameter = tensor.getValue();
-      file.add(target, new Placed(tensor.getKey(), 0), parameter, parameter.dtype());
+      file.add(target, new Placed(tensor.getKey(), 0), parameter, false);
     }
     return file;
   }
@@ -87,14 +87,30 @@ record GgufExport(
     List<TensorSpec> specs = new ArrayList<>();
     named.forEach((name, p) -> specs.add(new TensorSpec(name, p.dtype(), p.shape())));
     TransformersGguf gguf = TransformersGguf.of(target, model.name(), read, specs);
+    if (gguf.tensors().values().stream()
+        .anyMatch(one -> one.name().matches(".*\\.(attn_output|ffn_[a-z]+)\\.bias"))) {
+      Output.error(
+          "the file has the biases of attention_bias or mlp_bias, which transformers' reader of"
+              + " GGUF leaves out: it computes other logits");
+    }
     GgufExport file = empty(gguf.entries());
     for (Map.Entry<String, Placed> placed : gguf.tensors().entrySet()) {
       Parameter parameter = named.get(placed.getKey());
+      if (placed.getKey().equals("lm_head.weight") && isEmbedding(parameter, named)) {
+        continue; // engines take the embedding where a file has no output matrix
+      }
       // Engines take vectors as f32 only.
-      DType dtype = parameter.shape().isVector() ? DType.F32 : parameter.dtype();
-      file.add(target, placed.getValue(), parameter, dtype);
+      file.add(target, placed.getValue(), parameter, parameter.shape().isVector());
     }
     return file;
+  }
+
+  /** By what is stored: a config.json may call two tensors tied that were trained apart. */
+  private static boolean isEmbedding(Parameter head, Map<String, Parameter> named) {
+    Parameter embedding = named.get("model.embed_tokens.weight");
+    return head.tensor().id() == embedding.tensor().id()
+        && head.firstElement() == embedding.firstElement()
+        && head.shape().equals(embedding.shape());
   }
 
   private static GgufExport empty(ByteBuffer entries) {
@@ -102,10 +118,11 @@ record GgufExport(
         entries, new LinkedHashMap<>(), new LinkedHashMap<>(), new HashMap<>(), new HashMap<>());
   }
 
-  private void add(Path target, Placed placed, Parameter parameter, DType dtype)
+  private void add(Path target, Placed placed, Parameter parameter, boolean asF32)
       throws IOException {
+    DType dtype = asF32 ? DType.F32 : parameter.dtype();
     TensorSpec spec = new TensorSpec(placed.name(), dtype, parameter.shape());
-    boolean decoded = parameter.isView() || dtype != parameter.dtype();
+    boolean decoded = parameter.isView() || asF32;
     Codec form = decoded ? Codec.nativeOf(dtype) : parameter.codec();
     stored.put(spec, form);
     tensors.put(placed.name(), parameter);

@@ -14,6 +14,9 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.proto.v1.AliasSpec;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.ModelCheck;
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.Collection;
@@ -38,6 +41,9 @@ final class NextVersion {
   /** What readers get over HTTP who name no revision. */
   static final String MAIN = "main";
 
+  private static final String UNFINISHED =
+      io.tensorhold.server.catalog.ModelVersions.UNFINISHED_LOAD;
+
   private final ModelHandle model;
   private final ModelVersions versions;
   private final String name;
@@ -60,14 +66,16 @@ final class NextVersion {
     sayKeptMetadata(checkpoint.metadata());
     try (Worker writer = client.joinAlone(model, "load " + name)) {
       requireNewName(); // now that no other load can take it
+      ModelLoader.requireFinite(checkpoint, model);
       if (!versions.tags().containsKey(MAIN)) {
         versions.tag(former().getName(), MAIN);
       }
+      versions.tag(MAIN, UNFINISHED);
       new ModelLoader(client, progress).load(checkpoint, model, writer.session());
       if (model.model().getSpec().getDurability() == Durability.CHECKPOINTED) {
         client.checkpoint(model); // fails if a leader has lost some of it
       }
-      seal();
+      seal(client, writer);
     } catch (TensorholdException e) {
       if (e.reason().equals("RANK_TAKEN")) {
         throw new CliFailure("the version can't be loaded now: " + e.getMessage());
@@ -76,14 +84,42 @@ final class NextVersion {
     }
   }
 
+  /** Refuses a name that no loaded version can have. */
+  static void checkName(String name) {
+    try {
+      ModelCheck.checkVersionName("version", name);
+    } catch (Refusal refusal) {
+      throw new CliFailure("--seal: " + refusal.getMessage());
+    }
+    if (name.equals(MAIN) || name.equals(UNFINISHED)) {
+      throw new CliFailure(
+          "--seal: %s is a tag that load sets itself: choose another name".formatted(name));
+    }
+  }
+
   private void requireNewName() {
-    if (versions.list().stream().anyMatch(one -> one.getName().equals(name))) {
+    List<Version> all = versions.list();
+    if (all.stream().anyMatch(one -> one.getName().equals(name))) {
       throw new CliFailure("model %s has a version named %s already".formatted(model.name(), name));
+    }
+    if (versions.tags().containsKey(name)) {
+      throw new CliFailure(
+          "%s is a tag of model %s: choose another name, and move the tag with tensorhold tag"
+              .formatted(name, model.name()));
+    }
+    if (all.size() >= Limits.VERSIONS) {
+      throw new CliFailure(
+          "model %s has %d versions, limit=%d: delete some"
+              .formatted(model.name(), all.size(), Limits.VERSIONS));
     }
   }
 
   /** The state before the load, which one that was killed has perhaps sealed already. */
   private Version former() {
+    Version marked = versions.tags().get(UNFINISHED);
+    if (marked != null) {
+      return marked;
+    }
     String former = "before-" + name;
     return versions.list().stream()
         .filter(one -> one.getName().equals(former))
@@ -91,24 +127,46 @@ final class NextVersion {
         .orElseGet(() -> versions.seal(former));
   }
 
-  /** Names the present state, and shows it to readers. */
-  private Version seal() {
-    return versions.tag(versions.seal(name).getName(), MAIN);
+  /** Seals the first version of a model that is still LOADING, so that both appear at once. */
+  void sealFirst() {
+    versions.tag(versions.seal(name).getName(), MAIN);
   }
 
   /**
-   * The same, of a model that this process has just published. Another load can have begun to write
-   * to it since; that one has sealed a version before.
+   * Names the present state, and shows it to readers. A writer that was paused beyond its lease may
+   * have been followed by another, whose weights must not get this name.
    */
-  void sealPublished() {
-    Version sealed = versions.seal(name);
-    if (sealed.getNumber() > 1) {
-      versions.delete(name);
-      throw new CliFailure(
-          "model %s is loaded, but another client has sealed a version of it before %s: load it again, as its next version"
-              .formatted(model.name(), name));
+  private void seal(TensorholdClient client, Worker writer) {
+    if (!holds(client, writer)) {
+      throw overtaken();
     }
-    versions.tag(name, MAIN);
+    versions.deleteTag(UNFINISHED);
+    Version sealed = versions.seal(name);
+    if (!holds(client, writer)) {
+      versions.delete(name);
+      throw overtaken();
+    }
+    versions.tag(sealed.getName(), MAIN);
+  }
+
+  private boolean holds(TensorholdClient client, Worker writer) {
+    return client.training(model).sessions().stream()
+        .anyMatch(one -> one.getSession() == writer.session().id());
+  }
+
+  private CliFailure overtaken() {
+    return new CliFailure(
+        "the lease of this load on model %s has ended, and others may have written to it: load %s again"
+            .formatted(model.name(), name));
+  }
+
+  /** Refuses to read a present state that a load has written a part of. */
+  static void requireWhole(TensorholdClient client, ModelAt named) {
+    if (named.version() == null && client.versions(named.model()).tags().containsKey(UNFINISHED)) {
+      throw new CliFailure(
+          "model %s has a part of a load that has not finished: name a version, such as %1$s@%s"
+              .formatted(named.label(), MAIN));
+    }
   }
 
   private void requireSameTensors(Checkpoint checkpoint) {
@@ -156,6 +214,23 @@ final class NextVersion {
     }
     if (!added.isEmpty()) { // of a model that was loaded without them
       Output.error("left out: files that the model has not: " + String.join(", ", added));
+    }
+  }
+
+  /** Says which tensors get another dtype, since a model's dtypes never change. */
+  static void sayConverted(Checkpoint checkpoint, ModelHandle model) {
+    Map<String, DType> had = new HashMap<>();
+    model.tensors().forEach(one -> had.put(one.name(), one.dtype()));
+    List<TensorEntry> other =
+        checkpoint.tensors().stream()
+            .filter(one -> one.dtype().computable() || one.dtype() == DType.F64)
+            .filter(one -> had.getOrDefault(one.name(), one.dtype()) != one.dtype())
+            .toList();
+    if (!other.isEmpty()) {
+      TensorEntry first = other.getFirst();
+      Output.error(
+          "converted to the model's dtypes: %d tensors, such as %s from %s to %s"
+              .formatted(other.size(), first.name(), first.dtype(), had.get(first.name())));
     }
   }
 

@@ -4,6 +4,9 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowableOfType;
 
+import io.grpc.Grpc;
+import io.grpc.InsecureChannelCredentials;
+import io.grpc.ManagedChannel;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
@@ -16,20 +19,30 @@ import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.Shape;
 import io.tensorhold.proto.v1.DType;
+import io.tensorhold.proto.v1.LeaveRequest;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.TrainingGrpc;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.foreign.MemorySegment;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.LongConsumer;
+import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
@@ -85,17 +98,67 @@ class NextVersionTest {
     client.joinModel(model.name(), options).close();
   }
 
-  /** A load publishes a new model, and is paused before it seals its first version. */
+  /** A file with the tensors t0, t1 and so on of 32 × 32 elements, each filled with one value. */
+  private String file(float... values) throws IOException {
+    Path file = Files.createTempFile(folder, "weights", ".safetensors");
+    List<TensorSpec> tensors =
+        IntStream.range(0, values.length)
+            .mapToObj(
+                i -> new TensorSpec("t" + i, io.tensorhold.numerics.DType.F32, Shape.of(32, 32)))
+            .toList();
+    try (SafetensorsWriter writer = SafetensorsWriter.create(file, tensors, Map.of())) {
+      for (int i = 0; i < values.length; i++) {
+        ByteBuffer bytes = ByteBuffer.allocate(4096).order(ByteOrder.LITTLE_ENDIAN);
+        while (bytes.hasRemaining()) {
+          bytes.putFloat(values[i]);
+        }
+        writer.write("t" + i, 0, bytes.flip());
+      }
+      writer.finish();
+    }
+    return file.toString();
+  }
+
+  private static RanCommand run(String... args) {
+    return RanCommand.of(
+        Stream.concat(Stream.of(args), Stream.of("-s", SharedServer.address()))
+            .toArray(String[]::new));
+  }
+
+  private static RanCommand done(String... args) {
+    RanCommand ran = run(args);
+    assertThat(ran.status()).as(ran.err()).isZero();
+    return ran;
+  }
+
   @Test
-  void firstVersionHasNothingOfAnotherLoad() throws IOException {
-    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("loaded by two");
-    spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(2);
-    ModelHandle model = client.create(spec.build());
-    NextVersion first = new NextVersion(client, model, "v0");
-    load(model, pushed -> assertThatThrownBy(first::sealPublished).hasMessageContaining("v0"));
-    ModelVersions versions = client.versions(model);
-    assertThat(versions.list()).extracting(Version::getName).containsExactly("before-v1", "v1");
-    assertThat(versions.tags().get("main").getName()).isEqualTo("v1");
+  void refusedNameOfAVersionChangesNothing() throws IOException {
+    done("load", file(1), "--name=misnamed", "--seal=v1");
+    done("tag", "misnamed@v1", "production");
+    ModelHandle model = client.model("misnamed");
+    for (String name : List.of("v1", "production", "main", "v@2", "", "v".repeat(513))) {
+      assertThat(run("load", file(2), "--name=misnamed", "--seal", name).status()).isOne();
+      assertThat(client.pullFloats(model.parameter("t0"))).as(name).containsOnly(1);
+    }
+    for (String name : List.of("main", "v@2")) {
+      assertThat(run("load", file(2), "--name=never made", "--seal", name).status()).isOne();
+      assertThat(client.list("never made", true)).isEmpty();
+    }
+  }
+
+  /** The file is sent in several pushes, of which only the last has the value. */
+  @Test
+  void refusedValueChangesNothing() throws IOException {
+    float[] values = new float[600];
+    done("load", file(values), "--name=diverged", "--seal=v1", "--codec=f16");
+    ModelHandle model = client.model("diverged");
+    Arrays.fill(values, 2);
+    for (float refused : new float[] {Float.NaN, 1e6f}) {
+      values[599] = refused;
+      RanCommand ran = run("load", file(values), "--name=diverged", "--seal=v2");
+      assertThat(ran.err()).contains("t599 is NaN or infinite");
+      assertThat(client.pullFloats(model.parameter("t0"))).containsOnly(0);
+    }
   }
 
   /**
@@ -189,5 +252,95 @@ class NextVersionTest {
             "load", file.toString(), "--name=epochs", "--seal=2", "-s", SharedServer.address());
     assertThat(ran.status()).isZero();
     assertThat(ran.err()).contains("for all of its versions: metadata epoch, loss");
+  }
+
+  @Test
+  void partOfALoadIsNotSealedTrainedOrExported() throws IOException {
+    float[] values = new float[600];
+    done("load", file(values), "--name=cut short", "--seal=v1", "--allow-nonfinite");
+    ModelHandle model = client.model("cut short");
+    ModelVersions versions = client.versions(model);
+    Arrays.fill(values, 2);
+    CompletableFuture<Void> pushed = new CompletableFuture<>();
+    try (Checkpoint whole = Checkpoint.open(Path.of(file(values)))) {
+      InvocationHandler unreadable =
+          (proxy, method, args) -> {
+            if (method.getName().equals("read") && args[0].equals(whole.tensors().getLast())) {
+              pushed.join();
+              assertThatThrownBy(() -> versions.seal("during")).hasMessageContaining("finished");
+              throw new IOException("gone");
+            }
+            return method.invoke(whole, args);
+          };
+      Checkpoint cut =
+          (Checkpoint)
+              Proxy.newProxyInstance(
+                  getClass().getClassLoader(), new Class<?>[] {Checkpoint.class}, unreadable);
+      NextVersion next = new NextVersion(client, model, "v2");
+      assertThatThrownBy(() -> next.load(client, cut, bytes -> pushed.complete(null)))
+          .hasMessage("gone");
+    }
+    assertThatThrownBy(() -> versions.seal("after")).hasMessageContaining("not finished");
+    assertThatThrownBy(() -> client.joinModel(model.name(), new JoinOptions(null, 0)))
+        .hasMessageContaining("not finished");
+    String out = folder.resolve("out.safetensors").toString();
+    assertThat(run("export", "cut short", out).err()).contains("such as cut short@main");
+    done("export", "cut short@main", out);
+
+    done("load", file(values), "--name=cut short", "--seal=v3");
+    assertThat(versions.tags()).containsOnlyKeys("main");
+    assertThat(versions.list()).extracting(Version::getName).containsExactly("v1", "v3");
+    done("export", "cut short", out);
+  }
+
+  /** Between its last push and its seal, a load loses its lease and another one runs. */
+  @Test
+  void overtakenLoadSealsNothing() throws IOException {
+    done("load", file(1), "--name=overtaken", "--seal=v1");
+    ModelHandle model = client.model("overtaken");
+    String later = file(3);
+    LongConsumer paused =
+        bytes -> {
+          long session = client.training(model).sessions().getFirst().getSession();
+          ManagedChannel channel =
+              Grpc.newChannelBuilder(SharedServer.address(), InsecureChannelCredentials.create())
+                  .build();
+          var _ =
+              TrainingGrpc.newBlockingStub(channel)
+                  .leave(LeaveRequest.newBuilder().setSession(session).build());
+          channel.shutdownNow();
+          done("load", later, "--name=overtaken", "--seal=v3");
+        };
+    try (Checkpoint checkpoint = Checkpoint.open(Path.of(file(2)))) {
+      NextVersion next = new NextVersion(client, model, "v2");
+      assertThatThrownBy(() -> next.load(client, checkpoint, paused)).hasMessageContaining("lease");
+    }
+    assertThat(client.versions(model).list())
+        .extracting(Version::getName)
+        .containsExactly("v1", "v3");
+  }
+
+  @Test
+  void oneCommandLineLoadsEveryVersion() throws IOException {
+    done("load", file(1), "--name=nightly base", "--seal=v", "--codec=q8_0", "--dtype=bf16");
+    String options =
+        "--base=nightly base@v,--codec=q8_0,--dtype=bf16,--optimizer=adam,--hyper=lr=0.1,"
+            + "--consistency=bsp,--workers=2,--allow-nonfinite";
+    for (int night = 1; night <= 2; night++) {
+      done("load,%s,--name=nightly,--seal=%d,%s".formatted(file(night), night, options).split(","));
+    }
+    for (String other :
+        List.of("--codec=q4_0", "--dtype=f16", "--optimizer=sgd", "--base=nightly@1")) {
+      assertThat(run("load", file(3), "--name=nightly", "--seal=3", other).err())
+          .contains("is not as " + other.substring(0, other.indexOf('=')));
+    }
+    assertThat(client.versions(client.model("nightly")).list()).hasSize(2);
+  }
+
+  @Test
+  void roundingToTheModelsDtypeIsNamed() throws IOException {
+    done("load", file(1), "--name=narrow", "--seal=v1", "--dtype=bf16");
+    assertThat(done("load", file(1.001f), "--name=narrow", "--seal=v2").err())
+        .contains("such as t0 from F32 to BF16");
   }
 }
