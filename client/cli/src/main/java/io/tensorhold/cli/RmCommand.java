@@ -1,5 +1,6 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.SharedBytes;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.ListModelsResponse;
@@ -66,6 +67,7 @@ final class RmCommand implements Callable<Integer> {
           copied += flatten ? copied(client, forks.getOrDefault(name, List.of())) : 0;
         }
         if (dryRun) {
+          requireDeletable(client, named);
           continue;
         }
         if (named != null && named.version() != null) {
@@ -105,6 +107,24 @@ final class RmCommand implements Callable<Integer> {
                                 ? space
                                 : "")));
     return 0;
+  }
+
+  /** Refuses a version that the servers would not delete. */
+  private static void requireDeletable(TensorholdClient client, @Nullable ModelAt named) {
+    if (named == null || named.version() == null) {
+      return;
+    }
+    ModelVersions versions = client.versions(named.model());
+    long id = versions.get(named.requireVersion()).getId();
+    versions
+        .tags()
+        .forEach(
+            (tag, version) -> {
+              if (version.getId() == id) {
+                throw new CliFailure(
+                    "%s would not be deleted: it has the tag %s".formatted(named.label(), tag));
+              }
+            });
   }
 
   /** Finds what goes with a model or version, and the forks that stand on it. */

@@ -178,6 +178,12 @@ class PeopleTest {
     assertThat(run("rm", "net", "--dry-run")).as(err).isZero();
     assertThat(out)
         .contains("net would be deleted, with its versions v1, v2, but forks stand on it", "tuned");
+    assertThat(run("rm", "net@v3", "--dry-run")).isOne();
+    assertThat(err).contains("VERSION_UNKNOWN");
+    client.versions(model).tag("v1", "production");
+    assertThat(run("rm", "net@v1", "--dry-run")).isOne();
+    assertThat(err).contains("has the tag production");
+    client.versions(model).deleteTag("production");
     assertThat(run("rm", "net@v2")).as(err).isZero();
     assertThat(out.strip()).isEqualTo("net@v2 deleted");
     assertThat(run("rm", "net")).isOne();
