@@ -17,6 +17,7 @@ import io.tensorhold.proto.v1.Version;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelCheck;
+import io.tensorhold.wire.BackupVersion;
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.Collection;
@@ -27,6 +28,7 @@ import java.util.Objects;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.function.LongConsumer;
+import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
@@ -67,9 +69,7 @@ final class NextVersion {
     try (Worker writer = client.joinAlone(model, "load " + name)) {
       requireNewName(); // now that no other load can take it
       ModelLoader.requireFinite(checkpoint, model);
-      if (!versions.tags().containsKey(MAIN)) {
-        versions.tag(former().getName(), MAIN);
-      }
+      keepPresentState();
       versions.tag(MAIN, UNFINISHED);
       new ModelLoader(client, progress).load(checkpoint, model, writer.session());
       if (model.model().getSpec().getDurability() == Durability.CHECKPOINTED) {
@@ -114,17 +114,38 @@ final class NextVersion {
     }
   }
 
-  /** The state before the load, which one that was killed has perhaps sealed already. */
-  private Version former() {
-    Version marked = versions.tags().get(UNFINISHED);
-    if (marked != null) {
-      return marked;
+  /** Seals what the load would overwrite and no version has, and gives readers a main. */
+  private void keepPresentState() {
+    Map<String, Version> tags = versions.tags();
+    Version former = tags.get(UNFINISHED); // then the present state is a mixture
+    if (former == null) {
+      List<Version> named =
+          versions.list().stream().filter(one -> !BackupVersion.is(one.getName())).toList();
+      former = !named.isEmpty() && isPresent(named.getLast()) ? named.getLast() : sealFormer(named);
     }
+    if (!tags.containsKey(MAIN)) {
+      versions.tag(former.getName(), MAIN);
+    }
+  }
+
+  /** Whether nothing was changed since a version. */
+  private boolean isPresent(Version version) {
+    String now = versions.seal(BackupVersion.name()).getName(); // which nobody follows
+    try {
+      return versions.diff(version.getName(), now).isEmpty();
+    } finally {
+      versions.delete(now);
+    }
+  }
+
+  /** Under a name of its own, since a load that was killed may have sealed an earlier state. */
+  private Version sealFormer(List<Version> named) {
+    Set<String> taken = named.stream().map(Version::getName).collect(Collectors.toSet());
     String former = "before-" + name;
-    return versions.list().stream()
-        .filter(one -> one.getName().equals(former))
-        .findFirst()
-        .orElseGet(() -> versions.seal(former));
+    for (int number = 2; taken.contains(former); number++) {
+      former = "before-%s-%d".formatted(name, number);
+    }
+    return versions.seal(former);
   }
 
   /** Seals the first version of a model that is still LOADING, so that both appear at once. */

@@ -98,6 +98,37 @@ class NextVersionTest {
     client.joinModel(model.name(), options).close();
   }
 
+  @Test
+  void loadKeepsWhatWasPushedSinceTheLatestVersion() throws IOException {
+    for (boolean pushed : List.of(true, false)) {
+      ModelSpec.Builder spec = ModelSpec.newBuilder().setName("pushed to " + pushed);
+      spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(2);
+      ModelHandle model = client.create(spec.build());
+      ModelVersions versions = client.versions(model);
+      versions.tag(versions.seal("v0").getName(), "main");
+      if (pushed) {
+        try (Session session = client.openSession("trainer")) {
+          var _ =
+              session
+                  .push(
+                      model.parameter("w"),
+                      Operation.ADD,
+                      Codec.F32,
+                      MemorySegment.ofArray(new float[] {5, 6}))
+                  .join();
+        }
+      }
+      load(model, bytes -> {});
+      assertThat(versions.list())
+          .extracting(Version::getName)
+          .isEqualTo(pushed ? List.of("v0", "before-v1", "v1") : List.of("v0", "v1"));
+      if (pushed) {
+        assertThat(versions.reader("before-v1").pullFloats(model.parameter("w")))
+            .containsExactly(5, 6);
+      }
+    }
+  }
+
   /** A file with the tensors t0, t1 and so on of 32 × 32 elements, each filled with one value. */
   private String file(float... values) throws IOException {
     Path file = Files.createTempFile(folder, "weights", ".safetensors");
