@@ -82,14 +82,20 @@ final class FollowingFile implements FollowingCopy {
   private void write(Version now) throws IOException {
     Path file = Files.isDirectory(path) ? path.resolve(weights()) : path;
     ModelExporter exporter = new ModelExporter(versions.reader(now.getName()), model, bytes -> {});
-    if (!file.equals(path)) {
-      FolderExport.deleteUnfinished(path);
-      if (isCommit()) {
-        writeCommit(now);
-        return;
-      }
-      exporter.writeAttachments(path);
+    if (file.equals(path)) {
+      writeWeights(file, now, exporter);
+      return;
     }
+    FolderExport.deleteUnfinished(path);
+    if (isCommit()) {
+      writeCommit(now);
+      return;
+    }
+    writeWeights(file, now, exporter); // first: it takes long, and refuses another model's file
+    exporter.writeAttachments(path);
+  }
+
+  private void writeWeights(Path file, Version now, ModelExporter exporter) throws IOException {
     if (replaced || !Files.exists(file)) {
       exporter.write(model.tables().isEmpty() ? file : path, 0);
       return;

@@ -64,4 +64,20 @@ class FollowingFileTest {
     assertThat(run("export", "narrow@v2", wanted).status()).isZero();
     assertThat(out).hasSameBinaryContentAs(wanted);
   }
+
+  @Test
+  void folderOfAnotherModelStaysAsItIs() throws IOException {
+    sealed("resident", 3, "v1");
+    Path served = Files.createDirectory(folder.resolve("served"));
+    Path other = Files.createDirectory(folder.resolve("other"));
+    sealed("stranger", 5, "v1");
+    assertThat(run("export", "resident", served).status()).isZero();
+    assertThat(run("export", "stranger", other).status()).isZero();
+    Files.writeString(served.resolve("config.json"), "{\"of\": \"resident\"}");
+    Files.writeString(other.resolve("config.json"), "{\"of\": \"stranger\"}");
+    assertThat(run("load", other, "--name", "mistaken", "--seal", "v1").status()).isZero();
+    assertThat(run("watch", "mistaken", "--out", served, "--count", 1).err())
+        .contains("export it anew");
+    assertThat(served.resolve("config.json")).content().contains("resident");
+  }
 }
