@@ -2,7 +2,11 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.Parameter;
+import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.FolderLayout;
+import io.tensorhold.client.checkpoint.TensorAlias;
+import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -96,7 +100,7 @@ final class FollowingFile implements FollowingCopy {
   }
 
   private void writeWeights(Path file, Version now, ModelExporter exporter) throws IOException {
-    if (replaced || !Files.exists(file)) {
+    if (replaced || !Files.exists(file) || needsExport(file)) {
       exporter.write(model.tables().isEmpty() ? file : path, 0);
       return;
     }
@@ -104,6 +108,43 @@ final class FollowingFile implements FollowingCopy {
     boolean there = last != null && versions.list().contains(last); // it may be deleted by now
     versions.update(file, there ? last.getName() : null, now.getName(), bytes -> {});
     tables.write(versions.reader(now.getName()), model);
+  }
+
+  /**
+   * Whether new values alone would not make a file what an export is: it has another format, or it
+   * has the model's tensors with other ties, or without its tables.
+   */
+  private boolean needsExport(Path file) throws IOException {
+    if (!file.toString().endsWith(".safetensors")) {
+      return true;
+    }
+    if (file.equals(path) && !model.tables().isEmpty()) { // only a folder can be exported
+      return false;
+    }
+    Set<TensorAlias> ties = new HashSet<>();
+    model
+        .aliases()
+        .forEach(
+            (name, of) -> ties.add(new TensorAlias(name, of.tensor().name(), of.firstElement())));
+    try (Checkpoint present = Checkpoint.openFile(file)) {
+      return hasTensors(present)
+          && !(ties.equals(Set.copyOf(present.aliases()))
+              && present.metadata().keySet().containsAll(ModelTables.names(model, "").keySet()));
+    }
+  }
+
+  /** Whether a file has the model's tensors, and no others, however it ties them. */
+  private boolean hasTensors(Checkpoint file) {
+    Set<TensorSpec> found = new HashSet<>();
+    file.tensors().forEach(one -> found.add(new TensorSpec(one.name(), one.dtype(), one.shape())));
+    for (Parameter one : model.tensors()) {
+      if (!found.remove(new TensorSpec(one.name(), one.dtype(), one.shape()))) {
+        return false;
+      }
+    }
+    Set<String> tied = new HashSet<>(model.aliases().keySet());
+    file.aliases().forEach(alias -> tied.add(alias.name()));
+    return found.stream().allMatch(one -> tied.contains(one.name()));
   }
 
   /** A commit never changes, and has all of its files anew. Forks of one go on by changes. */

@@ -2,14 +2,20 @@ package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import io.tensorhold.cli.UploadedFiles.Tensor;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.Operation;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.lang.foreign.MemorySegment;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
@@ -79,5 +85,63 @@ class FollowingFileTest {
     assertThat(run("watch", "mistaken", "--out", served, "--count", 1).err())
         .contains("export it anew");
     assertThat(served.resolve("config.json")).content().contains("resident");
+  }
+
+  @Test
+  void folderGetsTheTablesAndTiesOfAModelThatTookTheNameMeanwhile() throws IOException {
+    sealed("plain", 3, "v1");
+    Path out = Files.createDirectory(folder.resolve("out"));
+    assertThat(run("watch", "plain", "--out", out, "--count", 1).status()).isZero();
+    ModelSpec.Builder spec = ModelSpec.newBuilder();
+    spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(3);
+    ModelSpec.Builder tied = spec.clone();
+    tied.addAliasesBuilder().setName("head").setOf("w").addDims(3);
+    ModelSpec.Builder rows = tied.clone();
+    rows.addParametersBuilder().setName("rows").setDtype(DType.F32).getTableBuilder().setDim(4);
+    for (ModelSpec.Builder next : List.of(tied, rows)) {
+      String name = "plain-" + next.getParametersCount();
+      ModelHandle model = client.create(next.setName(name).build());
+      client.versions(model).seal("v2");
+      client.replace(model, "plain", name + "-before");
+      RanCommand ran = run("watch", "plain", "--out", out, "--count", 1);
+      assertThat(ran.status()).as(ran.err()).isZero();
+      Path wanted = Files.createDirectory(folder.resolve(name));
+      assertThat(run("export", "plain@v2", wanted).status()).isZero();
+      UploadedFiles.assertSame(name, UploadedFiles.in(out), UploadedFiles.in(wanted));
+    }
+  }
+
+  @Test
+  void fileMayHaveATiedTensorTwice() throws IOException {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("once");
+    spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(3);
+    spec.addAliasesBuilder().setName("head").setOf("w").addDims(3);
+    client.versions(client.create(spec.build())).seal("v1");
+    Path out = folder.resolve("out.safetensors");
+    Files.write(
+        out,
+        UploadedFiles.safetensors(new Tensor("w", "F32", 3, 1), new Tensor("head", "F32", 3, 1)));
+    assertFollowed("once", "v1", out);
+  }
+
+  @Test
+  void fileOfAnotherFormatIsWrittenAnew() throws IOException {
+    ModelHandle model = sealed("pickle", 3, "v1");
+    Path out = folder.resolve("out.pt");
+    assertFollowed("pickle", "v1", out);
+    try (Session session = client.openSession("trainer")) {
+      MemorySegment values = MemorySegment.ofArray(new float[] {1, 2, 3});
+      session.push(model.parameter("w"), Operation.ASSIGN, Codec.F32, values).join();
+    }
+    client.versions(model).seal("v2");
+    assertFollowed("pickle", "v2", out);
+  }
+
+  private void assertFollowed(String model, String version, Path out) throws IOException {
+    RanCommand ran = run("watch", model, "--out", out, "--count", 1);
+    assertThat(ran.status()).as(ran.err()).isZero();
+    Path wanted = Files.createDirectory(folder.resolve(version)).resolve(out.getFileName());
+    assertThat(run("export", model + "@" + version, wanted).status()).isZero();
+    assertThat(out).hasSameBinaryContentAs(wanted);
   }
 }
