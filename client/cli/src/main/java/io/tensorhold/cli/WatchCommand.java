@@ -77,6 +77,7 @@ final class WatchCommand implements Callable<Integer> {
     try (TensorholdClient client = globals.connect()) {
       ModelAt named = ModelAt.of(client, name);
       ModelVersions versions = client.versions(named.model());
+      checkTag(named, versions);
       Version first = since == null ? null : versions.get(since);
       if (out == null && !engine.used()) {
         watch(versions, named.version(), first);
@@ -87,6 +88,21 @@ final class WatchCommand implements Callable<Integer> {
       }
     }
     return 0;
+  }
+
+  /** Refuses a version in the place of a tag, and says if the tag is still to come. */
+  private static void checkTag(ModelAt named, ModelVersions versions) {
+    String tag = named.version();
+    String model = named.model().name();
+    if (tag == null || versions.tags().containsKey(tag)) {
+      return;
+    }
+    if (versions.list().stream().anyMatch(version -> version.getName().equals(tag))) {
+      throw new CliFailure(
+          "%s is a version, which never changes: allowed=MODEL or MODEL@TAG; for later versions: tensorhold watch %s --since %s"
+              .formatted(named.label(), model, tag));
+    }
+    Output.error("%s has no tag %s yet".formatted(model, tag));
   }
 
   private FollowingCopy copy(

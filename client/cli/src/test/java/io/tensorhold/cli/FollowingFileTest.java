@@ -144,4 +144,20 @@ class FollowingFileTest {
     assertThat(run("export", model + "@" + version, wanted).status()).isZero();
     assertThat(out).hasSameBinaryContentAs(wanted);
   }
+
+  @Test
+  void versionIsRefusedAndATagThatIsWaitedForIsNamed() {
+    sealed("fixed", 3, "v1");
+    Path out = folder.resolve("out.safetensors");
+    for (RanCommand ran :
+        List.of(
+            run("watch", "fixed@v1", "--count", 0),
+            run("watch", "fixed@v1", "--count", 0, "--out", out))) {
+      assertThat(ran.status()).isNotZero();
+      assertThat(ran.err()).contains("never changes", "watch fixed --since v1");
+    }
+    RanCommand waiting = run("watch", "fixed@prodution", "--count", 0, "--out", out);
+    assertThat(waiting.status()).isZero();
+    assertThat(waiting.err()).contains("has no tag prodution yet");
+  }
 }
