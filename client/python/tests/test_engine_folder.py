@@ -523,3 +523,14 @@ def test_no_update_is_made_of_a_state_that_the_folder_no_longer_has(client, name
         patch.unlink()
     with pytest.raises(tensorhold.TensorholdError, match="were deleted"):
         versions.engine_folder(updates, start, "vllm")
+
+
+def test_sglang_gets_a_whole_model_if_two_files_have_a_tensor(client, name, tmp_path):
+    for file in ("model", "old"):  # it changes whichever it finds last, and loads the first
+        save_file(flat(0), tmp_path / f"{file}.safetensors")
+    client.create_model(name, flat(0))
+    versions = client.versions(name)
+    updates = versions.engine_folder(tmp_path / "updates", tmp_path, "sglang")
+    for number, whole in ((1, True), (2, False)):
+        updates.update(versions.seal(f"v{number}"))
+        assert (tmp_path / f"updates/weight_v{number:06d}/model.safetensors").exists() == whole

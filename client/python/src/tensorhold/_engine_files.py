@@ -7,6 +7,7 @@ import math
 import os
 import shutil
 import zlib
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -16,7 +17,7 @@ from numpy.typing import NDArray
 
 from tensorhold._arrays import Array, memory
 from tensorhold._specs import NUMPY
-from tensorhold.errors import error
+from tensorhold.errors import TensorholdError, error
 
 Changes = Mapping[str, NDArray[np.int64]]
 """The numbers of changed elements by tensor, ascending."""
@@ -240,6 +241,8 @@ class WeightVersionFiles:
 
     def __init__(self, folder: Path, checkpoint: Path) -> None:
         self._folder, self._checkpoint = folder, checkpoint
+        self._changeable = False
+        """Whether the checkpoint was found to take changes; another gets a whole model anyway."""
 
     def _version(self, number: int) -> Path:
         return self._folder / f"weight_v{number:06d}"
@@ -274,9 +277,24 @@ class WeightVersionFiles:
         for former in range(number - 1, 0, -1):
             shard = self._version(former) / self.SHARD
             if not shard.exists():
-                break
+                return size
             size += shard.stat().st_size
-        return size
+        self._changeable = self._changeable or self._has_each_once(weights)
+        return size if self._changeable else math.inf
+
+    def _has_each_once(self, names: Iterable[str]) -> bool:
+        """Whether SGLang can change its copy of the checkpoint.
+
+        It looks for a tensor in all .safetensors files, also in those that it does not load, and
+        changes the last that it finds.
+        """
+        copies: Counter[str] = Counter()
+        for file in self._checkpoint.glob("[!.]*.safetensors"):
+            try:
+                copies.update(read_safetensors(file).keys())
+            except (ValueError, OverflowError, MemoryError, TensorholdError):  # no such header
+                return False
+        return all(copies[name] == 1 for name in names)
 
     def _write_changes(
         self, written: Path, number: int, changes: Changes, weights: Mapping[str, Stored]

@@ -444,4 +444,20 @@ class EngineFolderTest {
       }
     }
   }
+
+  /** SGLang changes a tensor in whichever file it finds last, which it may not load. */
+  @Test
+  void sglangGetsAWholeModelIfTwoFilesOfItsCheckpointHaveATensor() throws IOException {
+    ModelHandle model = client.create(spec("doubled").build());
+    startWith(0, model);
+    Files.copy(checkpoint().resolve("model.safetensors"), checkpoint().resolve("old.safetensors"));
+    ModelVersions versions = client.versions(model);
+    try (EngineFolder updates =
+        versions.engineFolder(folder.resolve("updates"), checkpoint(), Engine.SGLANG)) {
+      assertThat(updates.update(versions.seal("v1")).whole()).contains("\"w\" in 2");
+      assertThat(updates.update(versions.seal("v2")).whole()).isEmpty();
+    }
+    assertThat(folder.resolve("updates/weight_v000001/model.safetensors")).exists();
+    assertThat(folder.resolve("updates/weight_v000001/old.safetensors")).doesNotExist();
+  }
 }

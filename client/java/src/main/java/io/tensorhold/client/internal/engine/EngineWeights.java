@@ -103,7 +103,7 @@ public final class EngineWeights implements Closeable {
   }
 
   /** The tensors that an engine finds there: safetensors has no second name of the same bytes. */
-  private static List<TensorEntry> stored(Checkpoint checkpoint) {
+  static List<TensorEntry> stored(Checkpoint checkpoint) {
     Set<String> aliases =
         checkpoint.format().equals("safetensors")
             ? checkpoint.aliases().stream().map(TensorAlias::name).collect(Collectors.toSet())

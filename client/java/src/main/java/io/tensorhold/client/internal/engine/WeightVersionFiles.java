@@ -1,6 +1,8 @@
 package io.tensorhold.client.internal.engine;
 
 import com.fasterxml.jackson.databind.ObjectMapper;
+import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.DType;
@@ -10,6 +12,7 @@ import java.io.InputStream;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.file.DirectoryStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -40,6 +43,9 @@ public final class WeightVersionFiles implements EngineFiles {
 
   private final Path folder;
   private final Path checkpoint;
+
+  /** Whether the checkpoint was found to take changes; another one gets a whole model anyway. */
+  private boolean changeable;
 
   /**
    * The updates of a folder.
@@ -96,16 +102,42 @@ public final class WeightVersionFiles implements EngineFiles {
     for (; former > 0 && isChanges(former); former--) {
       size += Files.size(version(former).resolve(SHARD));
     }
-    if (former == 0 && !hasSafetensors()) {
-      return "SGLang changes .safetensors files alone, and %s has none".formatted(checkpoint);
+    if (former == 0 && !changeable) {
+      String why = unchangeable(weights);
+      if (!why.isEmpty()) {
+        return why;
+      }
+      changeable = true;
     }
     return size > weights.size() ? "that is shorter than all changes since the last whole one" : "";
   }
 
-  private boolean hasSafetensors() throws IOException {
-    try (Stream<Path> files = Files.list(checkpoint)) {
-      return files.anyMatch(file -> file.toString().endsWith(".safetensors"));
+  /**
+   * Why SGLang can't change its copy of the checkpoint; "" if it can. It looks for a tensor in all
+   * .safetensors files, also in those that it does not load, and changes the last that it finds.
+   */
+  private String unchangeable(EngineWeights weights) throws IOException {
+    Map<String, Integer> copies = new HashMap<>();
+    try (DirectoryStream<Path> files = Files.newDirectoryStream(checkpoint, "[!.]*.safetensors")) {
+      for (Path file : files) {
+        try (Checkpoint opened = Checkpoint.openFile(file)) {
+          EngineWeights.stored(opened).forEach(one -> copies.merge(one.name(), 1, Integer::sum));
+        } catch (CheckpointException e) {
+          return "SGLang reads all .safetensors files, and " + e.getMessage();
+        }
+      }
     }
+    if (copies.isEmpty()) {
+      return "SGLang changes .safetensors files alone, and %s has none".formatted(checkpoint);
+    }
+    for (TensorSpec tensor : weights.tensors()) {
+      int count = copies.getOrDefault(tensor.name(), 0);
+      if (count != 1) {
+        return "SGLang changes one .safetensors file for each tensor, and %s has \"%s\" in %d"
+            .formatted(checkpoint, tensor.name(), count);
+      }
+    }
+    return "";
   }
 
   private boolean isChanges(int number) {
