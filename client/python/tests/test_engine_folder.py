@@ -534,3 +534,14 @@ def test_sglang_gets_a_whole_model_if_two_files_have_a_tensor(client, name, tmp_
     for number, whole in ((1, True), (2, False)):
         updates.update(versions.seal(f"v{number}"))
         assert (tmp_path / f"updates/weight_v{number:06d}/model.safetensors").exists() == whole
+
+
+@pytest.mark.parametrize("engine", ["vllm", "sglang"])
+def test_updates_that_are_not_listed_are_not_numbered_again(client, name, tmp_path, engine):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    model, versions = client.create_model(name, flat(0)), client.versions(name)
+    folder = tmp_path / "updates"
+    versions.engine_folder(folder, tmp_path, engine).update(seal(client, model, 1, "v1"))
+    (folder / "versions.json").unlink()
+    with pytest.raises(tensorhold.TensorholdError, match="has an update 1 that"):
+        versions.engine_folder(folder, tmp_path, engine)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import re
 import shutil
 import zlib
 from collections import Counter
@@ -136,6 +137,9 @@ class EngineFiles(Protocol):
     def exists(self, number: int) -> bool:
         """Whether an update is there."""
 
+    def highest(self) -> int:
+        """The highest number of an update that is there, whoever wrote it; 0 if there is none."""
+
     def write(self, number: int, changes: Changes, weights: Mapping[str, Stored]) -> None:
         """Writes an update, given the weights after it."""
 
@@ -165,6 +169,10 @@ class SparseDiskFiles:
     def exists(self, number: int) -> bool:
         """Whether an update is there."""
         return self._file(number).exists()
+
+    def highest(self) -> int:
+        """The highest number of an update that is there."""
+        return _highest(self._folder, r"patch-(\d{12})\.safetensors")
 
     def write(self, number: int, changes: Changes, weights: Mapping[str, Stored]) -> None:
         """Writes an update: for each dtype the numbers of the elements, and their values."""
@@ -251,6 +259,10 @@ class WeightVersionFiles:
         """Whether an update is there."""
         return self._version(number).exists()
 
+    def highest(self) -> int:
+        """The highest number of an update that is there."""
+        return _highest(self._folder, r"weight_v(\d{6,12})")
+
     def write(self, number: int, changes: Changes, weights: Mapping[str, Stored]) -> None:
         """Writes the changes, or the whole model if that is shorter than all since the last one."""
         written = self._folder / ".weight_version"
@@ -333,6 +345,11 @@ class WeightVersionFiles:
             first -= 1
         for number in range(first, kept):  # if that is cut short, the rest is found
             shutil.rmtree(self._version(number))
+
+
+def _highest(folder: Path, pattern: str) -> int:
+    names = (re.fullmatch(pattern, file.name) for file in folder.iterdir())
+    return max((int(name[1]) for name in names if name), default=0)
 
 
 def _nbytes(weights: Mapping[str, Stored]) -> int:

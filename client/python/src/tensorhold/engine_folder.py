@@ -116,6 +116,12 @@ class EngineFolder:
         self._check(model)
         there = [one for one in self._ledger["updates"] if self._files.exists(one["number"])]
         self._last: dict[str, Any] | None = there[-1] if there else None
+        if (highest := self._files.highest()) > self.number:
+            raise error(
+                "FOLDER_IN_USE",
+                f"{folder} has an update {highest} that versions.json does not list, and engines "
+                "would take new ones for old ones: name another folder, and start the engine again",
+            )
         if not there and len(self._ledger["updates"]) > 1:  # a first one may have been cut short
             raise error(
                 "FOLDER_IN_USE",

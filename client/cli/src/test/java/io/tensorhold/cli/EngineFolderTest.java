@@ -460,4 +460,21 @@ class EngineFolderTest {
     assertThat(folder.resolve("updates/weight_v000001/model.safetensors")).exists();
     assertThat(folder.resolve("updates/weight_v000001/old.safetensors")).doesNotExist();
   }
+
+  @Test
+  void updatesThatTheFolderDoesNotListAreNotNumberedAgain() throws IOException {
+    ModelHandle model = client.create(spec("unlisted").build());
+    startWith(0, model);
+    ModelVersions versions = client.versions(model);
+    Version version = sealed(model, 1, "v1");
+    for (Engine engine : Engine.values()) {
+      Path updates = folder.resolve(engine.name());
+      try (EngineFolder opened = versions.engineFolder(updates, checkpoint(), engine)) {
+        opened.update(version);
+      }
+      Files.delete(updates.resolve("versions.json"));
+      assertThatThrownBy(() -> versions.engineFolder(updates, checkpoint(), engine).close())
+          .hasMessageContaining("has an update 1 that versions.json does not list");
+    }
+  }
 }

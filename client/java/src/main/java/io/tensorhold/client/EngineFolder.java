@@ -125,6 +125,14 @@ public final class EngineFolder implements AutoCloseable {
     for (EngineLedger.Entry update : ledger.updates()) {
       last = files.exists(update.number()) ? update : last;
     }
+    long highest = files.highest();
+    if (highest > number()) {
+      throw new CheckpointException(
+          folder,
+          ("has an update %d that versions.json does not list, and engines would take new ones for"
+                  + " old ones: name another folder, and start the engine again")
+              .formatted(highest));
+    }
     if (last == null && ledger.updates().size() > 1) { // a first one may have been cut short
       throw new CheckpointException(
           folder,

@@ -1,6 +1,11 @@
 package io.tensorhold.client.internal.engine;
 
 import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+import java.util.stream.Stream;
 
 /** The files of one kind of engine: numbered updates, each of what changed since the one before. */
 public interface EngineFiles {
@@ -9,6 +14,21 @@ public interface EngineFiles {
 
   /** Whether an update is there. */
   boolean exists(int number);
+
+  /** The highest number of an update that is there, whoever wrote it; 0 if there is none. */
+  long highest() throws IOException;
+
+  /** The highest number that the first group of a pattern has in the names of a folder, or 0. */
+  static long highest(Path folder, Pattern names) throws IOException {
+    try (Stream<Path> files = Files.list(folder)) {
+      return files
+          .map(file -> names.matcher(String.valueOf(file.getFileName())))
+          .filter(Matcher::matches)
+          .mapToLong(name -> Long.parseLong(name.group(1)))
+          .max()
+          .orElse(0);
+    }
+  }
 
   /**
    * Writes an update. It appears whole or not at all, in place of any with its number.

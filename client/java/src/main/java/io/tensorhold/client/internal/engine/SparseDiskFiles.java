@@ -24,6 +24,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.regex.Pattern;
 
 /**
  * Updates for vLLM's weight transfer backend {@code sparse_disk}: {@code
@@ -79,6 +80,11 @@ public final class SparseDiskFiles implements EngineFiles {
   @Override
   public boolean exists(int number) {
     return Files.exists(file(number));
+  }
+
+  @Override
+  public long highest() throws IOException {
+    return EngineFiles.highest(folder, Pattern.compile("patch-(\\d{12})\\.safetensors"));
   }
 
   @Override

@@ -73,6 +73,11 @@ public final class WeightVersionFiles implements EngineFiles {
   }
 
   @Override
+  public long highest() throws IOException {
+    return EngineFiles.highest(folder, Pattern.compile("weight_v(\\d{6,12})"));
+  }
+
+  @Override
   public String write(int number, ChangedUnits changes, EngineWeights weights) throws IOException {
     Path written = folder.resolve(".weight_version");
     Durable.delete(written);
