@@ -545,3 +545,15 @@ def test_updates_that_are_not_listed_are_not_numbered_again(client, name, tmp_pa
     (folder / "versions.json").unlink()
     with pytest.raises(tensorhold.TensorholdError, match="has an update 1 that"):
         versions.engine_folder(folder, tmp_path, engine)
+
+
+def test_a_checkpoint_may_be_replaced_before_the_first_update(client, name, tmp_path):
+    save_file(flat(2), tmp_path / "model.safetensors")
+    model, versions = client.create_model(name, flat(0)), client.versions(name)
+    folder = tmp_path / "updates"
+    versions.engine_folder(folder, tmp_path, "sglang")  # a mistake binds nobody
+    engine = VllmReader(folder, tmp_path)
+    save_file(flat(1), tmp_path / "model.safetensors", {"another": "size"})
+    updates = versions.engine_folder(folder, tmp_path, "vllm")
+    engine.go_to(updates.update(seal(client, model, 1, "v1")))
+    assert (engine.weights["w"] == 1).all()

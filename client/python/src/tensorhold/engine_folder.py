@@ -98,7 +98,8 @@ class EngineFolder:
         if (self._folder / "versions.json").exists():
             self._ledger = json.loads((self._folder / "versions.json").read_bytes())
         known = [self._ledger.get(key) == value for key, value in own.items()]
-        if not known[0] or not any(known[1:]):  # another model may have taken the name
+        continued = known[0] and any(known[1:])  # another model may have taken the name
+        if self._ledger["updates"] and not continued:
             raise error(
                 "FOLDER_IN_USE",
                 f"{folder} has updates for {self._ledger['engine']} of the model "
@@ -128,7 +129,8 @@ class EngineFolder:
                 f"the updates in {folder} were deleted, and engines would take new ones for old "
                 "ones: name another folder, and start the engine again",
             )
-        self._ledger = self._ledger if there else initial
+        if not there:  # engines may run with the first checkpoint that the folder was opened with
+            self._save([], "")
         boot = self._ledger["boot"] if there[-1:] == self._ledger["updates"][-1:] else ""
         self._turn = self._lock.turn = object()
         self._exact = bool(boot) and boot == _boot() if found else self._last is None

@@ -85,8 +85,10 @@ final class FollowingEngine implements FollowingCopy {
       Version exported = null;
       Path own = checkpoint == null ? updates.resolve("checkpoint") : checkpoint;
       if (checkpoint == null && !Files.exists(own)) {
-        exported = first == null ? present(named, versions) : first;
-        export(versions.model(exported), versions, exported, own);
+        Version start = first == null ? present(named, versions) : first;
+        export(versions.model(start), versions, start, own);
+        // In a folder that was in use, engines may run with an earlier checkpoint.
+        exported = Files.exists(updates.resolve("versions.json")) ? null : start;
       }
       return new FollowingEngine(updates, versions.engineFolder(updates, own, engine()), exported);
     }

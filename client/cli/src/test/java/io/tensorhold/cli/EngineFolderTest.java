@@ -477,4 +477,18 @@ class EngineFolderTest {
           .hasMessageContaining("has an update 1 that versions.json does not list");
     }
   }
+
+  @Test
+  void aCheckpointMayBeReplacedBeforeTheFirstUpdate() throws IOException {
+    ModelHandle model = client.create(spec("early").build());
+    ModelVersions versions = client.versions(model);
+    Path updates = folder.resolve("updates");
+    startWith(2, model);
+    versions.engineFolder(updates, checkpoint(), Engine.SGLANG).close(); // a mistake binds nobody
+    Running engine = new Running();
+    startWith(1, model);
+    try (EngineFolder opened = versions.engineFolder(updates, checkpoint(), Engine.VLLM)) {
+      assertThat(engine.goTo(opened.update(sealed(model, 1, "v1")).number())).containsOnly(1);
+    }
+  }
 }

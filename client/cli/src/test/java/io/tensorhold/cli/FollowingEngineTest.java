@@ -19,6 +19,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
+import picocli.CommandLine;
 
 /** What {@code watch --deltas} tells an engine. */
 @ExtendWith(SharedServer.class)
@@ -186,5 +187,19 @@ class FollowingEngineTest {
     RanCommand ran = watch("paused", 1, command);
     assertThat(ran.status()).as(ran.err()).isZero();
     assertThat(ran.out()).isEqualTo("v3\n");
+  }
+
+  @Test
+  void engineIsUpdatedWhenItsCheckpointIsExportedAgain() throws IOException {
+    ModelVersions versions = model("exported");
+    versions.seal("v1");
+    watch("exported", 0, "true");
+    versions.seal("v2");
+    Files.move(folder.resolve("checkpoint"), folder.resolve("before"));
+    FollowingEngine.Options options = new FollowingEngine.Options();
+    new CommandLine(options).parseArgs("--deltas", folder.toString(), "--for", "vllm");
+    try (FollowingCopy copy = options.open(ModelAt.of(client, "exported"), versions, null)) {
+      assertThat(copy.present()).as("the engine may have v1").isNull();
+    }
   }
 }

@@ -115,7 +115,7 @@ public final class EngineFolder implements AutoCloseable {
     EngineLedger initial =
         new EngineLedger(engine.name(), model.id(), model.name(), start, List.of(), "");
     this.ledger = EngineLedger.read(folder, initial);
-    if (!ledger.continuedBy(initial)) {
+    if (!ledger.updates().isEmpty() && !ledger.continuedBy(initial)) {
       throw new CheckpointException(
           folder,
           "has updates for %s of the model %s; value=%s, %s: name another folder"
@@ -139,7 +139,12 @@ public final class EngineFolder implements AutoCloseable {
           "its updates were deleted, and engines would take new ones for old ones: name another"
               + " folder, and start the engine again");
     }
-    ledger = last == null ? initial : ledger;
+    if (last == null) { // engines may run with the first checkpoint that the folder was opened with
+      ledger =
+          new EngineLedger(
+              engine.name(), model.id(), model.name(), ledger.checkpoint(), List.of(), "");
+      ledger.write(folder);
+    }
     exact =
         weights.found()
             && ledger.describesWeights()
