@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import resource
 import shutil
 import textwrap
@@ -557,3 +558,14 @@ def test_a_checkpoint_may_be_replaced_before_the_first_update(client, name, tmp_
     updates = versions.engine_folder(folder, tmp_path, "vllm")
     engine.go_to(updates.update(seal(client, model, 1, "v1")))
     assert (engine.weights["w"] == 1).all()
+
+
+def test_a_part_of_the_checkpoint_may_be_replaced_by_an_older_file(client, name, tmp_path):
+    weights = {part: flat(0)["w"] for part in "ab"}
+    for part, values in weights.items():
+        save_file({part: values}, tmp_path / f"{part}.safetensors")
+    client.create_model(name, weights)
+    updates = client.versions(name).engine_folder(tmp_path / "updates", tmp_path, "vllm")
+    updates.update(client.versions(name).seal("v1"))
+    os.utime(tmp_path / "a.safetensors", (0, 0))  # as rsync -a leaves it
+    assert updates.version is None

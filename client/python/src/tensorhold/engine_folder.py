@@ -155,9 +155,9 @@ class EngineFolder:
         return tensors
 
     def _state(self) -> str:
-        """Size and age of the checkpoint's files, which tell whether it was replaced."""
+        """The sums of its files' sizes and times: any may be replaced, also by an older one."""
         files = [file.stat() for file in self._checkpoint.iterdir() if is_weights(file)]
-        changed = max((file.st_mtime_ns // 1_000_000 for file in files), default=0)
+        changed = sum(file.st_mtime_ns // 1_000_000 for file in files)
         return f"{sum(file.st_size for file in files)} bytes, changed at {changed}"
 
     def _check(self, model: Any) -> None:

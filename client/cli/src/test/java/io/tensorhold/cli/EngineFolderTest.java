@@ -28,6 +28,7 @@ import java.nio.ByteOrder;
 import java.nio.FloatBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.FileTime;
 import java.nio.file.attribute.PosixFilePermission;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.util.Arrays;
@@ -489,6 +490,32 @@ class EngineFolderTest {
     startWith(1, model);
     try (EngineFolder opened = versions.engineFolder(updates, checkpoint(), Engine.VLLM)) {
       assertThat(engine.goTo(opened.update(sealed(model, 1, "v1")).number())).containsOnly(1);
+    }
+  }
+
+  /** As rsync -a leaves a part that it takes from an earlier checkpoint. */
+  @Test
+  void aPartOfTheCheckpointMayBeReplacedByAnOlderFile() throws IOException {
+    ModelSpec.Builder spec = spec("parted");
+    spec.addParametersBuilder().setName("rest").setDtype(DType.F32).addDims(ELEMENTS);
+    ModelHandle model = client.create(spec.build());
+    ModelVersions versions = client.versions(model);
+    Version version = versions.seal("v1");
+    new ModelExporter(versions.reader("v1"), model, bytes -> {}).write(checkpoint(), 4 * ELEMENTS);
+    Path part = checkpoint().resolve("model-00001-of-00002.safetensors");
+    long changed = 0;
+    for (String named :
+        List.of("", "model.safetensors.index.json", "model-00002-of-00002.safetensors")) {
+      Path start = checkpoint().resolve(named);
+      Path updates = folder.resolve("updates" + changed);
+      try (EngineFolder before = versions.engineFolder(updates, start, Engine.VLLM)) {
+        before.update(version);
+      }
+      changed += 10_000;
+      Files.setLastModifiedTime(part, FileTime.fromMillis(changed));
+      try (EngineFolder after = versions.engineFolder(updates, start, Engine.VLLM)) {
+        assertThat(after.version()).as("%s", start).isNull();
+      }
     }
   }
 }

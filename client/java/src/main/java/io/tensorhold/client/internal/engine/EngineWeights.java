@@ -20,6 +20,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
@@ -29,6 +30,9 @@ import java.util.stream.Stream;
  */
 public final class EngineWeights implements Closeable {
   private static final int CHUNK_BYTES = 8 << 20;
+
+  /** Files that stand for a checkpoint of several. */
+  private static final Pattern PART = Pattern.compile(".*(?:\\.index\\.json|-\\d+-of-\\d+\\.\\w+)");
 
   private final Path path;
   private final FileChannel lock;
@@ -111,15 +115,19 @@ public final class EngineWeights implements Closeable {
     return checkpoint.tensors().stream().filter(one -> !aliases.contains(one.name())).toList();
   }
 
-  /** Size and age of a checkpoint's files, which tell whether it was replaced. */
+  /**
+   * The sums of the sizes and of the times of a checkpoint's files, which tell whether any of them
+   * was replaced, also by an older one.
+   */
   public static String state(Path checkpoint) throws IOException {
     long bytes = 0;
     long changed = 0;
-    try (Stream<Path> files =
-        Files.isDirectory(checkpoint) ? Files.list(checkpoint) : Stream.of(checkpoint)) {
+    boolean part = !Files.isDirectory(checkpoint) && PART.matcher(checkpoint.toString()).matches();
+    Path whole = part ? checkpoint.toAbsolutePath().getParent() : checkpoint;
+    try (Stream<Path> files = Files.isDirectory(whole) ? Files.list(whole) : Stream.of(whole)) {
       for (Path file : files.filter(EngineWeights::isWeights).toList()) {
         bytes += Files.size(file);
-        changed = Math.max(changed, Files.getLastModifiedTime(file).toMillis());
+        changed += Files.getLastModifiedTime(file).toMillis();
       }
     }
     return "%d bytes, changed at %d".formatted(bytes, changed);
