@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import resource
 import shutil
 import textwrap
@@ -523,3 +524,48 @@ def test_no_update_is_made_of_a_state_that_the_folder_no_longer_has(client, name
         patch.unlink()
     with pytest.raises(tensorhold.TensorholdError, match="were deleted"):
         versions.engine_folder(updates, start, "vllm")
+
+
+def test_sglang_gets_a_whole_model_if_two_files_have_a_tensor(client, name, tmp_path):
+    for file in ("model", "old"):  # it changes whichever it finds last, and loads the first
+        save_file(flat(0), tmp_path / f"{file}.safetensors")
+    client.create_model(name, flat(0))
+    versions = client.versions(name)
+    updates = versions.engine_folder(tmp_path / "updates", tmp_path, "sglang")
+    for number, whole in ((1, True), (2, False)):
+        updates.update(versions.seal(f"v{number}"))
+        assert (tmp_path / f"updates/weight_v{number:06d}/model.safetensors").exists() == whole
+
+
+@pytest.mark.parametrize("engine", ["vllm", "sglang"])
+def test_updates_that_are_not_listed_are_not_numbered_again(client, name, tmp_path, engine):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    model, versions = client.create_model(name, flat(0)), client.versions(name)
+    folder = tmp_path / "updates"
+    versions.engine_folder(folder, tmp_path, engine).update(seal(client, model, 1, "v1"))
+    (folder / "versions.json").unlink()
+    with pytest.raises(tensorhold.TensorholdError, match="has an update 1 that"):
+        versions.engine_folder(folder, tmp_path, engine)
+
+
+def test_a_checkpoint_may_be_replaced_before_the_first_update(client, name, tmp_path):
+    save_file(flat(2), tmp_path / "model.safetensors")
+    model, versions = client.create_model(name, flat(0)), client.versions(name)
+    folder = tmp_path / "updates"
+    versions.engine_folder(folder, tmp_path, "sglang")  # a mistake binds nobody
+    engine = VllmReader(folder, tmp_path)
+    save_file(flat(1), tmp_path / "model.safetensors", {"another": "size"})
+    updates = versions.engine_folder(folder, tmp_path, "vllm")
+    engine.go_to(updates.update(seal(client, model, 1, "v1")))
+    assert (engine.weights["w"] == 1).all()
+
+
+def test_a_part_of_the_checkpoint_may_be_replaced_by_an_older_file(client, name, tmp_path):
+    weights = {part: flat(0)["w"] for part in "ab"}
+    for part, values in weights.items():
+        save_file({part: values}, tmp_path / f"{part}.safetensors")
+    client.create_model(name, weights)
+    updates = client.versions(name).engine_folder(tmp_path / "updates", tmp_path, "vllm")
+    updates.update(client.versions(name).seal("v1"))
+    os.utime(tmp_path / "a.safetensors", (0, 0))  # as rsync -a leaves it
+    assert updates.version is None

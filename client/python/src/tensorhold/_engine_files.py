@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import math
 import os
+import re
 import shutil
 import zlib
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -16,7 +18,7 @@ from numpy.typing import NDArray
 
 from tensorhold._arrays import Array, memory
 from tensorhold._specs import NUMPY
-from tensorhold.errors import error
+from tensorhold.errors import TensorholdError, error
 
 Changes = Mapping[str, NDArray[np.int64]]
 """The numbers of changed elements by tensor, ascending."""
@@ -135,6 +137,9 @@ class EngineFiles(Protocol):
     def exists(self, number: int) -> bool:
         """Whether an update is there."""
 
+    def highest(self) -> int:
+        """The highest number of an update that is there, whoever wrote it; 0 if there is none."""
+
     def write(self, number: int, changes: Changes, weights: Mapping[str, Stored]) -> None:
         """Writes an update, given the weights after it."""
 
@@ -164,6 +169,10 @@ class SparseDiskFiles:
     def exists(self, number: int) -> bool:
         """Whether an update is there."""
         return self._file(number).exists()
+
+    def highest(self) -> int:
+        """The highest number of an update that is there."""
+        return _highest(self._folder, r"patch-(\d{12})\.safetensors")
 
     def write(self, number: int, changes: Changes, weights: Mapping[str, Stored]) -> None:
         """Writes an update: for each dtype the numbers of the elements, and their values."""
@@ -240,6 +249,8 @@ class WeightVersionFiles:
 
     def __init__(self, folder: Path, checkpoint: Path) -> None:
         self._folder, self._checkpoint = folder, checkpoint
+        self._changeable = False
+        """Whether the checkpoint was found to take changes; another gets a whole model anyway."""
 
     def _version(self, number: int) -> Path:
         return self._folder / f"weight_v{number:06d}"
@@ -247,6 +258,10 @@ class WeightVersionFiles:
     def exists(self, number: int) -> bool:
         """Whether an update is there."""
         return self._version(number).exists()
+
+    def highest(self) -> int:
+        """The highest number of an update that is there."""
+        return _highest(self._folder, r"weight_v(\d{6,12})")
 
     def write(self, number: int, changes: Changes, weights: Mapping[str, Stored]) -> None:
         """Writes the changes, or the whole model if that is shorter than all since the last one."""
@@ -274,9 +289,24 @@ class WeightVersionFiles:
         for former in range(number - 1, 0, -1):
             shard = self._version(former) / self.SHARD
             if not shard.exists():
-                break
+                return size
             size += shard.stat().st_size
-        return size
+        self._changeable = self._changeable or self._has_each_once(weights)
+        return size if self._changeable else math.inf
+
+    def _has_each_once(self, names: Iterable[str]) -> bool:
+        """Whether SGLang can change its copy of the checkpoint.
+
+        It looks for a tensor in all .safetensors files, also in those that it does not load, and
+        changes the last that it finds.
+        """
+        copies: Counter[str] = Counter()
+        for file in self._checkpoint.glob("[!.]*.safetensors"):
+            try:
+                copies.update(read_safetensors(file).keys())
+            except (ValueError, OverflowError, MemoryError, TensorholdError):  # no such header
+                return False
+        return all(copies[name] == 1 for name in names)
 
     def _write_changes(
         self, written: Path, number: int, changes: Changes, weights: Mapping[str, Stored]
@@ -315,6 +345,11 @@ class WeightVersionFiles:
             first -= 1
         for number in range(first, kept):  # if that is cut short, the rest is found
             shutil.rmtree(self._version(number))
+
+
+def _highest(folder: Path, pattern: str) -> int:
+    names = (re.fullmatch(pattern, file.name) for file in folder.iterdir())
+    return max((int(name[1]) for name in names if name), default=0)
 
 
 def _nbytes(weights: Mapping[str, Stored]) -> int:

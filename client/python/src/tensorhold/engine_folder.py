@@ -98,7 +98,8 @@ class EngineFolder:
         if (self._folder / "versions.json").exists():
             self._ledger = json.loads((self._folder / "versions.json").read_bytes())
         known = [self._ledger.get(key) == value for key, value in own.items()]
-        if not known[0] or not any(known[1:]):  # another model may have taken the name
+        continued = known[0] and any(known[1:])  # another model may have taken the name
+        if self._ledger["updates"] and not continued:
             raise error(
                 "FOLDER_IN_USE",
                 f"{folder} has updates for {self._ledger['engine']} of the model "
@@ -116,13 +117,20 @@ class EngineFolder:
         self._check(model)
         there = [one for one in self._ledger["updates"] if self._files.exists(one["number"])]
         self._last: dict[str, Any] | None = there[-1] if there else None
+        if (highest := self._files.highest()) > self.number:
+            raise error(
+                "FOLDER_IN_USE",
+                f"{folder} has an update {highest} that versions.json does not list, and engines "
+                "would take new ones for old ones: name another folder, and start the engine again",
+            )
         if not there and len(self._ledger["updates"]) > 1:  # a first one may have been cut short
             raise error(
                 "FOLDER_IN_USE",
                 f"the updates in {folder} were deleted, and engines would take new ones for old "
                 "ones: name another folder, and start the engine again",
             )
-        self._ledger = self._ledger if there else initial
+        if not there:  # engines may run with the first checkpoint that the folder was opened with
+            self._save([], "")
         boot = self._ledger["boot"] if there[-1:] == self._ledger["updates"][-1:] else ""
         self._turn = self._lock.turn = object()
         self._exact = bool(boot) and boot == _boot() if found else self._last is None
@@ -147,9 +155,9 @@ class EngineFolder:
         return tensors
 
     def _state(self) -> str:
-        """Size and age of the checkpoint's files, which tell whether it was replaced."""
+        """The sums of its files' sizes and times: any may be replaced, also by an older one."""
         files = [file.stat() for file in self._checkpoint.iterdir() if is_weights(file)]
-        changed = max((file.st_mtime_ns // 1_000_000 for file in files), default=0)
+        changed = sum(file.st_mtime_ns // 1_000_000 for file in files)
         return f"{sum(file.st_size for file in files)} bytes, changed at {changed}"
 
     def _check(self, model: Any) -> None:

@@ -28,6 +28,7 @@ import java.nio.ByteOrder;
 import java.nio.FloatBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.FileTime;
 import java.nio.file.attribute.PosixFilePermission;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.util.Arrays;
@@ -441,6 +442,79 @@ class EngineFolderTest {
         try (Checkpoint written = Checkpoint.openFile(file)) {
           assertThat(written.tensors()).extracting(TensorEntry::name).containsExactly("w");
         }
+      }
+    }
+  }
+
+  /** SGLang changes a tensor in whichever file it finds last, which it may not load. */
+  @Test
+  void sglangGetsAWholeModelIfTwoFilesOfItsCheckpointHaveATensor() throws IOException {
+    ModelHandle model = client.create(spec("doubled").build());
+    startWith(0, model);
+    Files.copy(checkpoint().resolve("model.safetensors"), checkpoint().resolve("old.safetensors"));
+    ModelVersions versions = client.versions(model);
+    try (EngineFolder updates =
+        versions.engineFolder(folder.resolve("updates"), checkpoint(), Engine.SGLANG)) {
+      assertThat(updates.update(versions.seal("v1")).whole()).contains("\"w\" in 2");
+      assertThat(updates.update(versions.seal("v2")).whole()).isEmpty();
+    }
+    assertThat(folder.resolve("updates/weight_v000001/model.safetensors")).exists();
+    assertThat(folder.resolve("updates/weight_v000001/old.safetensors")).doesNotExist();
+  }
+
+  @Test
+  void updatesThatTheFolderDoesNotListAreNotNumberedAgain() throws IOException {
+    ModelHandle model = client.create(spec("unlisted").build());
+    startWith(0, model);
+    ModelVersions versions = client.versions(model);
+    Version version = sealed(model, 1, "v1");
+    for (Engine engine : Engine.values()) {
+      Path updates = folder.resolve(engine.name());
+      try (EngineFolder opened = versions.engineFolder(updates, checkpoint(), engine)) {
+        opened.update(version);
+      }
+      Files.delete(updates.resolve("versions.json"));
+      assertThatThrownBy(() -> versions.engineFolder(updates, checkpoint(), engine).close())
+          .hasMessageContaining("has an update 1 that versions.json does not list");
+    }
+  }
+
+  @Test
+  void aCheckpointMayBeReplacedBeforeTheFirstUpdate() throws IOException {
+    ModelHandle model = client.create(spec("early").build());
+    ModelVersions versions = client.versions(model);
+    Path updates = folder.resolve("updates");
+    startWith(2, model);
+    versions.engineFolder(updates, checkpoint(), Engine.SGLANG).close(); // a mistake binds nobody
+    Running engine = new Running();
+    startWith(1, model);
+    try (EngineFolder opened = versions.engineFolder(updates, checkpoint(), Engine.VLLM)) {
+      assertThat(engine.goTo(opened.update(sealed(model, 1, "v1")).number())).containsOnly(1);
+    }
+  }
+
+  /** As rsync -a leaves a part that it takes from an earlier checkpoint. */
+  @Test
+  void aPartOfTheCheckpointMayBeReplacedByAnOlderFile() throws IOException {
+    ModelSpec.Builder spec = spec("parted");
+    spec.addParametersBuilder().setName("rest").setDtype(DType.F32).addDims(ELEMENTS);
+    ModelHandle model = client.create(spec.build());
+    ModelVersions versions = client.versions(model);
+    Version version = versions.seal("v1");
+    new ModelExporter(versions.reader("v1"), model, bytes -> {}).write(checkpoint(), 4 * ELEMENTS);
+    Path part = checkpoint().resolve("model-00001-of-00002.safetensors");
+    long changed = 0;
+    for (String named :
+        List.of("", "model.safetensors.index.json", "model-00002-of-00002.safetensors")) {
+      Path start = checkpoint().resolve(named);
+      Path updates = folder.resolve("updates" + changed);
+      try (EngineFolder before = versions.engineFolder(updates, start, Engine.VLLM)) {
+        before.update(version);
+      }
+      changed += 10_000;
+      Files.setLastModifiedTime(part, FileTime.fromMillis(changed));
+      try (EngineFolder after = versions.engineFolder(updates, start, Engine.VLLM)) {
+        assertThat(after.version()).as("%s", start).isNull();
       }
     }
   }
