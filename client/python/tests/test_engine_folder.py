@@ -546,6 +546,8 @@ def test_updates_that_are_not_listed_are_not_numbered_again(client, name, tmp_pa
     (folder / "versions.json").unlink()
     with pytest.raises(tensorhold.TensorholdError, match="has an update 1 that"):
         versions.engine_folder(folder, tmp_path, engine)
+    with pytest.raises(tensorhold.TensorholdError, match="is the checkpoint"):
+        versions.engine_folder(tmp_path, tmp_path, "vllm")
 
 
 def test_a_checkpoint_may_be_replaced_before_the_first_update(client, name, tmp_path):

@@ -85,6 +85,11 @@ class EngineFolder:
         self._folder.mkdir(parents=True, exist_ok=True)
         if engine not in ("vllm", "sglang"):
             raise error("ENGINE_UNKNOWN", f"engine: value={engine} allowed=vllm, sglang")
+        if engine == "vllm" and self._folder.resolve() == self._checkpoint.resolve():
+            raise error(
+                "FOLDER_IN_USE",
+                f"{folder} is the checkpoint, of which updates would seem a part: name another",
+            )
         self._lock = _lock(self._folder.resolve())
         self._files: EngineFiles = (
             SparseDiskFiles(self._folder)

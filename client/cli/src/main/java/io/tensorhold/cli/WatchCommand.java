@@ -5,6 +5,7 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
@@ -56,7 +57,7 @@ final class WatchCommand implements Callable<Integer> {
               + " which is named when the file is whole; only what has changed travels. A folder"
               + " also gets the files that the model was loaded with, and its tables, which are"
               + " written anew.")
-  private @Nullable Path out;
+  private @Nullable String out;
 
   @Mixin private FollowingEngine.Options engine = new FollowingEngine.Options();
 
@@ -79,6 +80,9 @@ final class WatchCommand implements Callable<Integer> {
       ModelVersions versions = client.versions(named.model());
       checkTag(named, versions);
       Version first = since == null ? null : versions.get(since);
+      if (out != null && out.endsWith("/")) {
+        Files.createDirectories(Path.of(out));
+      }
       if (out == null && !engine.used()) {
         watch(versions, named.version(), first);
         return 0;
@@ -110,7 +114,7 @@ final class WatchCommand implements Callable<Integer> {
       throws IOException {
     return out == null
         ? engine.open(named, versions, present)
-        : new FollowingFile(named.model(), versions, out, present, replaced);
+        : new FollowingFile(named.model(), versions, Path.of(out), present, replaced);
   }
 
   private void watch(ModelVersions versions, @Nullable String tag, @Nullable Version first)

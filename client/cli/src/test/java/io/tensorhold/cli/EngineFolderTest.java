@@ -477,6 +477,8 @@ class EngineFolderTest {
       assertThatThrownBy(() -> versions.engineFolder(updates, checkpoint(), engine).close())
           .hasMessageContaining("has an update 1 that versions.json does not list");
     }
+    assertThatThrownBy(() -> versions.engineFolder(checkpoint(), checkpoint(), Engine.VLLM).close())
+        .hasMessageContaining("is the checkpoint");
   }
 
   @Test

@@ -146,6 +146,14 @@ class FollowingFileTest {
   }
 
   @Test
+  void nameWithASlashAtItsEndBecomesAFolder() {
+    sealed("slashed", 3, "v1");
+    RanCommand ran = run("watch", "slashed", "--count", 1, "--out", folder.resolve("new") + "/");
+    assertThat(ran.status()).as(ran.err()).isZero();
+    assertThat(folder.resolve("new/model.safetensors")).exists();
+  }
+
+  @Test
   void versionIsRefusedAndATagThatIsWaitedForIsNamed() {
     sealed("fixed", 3, "v1");
     Path out = folder.resolve("out.safetensors");

@@ -160,6 +160,10 @@ public final class EngineFolder implements AutoCloseable {
       Engine engine)
       throws IOException {
     Files.createDirectories(folder);
+    if (engine == Engine.VLLM && Files.exists(checkpoint) && Files.isSameFile(folder, checkpoint)) {
+      throw new CheckpointException(
+          folder, "is the checkpoint, of which updates would seem a part: name another folder");
+    }
     EngineWeights weights;
     try (Checkpoint source = Checkpoint.open(checkpoint)) {
       weights = EngineWeights.open(folder.resolve(".weights.safetensors"), source);
