@@ -152,4 +152,48 @@ class HttpClientsTest {
     String form = "POST /console/do HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\n%zz";
     assertThat(line(send("127.0.0.1", form))).contains(" 400 ");
   }
+
+  /** Some bytes of a head become a hundred of the heap, before any token is looked at. */
+  @Test
+  void headsOfManyPartsAreRefused() throws Exception {
+    String get = "GET %s HTTP/1.1\r\n%s\r\n";
+    assertThat(line(send("127.0.0.1", get.formatted("/livez", "a:b\r\n".repeat(100)))))
+        .contains(" 200 ");
+    for (String head :
+        List.of(
+            get.formatted("/livez", "a:b\r\n".repeat(101)),
+            get.formatted("/a".repeat(200), ""),
+            get.formatted("/livez?" + "a&".repeat(200), ""))) {
+      assertThat(line(send("127.0.0.1", head))).contains(" 400 ");
+    }
+  }
+
+  @Test
+  void onlySomeRequestsMayWaitBehindAnother() throws Exception {
+    String get = "GET /livez HTTP/1.1\r\n\r\n";
+    String last = "GET /livez HTTP/1.1\r\nConnection: close\r\n\r\n";
+    assertThat(answers(send("127.0.0.1", get.repeat(15) + last))).isEqualTo(16);
+    assertThat(answers(send("127.0.0.1", get.repeat(200) + last))).isLessThan(100);
+  }
+
+  private static long answers(Socket socket) throws IOException {
+    String all = new String(socket.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+    return all.lines().filter(line -> line.startsWith("HTTP/1.1 200 ")).count();
+  }
+
+  @Test
+  void aBodyMayComeInChunksOfAnySize() throws Exception {
+    StringBuilder form = new StringBuilder("POST /console/do HTTP/1.1\r\nConnection: close\r\n");
+    form.append("X-Tensorhold-Console: 1\r\nTransfer-Encoding: chunked\r\n\r\n");
+    String action = "0123456789".repeat(100) + "x".repeat(2500) + "end";
+    String before = "a=" + "1".repeat(15_000) + "&action=";
+    for (String chunk : (before + action).splitWithDelimiters("x+|.", 0)) {
+      if (!chunk.isEmpty()) {
+        form.append("%x\r\n%s\r\n".formatted(chunk.length(), chunk));
+      }
+    }
+    Socket socket = send("127.0.0.1", form + "0\r\n\r\n");
+    assertThat(new String(socket.getInputStream().readAllBytes(), StandardCharsets.UTF_8))
+        .contains(action);
+  }
 }

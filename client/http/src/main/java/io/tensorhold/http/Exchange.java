@@ -38,6 +38,9 @@ final class Exchange {
   /** Of a form, such as one with the names of files. */
   private static final int FORM_BYTES = 64 << 10;
 
+  /** Parts of a path and parameters: each becomes objects, which stay while the request waits. */
+  private static final int URL_PARTS = 128;
+
   private static final int PATIENCE_SECONDS = 30;
 
   /** Longest time for an answer, besides that for its size. */
@@ -66,6 +69,9 @@ final class Exchange {
   Exchange(Channel channel, HttpRequest request, Requests.Body body, Limits limits) {
     if (request.decoderResult().isFailure()) {
       throw new IllegalArgumentException(request.decoderResult().cause());
+    }
+    if (request.uri().chars().filter(one -> "/&;".indexOf(one) >= 0).count() > URL_PARTS) {
+      throw new IllegalArgumentException("parts of a URL: limit=" + URL_PARTS);
     }
     this.channel = channel;
     this.request = request;

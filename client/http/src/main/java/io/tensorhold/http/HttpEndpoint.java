@@ -13,7 +13,6 @@ import io.netty.channel.socket.nio.NioServerSocketChannel;
 import io.netty.handler.codec.http.HttpHeaderNames;
 import io.netty.handler.codec.http.HttpMethod;
 import io.netty.handler.codec.http.HttpResponseStatus;
-import io.netty.handler.codec.http.HttpServerCodec;
 import io.netty.handler.codec.http.HttpServerKeepAliveHandler;
 import io.netty.handler.flow.FlowControlHandler;
 import io.netty.handler.ssl.ClientAuth;
@@ -41,9 +40,6 @@ import org.slf4j.LoggerFactory;
 /** Listens for HTTP/1.1, under TLS if the server has a certificate. */
 public final class HttpEndpoint implements HttpListener {
   private static final Logger log = LoggerFactory.getLogger(HttpEndpoint.class);
-
-  /** Of the first line of a request, and of its headers. */
-  private static final int HEAD_BYTES = 16 << 10;
 
   /** What is handed to a socket at a time, of {@link Slices}. */
   private static final WriteBufferWaterMark WATER_MARK =
@@ -163,12 +159,14 @@ public final class HttpEndpoint implements HttpListener {
       if (tls != null) {
         pipeline.addLast(tls.newHandler(channel.alloc()));
       }
+      Backlog backlog = new Backlog();
       pipeline
-          .addLast(new HttpServerCodec(HEAD_BYTES, HEAD_BYTES, ReadSize.MAX_BYTES))
+          .addLast(Backlog.codec())
+          .addLast(backlog)
           .addLast(new FlowControlHandler()) // one request at a time
           .addLast(new HttpServerKeepAliveHandler())
           .addLast(new ChunkedWriteHandler())
-          .addLast(new Requests(limits, this::answer));
+          .addLast(new Requests(limits, backlog, this::answer));
     }
 
     /** Returns whether the connection can be used again. */

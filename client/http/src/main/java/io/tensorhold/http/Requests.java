@@ -46,6 +46,7 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
   private static final int REST_SECONDS = 5;
 
   private final Limits limits;
+  private final Backlog backlog;
   private final Predicate<Exchange> answer;
   private @Nullable Future<?> deadline;
   private @Nullable Body body;
@@ -58,8 +59,9 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
    *
    * @param answer answers one; returns whether the connection can be used again
    */
-  Requests(Limits limits, Predicate<Exchange> answer) {
+  Requests(Limits limits, Backlog backlog, Predicate<Exchange> answer) {
     this.limits = limits;
+    this.backlog = backlog;
     this.answer = answer;
   }
 
@@ -241,6 +243,7 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
   @Override
   protected void channelRead0(ChannelHandlerContext context, HttpObject read) {
     reading = false;
+    backlog.taken(read);
     Body present = body;
     if (read instanceof HttpRequest request) {
       inTime();
