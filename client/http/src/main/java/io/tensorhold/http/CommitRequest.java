@@ -30,6 +30,8 @@ final class CommitRequest implements AutoCloseable {
       Set.of("summary", "description", "parentCommit", "path", "encoding", "oid", "size");
   static final JsonFactory JSON =
       JsonFactory.builder()
+          // A table of symbols would keep all names that callers choose, also beyond their request.
+          .disable(JsonFactory.Feature.CANONICALIZE_FIELD_NAMES)
           .streamReadConstraints(StreamReadConstraints.builder().maxStringLength(1 << 16).build())
           .build();
 

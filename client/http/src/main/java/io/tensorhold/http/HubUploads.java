@@ -30,8 +30,9 @@ import org.jspecify.annotations.Nullable;
  * ones.
  */
 final class HubUploads {
-  private static final ObjectMapper JSON =
-      new ObjectMapper().enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS);
+  static final ObjectMapper JSON =
+      new ObjectMapper(CommitRequest.JSON.copy())
+          .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS);
   private static final List<String> BATCH = List.of("info", "lfs", "objects", "batch");
   private static final List<String> KINDS = List.of("preupload", "commit", "tag", "branch");
   private static final String LINKS = "uploads";

@@ -1,0 +1,29 @@
+package io.tensorhold.http;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import com.fasterxml.jackson.core.JsonFactory;
+import com.fasterxml.jackson.core.JsonParser;
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.nio.charset.StandardCharsets;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+
+class RequestJsonTest {
+  private static String name(JsonFactory factory) throws IOException {
+    byte[] body = "{\"of a caller\": 0}".getBytes(StandardCharsets.UTF_8);
+    try (JsonParser json = factory.createParser(new ByteArrayInputStream(body))) {
+      json.nextToken();
+      return json.nextFieldName();
+    }
+  }
+
+  /** A parser that kept them would return the same string again. */
+  @Test
+  void namesOfFieldsAreNotKept() throws IOException {
+    for (JsonFactory factory : List.of(CommitRequest.JSON, HubUploads.JSON.getFactory())) {
+      assertThat(name(factory)).isEqualTo("of a caller").isNotSameAs(name(factory));
+    }
+  }
+}
