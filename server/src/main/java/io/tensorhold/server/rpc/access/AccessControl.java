@@ -159,6 +159,11 @@ public final class AccessControl implements AutoCloseable {
       this.rule = rule;
     }
 
+    /** Whether the method can be called without a token in any cluster. */
+    public boolean isForAnybody() {
+      return rule.needs() == Rule.Needs.NOTHING;
+    }
+
     /** The access control of a call that begins, which the caller runs the requests through. */
     public CallAccess<Q, A> begin(ServerCall<?, ?> call, Metadata headers) {
       Caller caller = Caller.of(control.fromServer.getAsBoolean(), headers, call);

@@ -165,8 +165,8 @@ public final class Connections {
     private long inFlight;
     private boolean over;
 
-    /** Who the call is counted for in {@link #open}; null: it is not. */
-    private @Nullable String counted;
+    /** As how many calls it is counted in {@link #open}. */
+    private int counted;
 
     private boolean closed;
 
@@ -235,19 +235,35 @@ public final class Connections {
      *
      * @throws io.tensorhold.server.base.Refusal if its client has too many
      */
-    public synchronized void begin() {
+    public void begin() {
+      count(1);
+    }
+
+    /** The same for the heap of a request, until {@link #release} or the end of the call. */
+    public void keep(long heap) {
+      count(OpenCalls.worth(heap));
+    }
+
+    /** A request that was kept is answered. */
+    public synchronized void release(long heap) {
       if (open != null && !closed) {
-        String client = connection().client;
-        open.begin(client);
-        counted = client;
+        open.end(connection().client, OpenCalls.worth(heap));
+        counted -= OpenCalls.worth(heap);
+      }
+    }
+
+    private synchronized void count(int calls) {
+      if (open != null && !closed && calls > 0) {
+        open.begin(connection().client, calls);
+        counted += calls;
       }
     }
 
     private synchronized void uncount() {
       closed = true;
-      if (open != null && counted != null) {
-        open.end(counted);
-        counted = null;
+      if (open != null && counted > 0) {
+        open.end(connection().client, counted);
+        counted = 0;
       }
     }
 

@@ -10,7 +10,7 @@ import java.util.Map;
  * it for as long as its client likes, also without a token, as those for the server's health.
  *
  * <p>A client may have three times as many as it leaves free: three quarters if it is alone. A few
- * are for everybody. Thread-safe.
+ * are for everybody. Requests that a call keeps count as further calls, by their heap. Thread-safe.
  */
 public final class OpenCalls {
   /** Heap of an idle call. */
@@ -28,28 +28,33 @@ public final class OpenCalls {
     most = heap / 2 / CALL_BYTES;
   }
 
+  /** How many more calls the heap of a request counts as. */
+  static int worth(long heap) {
+    return (int) Math.ceilDiv(heap, CALL_BYTES);
+  }
+
   /**
-   * Counts one more call of a client until {@link #end}.
+   * Counts more calls of a client until {@link #end}.
    *
    * @throws Refusal UNAVAILABLE if the client has too many
    */
-  synchronized void begin(String client) {
+  synchronized void begin(String client, int calls) {
     int own = open.getOrDefault(client, 0);
-    if (own >= FEW && own >= SHARE * (most - all)) {
+    if (own + calls > FEW && own + calls > SHARE * (most - all - calls + 1)) {
       throw new Refusal(
               Reason.UNAVAILABLE,
               "open calls from your address: value=%d, of all clients %d, limit=%d; end some, or give the server more heap (TENSORHOLD_HEAP)"
-                  .formatted(own + 1, all + 1, most))
+                  .formatted(own + calls, all + calls, most))
           .with("limit-name", "open-calls")
-          .with("value", own + 1)
+          .with("value", own + calls)
           .with("limit", most);
     }
-    open.put(client, own + 1);
-    all++;
+    open.put(client, own + calls);
+    all += calls;
   }
 
-  synchronized void end(String client) {
-    open.computeIfPresent(client, (one, own) -> own == 1 ? null : (Integer) (own - 1));
-    all--;
+  synchronized void end(String client, int calls) {
+    open.computeIfPresent(client, (one, own) -> own == calls ? null : (Integer) (own - calls));
+    all -= calls;
   }
 }

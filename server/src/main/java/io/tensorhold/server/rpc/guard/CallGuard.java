@@ -68,7 +68,7 @@ public final class CallGuard {
     AccessControl.MethodAccess<Q, A> allowed = access.on(plain);
     MethodDescriptor<Received<Q>, A> received =
         plain.toBuilder(
-                new RequestMarshaller<>(plain.getRequestMarshaller(), request, heap, onLoop),
+                new RequestMarshaller<>(plain, request, heap, onLoop, allowed.isForAnybody()),
                 plain.getResponseMarshaller())
             .build();
     return ServerMethodDefinition.create(

@@ -8,10 +8,13 @@ import io.grpc.ServerCallHandler;
 import io.grpc.Status;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.rpc.access.CallAccess;
+import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.wire.VisibleText;
 import io.tensorhold.wire.frame.Frame;
 import java.util.Objects;
+import java.util.Queue;
+import java.util.concurrent.PriorityBlockingQueue;
 
 /**
  * A call as its method sees it. A request that is refused before it is parsed ends the call with
@@ -25,6 +28,14 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
   private final Errors errors;
   private final ParsedHeap heap;
   private final CallAccess<Q, A> access;
+  private final Call call = Call.current();
+
+  /**
+   * Heap of each pull of a stream that has no answer yet. Answers come in any order, so each
+   * releases the least: what is counted is never less than what is kept.
+   */
+  private final Queue<Long> unanswered = new PriorityBlockingQueue<>(1);
+
   private volatile boolean refused;
   private boolean closed;
 
@@ -78,6 +89,10 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
   @Override
   public synchronized void sendMessage(A message) {
     if (!refused) {
+      Long answered = unanswered.poll();
+      if (answered != null) {
+        call.release(answered);
+      }
       super.sendMessage(access.shown(message));
     }
   }
@@ -132,12 +147,22 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
         Q message;
         try {
           message = access.check(Objects.requireNonNull(request.message()));
+          keep(request.kept());
         } catch (Refusal why) {
           drop(request);
           refuseAll(why);
           return;
         }
         pass(message, request.heap());
+      }
+    }
+
+    private void keep(long bytes) {
+      if (bytes > 0) {
+        call.keep(bytes);
+        if (!method.getType().clientSendsOneMessage()) {
+          unanswered.add(bytes);
+        }
       }
     }
 

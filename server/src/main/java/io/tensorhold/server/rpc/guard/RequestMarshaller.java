@@ -1,6 +1,7 @@
 package io.tensorhold.server.rpc.guard;
 
 import com.google.protobuf.Descriptors.Descriptor;
+import com.google.protobuf.MessageLite;
 import io.grpc.KnownLength;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
@@ -17,7 +18,9 @@ import java.util.function.Supplier;
 
 /**
  * Parses requests after it has reserved heap for them. A request or header of less than {@value
- * #SMALL_BYTES} bytes becomes a megabyte at most, and is parsed at once.
+ * #SMALL_BYTES} bytes becomes a megabyte at most, and is parsed at once. Pulls, and small requests
+ * that live as long as their call, count among the open calls of their client. Methods for anybody
+ * take no large ones: their callers could keep the heap that all large requests share.
  *
  * <p>gRPC answers what a marshaller throws with UNKNOWN and no reason, so this one returns
  * refusals.
@@ -34,15 +37,24 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
   private final ParsedSize size;
   private final ParsedHeap heap;
   private final boolean quick;
+  private final boolean oneRequest;
+  private final boolean forAnybody;
 
   /**
    * A marshaller in front of another.
    *
    * @param quick whether threads read requests here that must not be kept
+   * @param forAnybody whether the method needs no token
    */
   RequestMarshaller(
-      MethodDescriptor.Marshaller<Q> marshaller, Descriptor type, ParsedHeap heap, boolean quick) {
-    this.marshaller = marshaller;
+      MethodDescriptor<Q, ?> method,
+      Descriptor type,
+      ParsedHeap heap,
+      boolean quick,
+      boolean forAnybody) {
+    this.marshaller = method.getRequestMarshaller();
+    this.oneRequest = method.getType().clientSendsOneMessage();
+    this.forAnybody = forAnybody;
     this.heap = heap;
     this.quick = quick;
     this.size =
@@ -61,7 +73,18 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
   public Received<Q> parse(InputStream in) {
     try {
       if (in instanceof KnownLength && in.available() < SMALL_BYTES) {
-        return Received.message(marshaller.parse(in), 0);
+        return small(in);
+      }
+      if (forAnybody) {
+        byte[] bytes = in.readNBytes(SMALL_BYTES); // the length of a compressed one is unknown
+        return bytes.length < SMALL_BYTES
+            ? small(new ByteArrayInputStream(bytes))
+            : Received.refused(
+                Refusal.limit(
+                    "open-request-bytes",
+                    bytes.length,
+                    SMALL_BYTES - 1,
+                    "bytes of a request that needs no token: value=%d or more, limit=%d"));
       }
       if (marshaller instanceof HeaderMarshaller<Q> frames) {
         return frame(frames, in);
@@ -73,6 +96,15 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
     } catch (StatusRuntimeException | IOException e) {
       return unreadable(e);
     }
+  }
+
+  private Received<Q> small(InputStream in) {
+    Q request = marshaller.parse(in);
+    long kept =
+        (oneRequest || quick) && request instanceof MessageLite message
+            ? size.of(message.toByteArray())
+            : 0;
+    return Received.message(request, 0, kept);
   }
 
   private Received<Q> whole(byte[] bytes) {
@@ -105,7 +137,8 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
 
     Received<Q> with(Supplier<Q> reading) {
       try {
-        return Received.message(reading.get(), bytes);
+        Q request = reading.get();
+        return Received.message(request, bytes, quick && !oneRequest ? bytes : 0);
       } catch (Refusal refusal) {
         heap.release(bytes);
         return Received.refused(refusal);

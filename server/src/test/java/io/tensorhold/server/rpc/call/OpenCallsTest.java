@@ -12,7 +12,7 @@ class OpenCallsTest {
   private int opened(String client) {
     for (int count = 0; ; count++) {
       try {
-        calls.begin(client);
+        calls.begin(client, 1);
       } catch (Refusal full) {
         return count;
       }
@@ -24,7 +24,7 @@ class OpenCallsTest {
     assertThat(opened("a")).isEqualTo(768);
     assertThat(opened("b")).isBetween(100, 256);
     assertThat(opened("c")).isGreaterThanOrEqualTo(64);
-    assertThatThrownBy(() -> calls.begin("a"))
+    assertThatThrownBy(() -> calls.begin("a", 1))
         .hasMessageContaining("value=769")
         .hasMessageContaining("limit=1024");
   }
@@ -33,7 +33,7 @@ class OpenCallsTest {
   void callsThatHaveEndedCountNoMore() {
     int most = opened("a");
     for (int i = 0; i < most; i++) {
-      calls.end("a");
+      calls.end("a", 1);
     }
     assertThat(opened("a")).isEqualTo(most);
   }
