@@ -31,6 +31,7 @@ import java.io.File;
 import java.io.IOException;
 import java.io.OutputStream;
 import java.lang.foreign.MemorySegment;
+import java.net.InetAddress;
 import java.net.Socket;
 import java.net.URI;
 import java.net.http.HttpClient;
@@ -136,7 +137,7 @@ class MetricsTest {
                   assertThat(measured.getWeightBytes()).isEqualTo(4L * ELEMENTS);
                 });
       }
-      Socket half = new Socket(java.net.InetAddress.getLoopbackAddress(), port);
+      Socket half = new Socket(InetAddress.getLoopbackAddress(), port);
       half.getOutputStream().write("GET /livez HTTP/1.1\r\nHost".getBytes(StandardCharsets.UTF_8));
       showsLimitsOfIdentities(options.withTls(trusted), port);
       endsBeforeItsRequestIsWhole(half);
@@ -253,5 +254,46 @@ class MetricsTest {
         .mapToDouble(line -> Double.parseDouble(line.substring(line.indexOf(' '))))
         .findFirst()
         .orElseThrow(() -> new AssertionError("no " + name + " in " + page));
+  }
+
+  /** Kubernetes restarts a server whose probe fails. */
+  @Test
+  void oneAddressDoesNotKeepProbesOut() throws Exception {
+    int port = LocalCluster.freePort();
+    InetAddress other = InetAddress.getByName("127.0.0.2");
+    List<Socket> silent = new ArrayList<>();
+    try (LocalCluster processes = Replicas.processes()) {
+      processes.startServers(1, "--shards=1", "--metrics.listen=127.0.0.1:" + port);
+      ClientOptions options =
+          new ClientOptions(List.of(processes.servers())).withDeadline(Duration.ofSeconds(60));
+      try (TensorholdClient client = TensorholdClient.connect(options)) {
+        assertThat(client.list("", false)).isEmpty(); // it serves
+      }
+      for (int i = 0; i <= 64; i++) {
+        silent.add(new Socket(InetAddress.getLoopbackAddress(), port, other, 0));
+      }
+      assertThat(answers(silent.getLast())).as("one too many").isFalse();
+      assertThat(answers(silent.getFirst())).isTrue();
+      assertThat(page(port, "/livez", 200)).isEqualTo("ok\n");
+      assertThat(page(port, "/nothing", 404)).contains("/metrics");
+      assertThat(page(port, "/metrics?name%5B%5D=tensorhold_ready", 200))
+          .contains("tensorhold_ready ")
+          .doesNotContain("jvm_");
+    } finally {
+      for (Socket one : silent) {
+        one.close();
+      }
+    }
+  }
+
+  private static boolean answers(Socket connection) {
+    try {
+      connection
+          .getOutputStream()
+          .write("GET /livez HTTP/1.0\r\n\r\n".getBytes(StandardCharsets.UTF_8));
+      return connection.getInputStream().read() >= 0;
+    } catch (IOException reset) {
+      return false;
+    }
   }
 }
