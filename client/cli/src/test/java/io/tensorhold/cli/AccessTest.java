@@ -18,6 +18,7 @@ import io.tensorhold.client.Worker;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Grant;
+import io.tensorhold.proto.v1.JoinRequest;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.OptimizerSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
@@ -335,5 +336,23 @@ class AccessTest {
 
   private static String permissions(Path file) throws Exception {
     return PosixFilePermissions.toString(Files.getPosixFilePermissions(file));
+  }
+
+  /** Anybody can say that a member is back: that must not push changes out of the audit log. */
+  @Test
+  void callsThatNeedNoGrantDoNotFillTheAuditLog() throws Exception {
+    try (LocalServer server = new LocalServer(data.resolve("server"), "64MiB");
+        TensorholdClient open = server.connect();
+        RawCalls anybody = new RawCalls(server.address())) {
+      byte[] back =
+          JoinRequest.newBuilder().setServer(open.map().getServers(0)).build().toByteArray();
+      var _ = open.access().init(false);
+      for (int i = 0; i < 80; i++) {
+        assertThat(anybody.call("Cluster/Join", back).code()).isEqualTo(Code.OK);
+      }
+      assertThat(Files.readAllLines(data.resolve("server/audit.log")))
+          .filteredOn(line -> line.contains("Cluster/Join"))
+          .hasSizeBetween(1, 51);
+    }
   }
 }

@@ -328,7 +328,12 @@ public final class CallAccess<Q, A> {
     }
     AccessTable table = control.table();
     if (rule.audited() && table.initialized()) {
-      control.audit().done(name(table), caller.from(), method, model);
+      if (rule.needs() == Needs.NOTHING && !caller.server() && !who().operates()) {
+        // Anybody can repeat it, and it has changed nothing: limited as refusals are.
+        control.audit().refused(name(table), caller.from(), method, model, "OK");
+      } else {
+        control.audit().done(name(table), caller.from(), method, model);
+      }
     }
     return rule.shown() == null || !enforced(table)
         ? response
