@@ -63,6 +63,8 @@ public final class TensorholdServer implements AutoCloseable {
 
   private @Nullable Readiness readiness;
 
+  private @Nullable FinalCheckpoint finalCheckpoint;
+
   /**
    * Starts a server; when this returns it serves.
    *
@@ -160,6 +162,7 @@ public final class TensorholdServer implements AutoCloseable {
       }
       node.awaitLeadingAlone();
       Trainer trainer = add(new Trainer(node, bspBuffer.bytes()));
+      finalCheckpoint = new FinalCheckpoint(node, trainer);
       traffic.watchMemory("gradients", bspBuffer.bytes(), trainer::waitingBytes);
       node.beforeHandOver(trainer::checkpointAll);
       if (config.training().evictInterval() > 0) {
@@ -405,6 +408,9 @@ public final class TensorholdServer implements AutoCloseable {
         .forEach(ClusterNode::handOver);
     for (AutoCloseable part : parts.reversed()) {
       try {
+        if (part instanceof Trainer && finalCheckpoint != null) { // the API is closed by now
+          stoppedCleanly &= finalCheckpoint.run();
+        }
         if (part instanceof ClusterNode node) {
           node.flush(); // as long as the disk needs
         }
