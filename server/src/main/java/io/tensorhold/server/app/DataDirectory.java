@@ -11,8 +11,10 @@ import java.nio.channels.OverlappingFileLockException;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.LinkOption;
+import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
+import java.nio.file.attribute.BasicFileAttributes;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.nio.file.attribute.UserPrincipal;
 import java.util.List;
@@ -43,6 +45,9 @@ final class DataDirectory implements AutoCloseable {
   private final FileChannel lockFile;
   private final FileLock lock;
 
+  /** Device and inode of the locked file, which no other file gets while it is open. */
+  private final @Nullable Object lockKey;
+
   /**
    * The cluster's {@link FormatLevel}, so that releases that don't know it refuse the directory.
    */
@@ -72,10 +77,37 @@ final class DataDirectory implements AutoCloseable {
     }
   }
 
-  private DataDirectory(DataFiles files, FileChannel lockFile, FileLock lock) {
+  private DataDirectory(DataFiles files, FileChannel lockFile, FileLock lock) throws IOException {
     this.files = files;
     this.lockFile = lockFile;
     this.lock = lock;
+    this.lockKey = fileKey(files.lock());
+  }
+
+  private static @Nullable Object fileKey(Path file) throws IOException {
+    return Files.readAttributes(file, BasicFileAttributes.class).fileKey();
+  }
+
+  /**
+   * Why the server must end, if the path no longer leads to the directory that it has locked;
+   * otherwise null. Its open logs would be deleted files, and its new files would go into whatever
+   * is there now, such as a restored backup.
+   */
+  @Nullable StartFailure loss() {
+    try {
+      if (Objects.equals(lockKey, fileKey(files.lock()))) {
+        return null;
+      }
+    } catch (NoSuchFileException gone) {
+      // As with another file in its place.
+    } catch (IOException unknown) { // a failing disk, which the logs notice themselves
+      return null;
+    }
+    return new StartFailure(
+        ("the data directory %s, or its LOCK, was deleted, moved or replaced while the server ran."
+                + " It ends, and writes nothing more there; start it again with the directory that"
+                + " you want to keep")
+            .formatted(files.directory()));
   }
 
   /**

@@ -79,6 +79,11 @@ public final class ServerMain {
         server.me().getId(), server.clusterId(), server.me().getAddress());
     System.out.flush();
     StartFailure failure = end.join().orElse(null);
+    StartFailure loss = server.lossOfDirectory();
+    if (loss != null) {
+      say(loss.text());
+      Runtime.getRuntime().halt(loss.status()); // a stop, and even an exit, changes files there
+    }
     if (failure != null) {
       say(failure.text());
     }

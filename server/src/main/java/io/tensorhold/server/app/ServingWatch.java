@@ -17,9 +17,9 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Notices that this process will never serve again: Raft has ended in it, or the server was removed
- * from its cluster. A removed server hears from no leader, and nobody tells it why, so it asks the
- * others.
+ * Notices that this process will never serve again: Raft has ended in it, its data directory is
+ * gone, or the server was removed from its cluster. A removed server hears from no leader, and
+ * nobody tells it why, so it asks the others.
  */
 final class ServingWatch implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ServingWatch.class);
@@ -81,6 +81,11 @@ final class ServingWatch implements AutoCloseable {
   }
 
   private void check() {
+    StartFailure loss = data.loss();
+    if (loss != null) {
+      ended.complete(loss);
+      return;
+    }
     if (node.hasEnded()) {
       ended.complete(
           new StartFailure(

@@ -50,6 +50,7 @@ public final class TensorholdServer implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(TensorholdServer.class);
 
   private final List<AutoCloseable> parts = new ArrayList<>();
+  private final DataDirectory data;
   private final Server me;
   private final String clusterId;
   private final ServingWatch watch;
@@ -95,7 +96,7 @@ public final class TensorholdServer implements AutoCloseable {
     ApiEndpoint endpoint = endpoint(config, new InetSocketAddress(api.host(), api.port()), tls);
     List<String> joined = config.joinAddresses().stream().filter(a -> !a.equals(address)).toList();
     ClusterClient far = new ClusterClient(joined, tls);
-    DataDirectory data = DataDirectory.open(Path.of(config.dataDir()));
+    data = DataDirectory.open(Path.of(config.dataDir()));
     parts.add(data);
     boolean started = false;
     try {
@@ -383,6 +384,11 @@ public final class TensorholdServer implements AutoCloseable {
   /** Completes when this server can't serve any more, with the cause and what to do. */
   CompletableFuture<StartFailure> ended() {
     return watch.ended();
+  }
+
+  /** Why the data directory must not be written to any more; null if it is still this server's. */
+  @Nullable StartFailure lossOfDirectory() {
+    return data.loss();
   }
 
   /** The part whose {@code close()} takes longer than a limit; null if none does. */
