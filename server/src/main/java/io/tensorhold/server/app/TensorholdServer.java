@@ -50,6 +50,7 @@ public final class TensorholdServer implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(TensorholdServer.class);
 
   private final List<AutoCloseable> parts = new ArrayList<>();
+  private final DataDirectory data;
   private final Server me;
   private final String clusterId;
   private final ServingWatch watch;
@@ -62,6 +63,8 @@ public final class TensorholdServer implements AutoCloseable {
   private record Closing(String part, long since) {}
 
   private @Nullable Readiness readiness;
+
+  private @Nullable FinalCheckpoint finalCheckpoint;
 
   /**
    * Starts a server; when this returns it serves.
@@ -93,7 +96,7 @@ public final class TensorholdServer implements AutoCloseable {
     ApiEndpoint endpoint = endpoint(config, new InetSocketAddress(api.host(), api.port()), tls);
     List<String> joined = config.joinAddresses().stream().filter(a -> !a.equals(address)).toList();
     ClusterClient far = new ClusterClient(joined, tls);
-    DataDirectory data = DataDirectory.open(Path.of(config.dataDir()));
+    data = DataDirectory.open(Path.of(config.dataDir()));
     parts.add(data);
     boolean started = false;
     try {
@@ -160,6 +163,7 @@ public final class TensorholdServer implements AutoCloseable {
       }
       node.awaitLeadingAlone();
       Trainer trainer = add(new Trainer(node, bspBuffer.bytes()));
+      finalCheckpoint = new FinalCheckpoint(node, trainer);
       traffic.watchMemory("gradients", bspBuffer.bytes(), trainer::waitingBytes);
       node.beforeHandOver(trainer::checkpointAll);
       if (config.training().evictInterval() > 0) {
@@ -382,6 +386,11 @@ public final class TensorholdServer implements AutoCloseable {
     return watch.ended();
   }
 
+  /** Why the data directory must not be written to any more; null if it is still this server's. */
+  @Nullable StartFailure lossOfDirectory() {
+    return data.loss();
+  }
+
   /** The part whose {@code close()} takes longer than a limit; null if none does. */
   @Nullable String hangsIn(Duration limit) {
     Closing now = closing;
@@ -405,6 +414,9 @@ public final class TensorholdServer implements AutoCloseable {
         .forEach(ClusterNode::handOver);
     for (AutoCloseable part : parts.reversed()) {
       try {
+        if (part instanceof Trainer && finalCheckpoint != null) { // the API is closed by now
+          stoppedCleanly &= finalCheckpoint.run();
+        }
         if (part instanceof ClusterNode node) {
           node.flush(); // as long as the disk needs
         }
