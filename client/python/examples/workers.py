@@ -9,6 +9,7 @@ import multiprocessing
 import signal
 import sys
 import time
+from multiprocessing.synchronize import Barrier
 
 import numpy
 
@@ -18,12 +19,13 @@ MODEL = "two-workers"
 STEPS = 100
 
 
-def work(address: str, rank: int) -> None:
+def work(address: str, rank: int, joined: Barrier) -> None:
     """Logistic regression on points of this worker's own."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends main, and main its workers
     points = numpy.random.default_rng(rank).normal(size=(2000, 50)).astype("float32")
     right = points.sum(axis=1) > 0
     with tensorhold.connect(address) as client, client.join(MODEL, rank) as worker:
+        joined.wait()  # so both go on after the same step
         weights = client.pull(MODEL)["w"]
         first = worker.last_step + 1  # of a model that was trained before
         for step in range(first, (first // STEPS + 1) * STEPS + 1):
@@ -37,12 +39,16 @@ def work(address: str, rank: int) -> None:
 
 def main(address: str) -> None:
     with tensorhold.connect(address) as client:
-        if MODEL not in [model.name for model in client.list_models()]:
-            sgd = tensorhold.Optimizer("sgd", {"lr": 1})
-            start = {"w": numpy.zeros(50, "float32")}
-            client.create_model(MODEL, start, optimizer=sgd, consistency="bsp", workers=2)
+        sgd = tensorhold.Optimizer("sgd", {"lr": 1})
+        start = {"w": numpy.zeros(50, "float32")}
+        client.create_model(
+            MODEL, start, optimizer=sgd, consistency="bsp", workers=2, exist_ok=True
+        )
     spawn = multiprocessing.get_context("spawn")
-    workers = [spawn.Process(target=work, args=(address, rank), daemon=True) for rank in (0, 1)]
+    joined = spawn.Barrier(2)
+    workers = [
+        spawn.Process(target=work, args=(address, rank, joined), daemon=True) for rank in (0, 1)
+    ]
     for worker in workers:
         worker.start()
     while None in (ended := [worker.exitcode for worker in workers]) and not any(ended):
