@@ -117,8 +117,8 @@ def test_a_model_that_exists_names_the_next_step(client, name):
 
 
 def test_a_script_that_creates_a_model_can_be_run_twice(client, name):
-    def create(shape=(2, 3), dim=4, **options):
-        parameters = {"w": np.zeros(shape, "f4"), "rows": tensorhold.TableSpec(dim, texts=True)}
+    def create(shape=(2, 3), dtype="f4", dim=4, **options):
+        parameters = {"w": np.zeros(shape, dtype), "rows": tensorhold.TableSpec(dim, texts=True)}
         return client.create_model(name, parameters, **{"optimizer": "sgd", **options})
 
     with ThreadPoolExecutor(3) as pool:
@@ -128,17 +128,24 @@ def test_a_script_that_creates_a_model_can_be_run_twice(client, name):
         create()
     assert ids == {create(exist_ok=True).id}
     assert client.pull(name)["w"].all()
-    for other in ({"shape": (3, 2)}, {"dim": 5}, {"optimizer": "adam"}, {"workers": 2}):
+    others = {"shape": (3, 2), "dtype": "f2", "dim": 5, "optimizer": "adam", "workers": 2}
+    for option, value in {**others, "durability": "checkpointed"}.items():
         with pytest.raises(tensorhold.ExistsError, match=r"another one: .*existing="):
-            create(exist_ok=True, **other)
+            create(exist_ok=True, **{option: value})
     with pytest.warns(UserWarning, match="exists with lr=0.001, and keeps it: value=2"):
         create(exist_ok=True, optimizer=tensorhold.Optimizer("sgd", {"lr": 2}))
 
 
-@pytest.mark.parametrize("servers", [7070, ("127.0.0.1", 7070)])
-def test_an_address_is_a_text(servers):
-    with pytest.raises(tensorhold.InvalidError, match='allowed="HOST:PORT"'):
+@pytest.mark.parametrize("servers", [7070, ("127.0.0.1", 7070), "http://127.0.0.1:7070"])
+def test_an_address_is_a_host_and_a_port(servers):
+    with pytest.raises(tensorhold.InvalidError, match=r"allowed=.?HOST:PORT"):
         tensorhold.connect(servers)
+
+
+def test_a_push_names_its_tensors(client, name):
+    model = client.create_model(name, {"w": (2,)})
+    with pytest.raises(tensorhold.InvalidError, match=r'value=ndarray allowed=.*\{"w": '):
+        client.push(model, np.ones(2, "f4"))
 
 
 def test_a_server_that_is_gone_is_named():

@@ -101,7 +101,7 @@ class Cluster:
     ) -> None:
         for server in servers:
             host, _, port = server.rpartition(":")
-            if not host or not port.isdigit() or not 0 < int(port) < 65536:
+            if not host or "://" in host or not port.isdigit() or not 0 < int(port) < 65536:
                 raise error("REQUEST_INVALID", f'server: value="{server}" allowed=HOST:PORT')
         if not servers:
             raise error("REQUEST_INVALID", "servers: at least one HOST:PORT")

@@ -17,9 +17,12 @@ def _traits(spec: types_pb2.ModelSpec) -> dict[str, Any]:
         if one.HasField("table"):
             traits[one.name] = f"rows of {one.table.dim}"
         elif not one.attachment:
-            traits[one.name] = tuple(one.dims)
+            traits[one.name] = f"{types_pb2.DType.Name(one.dtype).lower()}{list(one.dims)}"
     return traits | {
-        "its consistency": types_pb2.Consistency.Name(spec.consistency).lower(),
+        "its consistency": types_pb2.Consistency.Name(spec.consistency or types_pb2.ASP).lower(),
+        "its durability": types_pb2.Durability.Name(spec.durability or types_pb2.LOGGED).lower(),
+        "its staleness": spec.staleness,
+        "its quorum": spec.quorum.size,
         "its workers": spec.workers,
         "its optimizer": spec.optimizer.kind,
     }
@@ -56,7 +59,7 @@ def warn_of_hyper(name: str, of: str, asked: Mapping[str, float], has: Mapping[s
 
 
 def require_same(wanted: types_pb2.ModelSpec, existing: types_pb2.ModelSpec) -> None:
-    """Compares names, shapes, consistency, workers and optimizer.
+    """Compares parameters, and how the model is trained and kept.
 
     Raises:
         ExistsError: MODEL_EXISTS, it is another one.

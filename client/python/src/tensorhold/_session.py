@@ -105,6 +105,12 @@ class SessionCore:
         codec: Codec | None,
     ) -> list[BlockPart]:
         """Splits tensors, or slices of them, into blocks; checks all before any is sent."""
+        if not hasattr(values, "items"):
+            example = f'{{"{next(iter(model), "name")}": array}}'
+            raise error(
+                "REQUEST_INVALID",
+                f"values: value={type(values).__name__} allowed=arrays by name, as {example}",
+            )
         parts: list[BlockPart] = []
         for name, array in values.items():
             parameter = model[name]

@@ -172,8 +172,8 @@ class Client(Closing):
                 Any number of processes may call it at once.
 
         Raises:
-            ExistsError: MODEL_EXISTS; with `exist_ok`, it has other names or shapes of parameters,
-                another consistency, number of workers or kind of optimizer.
+            ExistsError: MODEL_EXISTS; with `exist_ok`, it has other names, dtypes or shapes, or
+                another consistency, durability, number of workers or kind of optimizer.
         """
         return self._loop.run(
             self.core.create_model(
