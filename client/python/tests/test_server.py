@@ -105,10 +105,11 @@ def test_a_server_ends_when_its_process_is_killed_and_leaves_its_data(tmp_path) 
     while not ended(address):
         assert time.monotonic() < limit
     with (
-        tensorhold.start_server(tmp_path / "data", SMALL) as server,
+        tensorhold.start_server(tmp_path / "data", SMALL | {"shards": 3}) as server,
         tensorhold.connect(server.address) as client,
     ):
         np.testing.assert_array_equal(client.pull("kept")["w"], 1)
+    assert "shards=3 has no effect: this cluster has 1" in server.log.read_text()
 
 
 def test_a_program_that_closes_nothing_ends_its_server_last(tmp_path) -> None:

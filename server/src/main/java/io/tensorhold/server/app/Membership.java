@@ -71,6 +71,14 @@ final class Membership {
       return firstIdentity();
     }
     boolean joins = !far.addresses().isEmpty();
+    if (!joins
+        && config.shards() != known.shardCount()
+        && config.shards() != ServerConfig.DEFAULTS.shards()) {
+      log.warn(
+          "shards={} has no effect: this cluster has {} for its life. For another number, restore a backup into a new one",
+          config.shards(),
+          known.shardCount());
+    }
     if (known.joining() != null) {
       return joins ? joined(known) : known;
     }
