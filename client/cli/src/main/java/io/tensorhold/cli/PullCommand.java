@@ -107,6 +107,7 @@ final class PullCommand implements Callable<Integer> {
 
   private void update(TensorholdClient client, ModelAt named, String from, Path file)
       throws IOException {
+    NextVersion.requireWhole(client, named);
     try (Progress progress = new Progress("pull " + name, ModelExporter.bytes(named.model()))) {
       ModelTables tables = ModelTables.of(file, named.model());
       UpdatedFile done =

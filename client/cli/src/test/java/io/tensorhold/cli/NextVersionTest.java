@@ -231,6 +231,25 @@ class NextVersionTest {
         .containsExactly(1, 2);
   }
 
+  @Test
+  void partOfALoadIsNotRestoredOrPulledAsWhole() throws IOException {
+    done("load", file(1, 1), "--name=torn", "--seal=v1");
+    String copy = folder.resolve("copy.safetensors").toString();
+    String archive = folder.resolve("archive").toString();
+    done("export", "torn", copy);
+    done("tag", "torn@v1", "unfinished-load"); // as a killed load leaves it
+    done("checkpoint", "torn", archive, "--name=torn");
+    done("restore", archive, "--as=torn again");
+    assertThat(run("export", "torn again", copy).err()).contains("has not finished");
+    assertThat(run("seal", "torn again", "v2").err()).contains("has not finished");
+    assertThat(run("pull", "torn", "--since=v1", "--out", copy).err()).contains("has not finished");
+
+    done("load", file(2, 2), "--name=torn again", "--seal=v2");
+    done("checkpoint", "torn again", archive, "--name=whole");
+    done("restore", archive, "--name=whole", "--as=torn no more");
+    done("export", "torn no more", copy);
+  }
+
   /** The values of a name that is tied otherwise would be those of the wrong tensor. */
   @Test
   void otherTiesAreRefused() throws IOException {

@@ -38,6 +38,9 @@ final class ArchiveRestore {
         ModelVersions versions = client.versions(model);
         versions.tag(versions.seal(from.getMain().getVersion()).getName(), MainVersion.TAG);
         fill(model, manifest, MainVersion.since(from));
+        if (from.getMain().getUnfinishedLoad()) {
+          versions.tag(MainVersion.TAG, MainVersion.UNFINISHED_LOAD);
+        }
       }
       return client.publish(model);
     } catch (Throwable e) {

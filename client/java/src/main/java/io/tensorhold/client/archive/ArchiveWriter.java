@@ -79,7 +79,8 @@ final class ArchiveWriter {
       List<Long> steps,
       Map<Long, Map<Integer, Block>> blocks,
       List<RowLayer> rows,
-      @Nullable Main main) {}
+      @Nullable Main main,
+      boolean unfinishedLoad) {}
 
   /** The version that readers of the tag main get, with the tensors that it has otherwise. */
   private record Main(String version, Map<Long, Map<Integer, Block>> blocks) {}
@@ -120,7 +121,8 @@ final class ArchiveWriter {
   Manifest write(List<String> models) throws IOException {
     List<Written> written = new ArrayList<>();
     for (SavedState state : SavedState.of(client, models)) {
-      written.add(state.version() == null ? sealed(state) : write(state, state.version(), null));
+      written.add(
+          state.version() == null ? sealed(state) : write(state, state.version(), null, false));
     }
     return manifest(written);
   }
@@ -130,9 +132,11 @@ final class ArchiveWriter {
     ModelHandle model = state.model();
     ModelVersions versions = client.versions(model);
     String name = BackupVersion.name();
+    boolean loading = hasUnfinishedLoad(versions);
     versions.seal(name);
     try {
-      return write(state, name, main(model, versions.reader(name)));
+      loading |= hasUnfinishedLoad(versions); // a load may begin or end during the seal
+      return write(state, name, main(model, versions.reader(name)), loading);
     } finally {
       try {
         versions.delete(name);
@@ -141,6 +145,10 @@ final class ArchiveWriter {
             "version {} of model {} is left behind: {}", name, model.name(), e.getMessage());
       }
     }
+  }
+
+  private static boolean hasUnfinishedLoad(ModelVersions versions) {
+    return versions.tags().containsKey(MainVersion.UNFINISHED_LOAD);
   }
 
   /**
@@ -192,7 +200,9 @@ final class ArchiveWriter {
     return checksums;
   }
 
-  private Written write(SavedState state, String version, @Nullable Main main) throws IOException {
+  private Written write(
+      SavedState state, String version, @Nullable Main main, boolean unfinishedLoad)
+      throws IOException {
     ModelHandle model = state.model();
     ModelVersions versions = client.versions(model);
     Version sealed = versions.get(version);
@@ -200,7 +210,13 @@ final class ArchiveWriter {
     Map<Long, Map<Integer, Block>> placed =
         write(model, reader, model.model().getSpec().getParametersList());
     return new Written(
-        model, state.name(), versions.madeSteps(sealed), placed, rows(model, reader), main);
+        model,
+        state.name(),
+        versions.madeSteps(sealed),
+        placed,
+        rows(model, reader),
+        main,
+        unfinishedLoad);
   }
 
   private Map<Long, Map<Integer, Block>> write(
@@ -346,6 +362,7 @@ final class ArchiveWriter {
         model
             .getMainBuilder()
             .setVersion(written.main.version)
+            .setUnfinishedLoad(written.unfinishedLoad)
             .addAllTensors(tensors(written.model, written.main.blocks, positions));
       }
     }
