@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import io.tensorhold.client.BlockPayload;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Reader;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.Checkpoint;
@@ -13,9 +14,11 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.AliasSpec;
+import io.tensorhold.proto.v1.BlockRange;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.wire.Crc32c;
 import java.io.IOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
@@ -25,8 +28,10 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.ArrayBlockingQueue;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.LongConsumer;
 import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
@@ -45,6 +50,9 @@ public final class ModelLoader {
   private final TensorholdClient client;
   private final BlockingQueue<MemorySegment> buffers = new ArrayBlockingQueue<>(BUFFERS);
   private final LongConsumer progress;
+
+  /** The CRC-32C of each block that was pushed, by parameter id; null unless they are recorded. */
+  private @Nullable Map<Long, int[]> checksums;
 
   /** A loader that tells its progress in bytes of the checkpoint. */
   public ModelLoader(TensorholdClient client, LongConsumer progress) {
@@ -190,6 +198,33 @@ public final class ModelLoader {
     }
   }
 
+  /** The same into a model that others can push to, for {@link #overwritten}. */
+  void loadRecorded(Checkpoint checkpoint, ModelHandle model, Session session) throws IOException {
+    checksums = new HashMap<>();
+    load(checkpoint, model, session);
+  }
+
+  /** A parameter that a reader does not get as {@link #loadRecorded} pushed it. */
+  Optional<Parameter> overwritten(Reader reader, ModelHandle model) {
+    Map<Long, int[]> pushed = java.util.Objects.requireNonNull(checksums);
+    List<BlockRange> ranges =
+        pushed.keySet().stream()
+            .map(model::parameter)
+            .map(one -> TensorholdClient.range(one, 0, one.blocks()))
+            .toList();
+    AtomicLong other = new AtomicLong();
+    reader.pullChecksums(
+        model,
+        ranges,
+        null,
+        (header, _) -> {
+          if (pushed.get(header.getParameterId())[header.getBlock()] != header.getCrc32C()) {
+            other.set(header.getParameterId());
+          }
+        });
+    return other.get() == 0 ? Optional.empty() : Optional.of(model.parameter(other.get()));
+  }
+
   /** Reads the whole checkpoint, and refuses it if the model would refuse one of its values. */
   static void requireFinite(Checkpoint checkpoint, ModelHandle model) throws IOException {
     if (model.model().getSpec().getAllowNonfinite()) {
@@ -262,6 +297,10 @@ public final class ModelLoader {
       }
       MemorySegment target = memory.asSlice(used, bytes);
       read += reader.read(tensor, parameter, block, target);
+      if (checksums != null) {
+        checksums.computeIfAbsent(parameter.id(), id -> new int[parameter.blocks()])[block] =
+            Crc32c.of(target);
+      }
       blocks.add(new BlockPayload(parameter, block, codec, target));
       used += (bytes + 7) & ~7L;
     }

@@ -1,5 +1,6 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.BlockChange;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Parameter;
@@ -25,6 +26,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.function.LongConsumer;
@@ -71,11 +73,12 @@ final class NextVersion {
       ModelLoader.requireFinite(checkpoint, model);
       keepPresentState();
       versions.tag(MAIN, UNFINISHED);
-      new ModelLoader(client, progress).load(checkpoint, model, writer.session());
+      ModelLoader loader = new ModelLoader(client, progress);
+      loader.loadRecorded(checkpoint, model, writer.session());
       if (model.model().getSpec().getDurability() == Durability.CHECKPOINTED) {
         client.checkpoint(model); // fails if a leader has lost some of it
       }
-      seal(client, writer);
+      seal(client, writer, loader);
     } catch (TensorholdException e) {
       if (e.reason().equals("RANK_TAKEN")) {
         throw new CliFailure("the version can't be loaded now: " + e.getMessage());
@@ -107,9 +110,9 @@ final class NextVersion {
           "%s is a tag of model %s: choose another name, and move the tag with tensorhold tag"
               .formatted(name, model.name()));
     }
-    if (all.size() >= Limits.VERSIONS) {
+    if (all.size() + 3 > Limits.VERSIONS) { // the former state, the checked one, and this
       throw new CliFailure(
-          "model %s has %d versions, limit=%d: delete some"
+          "model %s has %d versions, and a load needs 3 more, limit=%d: delete some"
               .formatted(model.name(), all.size(), Limits.VERSIONS));
     }
   }
@@ -155,19 +158,40 @@ final class NextVersion {
 
   /**
    * Names the present state, and shows it to readers. A writer that was paused beyond its lease may
-   * have been followed by another, whose weights must not get this name.
+   * have been followed by another, and a push needs no worker: neither's weights may get this name.
+   * So the state is compared with the checkpoint under a name that nobody follows.
    */
-  private void seal(TensorholdClient client, Worker writer) {
-    if (!holds(client, writer)) {
-      throw overtaken();
+  private void seal(TensorholdClient client, Worker writer, ModelLoader loader) {
+    String checked = versions.seal(BackupVersion.name()).getName();
+    try {
+      Optional<Parameter> other = loader.overwritten(versions.reader(checked), model);
+      if (!holds(client, writer)) {
+        throw overtaken();
+      }
+      if (other.isPresent()) {
+        throw pushedTo(other.get());
+      }
+      versions.deleteTag(UNFINISHED);
+      versions.seal(name);
+      if (!holds(client, writer)) {
+        versions.delete(name);
+        throw overtaken();
+      }
+      List<BlockChange> since = versions.diff(checked, name);
+      if (!since.isEmpty()) {
+        versions.delete(name);
+        throw pushedTo(since.getFirst().parameter());
+      }
+      versions.tag(name, MAIN);
+    } finally {
+      versions.delete(checked);
     }
-    versions.deleteTag(UNFINISHED);
-    Version sealed = versions.seal(name);
-    if (!holds(client, writer)) {
-      versions.delete(name);
-      throw overtaken();
-    }
-    versions.tag(sealed.getName(), MAIN);
+  }
+
+  private CliFailure pushedTo(Parameter parameter) {
+    return new CliFailure(
+        "somebody has pushed to %s of model %s during the load, so no version was sealed: load %s again"
+            .formatted(parameter.name(), model.name(), name));
   }
 
   private boolean holds(TensorholdClient client, Worker writer) {

@@ -250,6 +250,25 @@ class NextVersionTest {
     done("export", "torn no more", copy);
   }
 
+  /** Pushes need no worker, so a load can't keep them out. */
+  @Test
+  void pushDuringALoadDoesNotGetIntoItsVersion() throws IOException {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("pushed to meanwhile");
+    spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(2);
+    ModelHandle model = client.create(spec.build());
+    ModelVersions versions = client.versions(model);
+    try (Session session = client.openSession("nightly job")) {
+      MemorySegment other = MemorySegment.ofArray(new float[] {7, 8});
+      LongConsumer push =
+          bytes -> session.push(model.parameter("w"), Operation.ASSIGN, Codec.F32, other).join();
+      assertThatThrownBy(() -> load(model, push)).hasMessageContaining("pushed to w");
+    }
+    assertThat(versions.list()).extracting(Version::getName).containsExactly("before-v1");
+    assertThat(versions.tags()).containsKey("unfinished-load");
+    load(model, bytes -> {});
+    assertThat(versions.reader("main").pullFloats(model.parameter("w"))).containsExactly(1, 2);
+  }
+
   /** The values of a name that is tied otherwise would be those of the wrong tensor. */
   @Test
   void otherTiesAreRefused() throws IOException {
