@@ -289,6 +289,12 @@ final class LoadCommand implements Callable<Integer> {
           report(existing, bytes, -1, progress.seconds());
           return;
         }
+        String meant = ModelAt.lookalike(client, name);
+        if (meant != null) {
+          Output.error(
+              "%s will be a model of its own: the next version of %s is loaded with --name %2$s --seal %3$s"
+                  .formatted(name, meant, name.substring(meant.length() + 1)));
+        }
         // Nothing holds the specification afterwards: of many tensors it is large.
         ModelAt from = base == null ? null : ModelAt.version(client, base);
         ModelHandle loading = create(client, from, spec(checkpoint, tables, turned, from));

@@ -19,9 +19,36 @@ record ModelAt(ModelHandle model, @Nullable String version) {
   static ModelAt of(TensorholdClient client, String text) {
     int at = text.lastIndexOf('@');
     if (at <= 0 || client.list(text, false).stream().anyMatch(m -> m.getName().equals(text))) {
+      sayHidden(client, text);
       return new ModelAt(client.model(text), null);
     }
     return at(client, client.model(text.substring(0, at)), text.substring(at + 1));
+  }
+
+  /** The model that a name with @ looks like a version of; null if there is none. */
+  static @Nullable String lookalike(TensorholdClient client, String name) {
+    String model = name.substring(0, Math.max(0, name.lastIndexOf('@')));
+    boolean exists =
+        !model.isEmpty()
+            && client.list(model, false).stream().anyMatch(m -> m.getName().equals(model));
+    return exists ? model : null;
+  }
+
+  /** Warns if the name of a model is also that of another one's version or tag. */
+  static void sayHidden(TensorholdClient client, String name) {
+    String other = lookalike(client, name);
+    if (other == null) {
+      return;
+    }
+    String version = name.substring(other.length() + 1);
+    try {
+      var _ = client.versions(client.model(other)).get(version);
+    } catch (TensorholdException none) { // or not for this user to see
+      return;
+    }
+    Output.error(
+        "%s is a model of its own, which hides the version %s of %s: rename it with tensorhold mv"
+            .formatted(name, version, other));
   }
 
   /** A model with the parameters that a version or tag has, if there is such by now. */

@@ -23,6 +23,7 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
         client.list(text.split("[/@]", 2)[0], false).stream()
             .map(ListModelsResponse.Entry::getName);
     ModelHandle model = client.model(beginning(text, models, "/@"));
+    ModelAt.sayHidden(client, model.name());
     String rest = text.substring(model.name().length());
     String version = null;
     if (rest.startsWith("@")) {

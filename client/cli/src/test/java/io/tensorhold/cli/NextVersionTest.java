@@ -269,6 +269,19 @@ class NextVersionTest {
     assertThat(versions.reader("main").pullFloats(model.parameter("w"))).containsExactly(1, 2);
   }
 
+  @Test
+  void modelThatHidesAVersionIsNotTakenSilently() throws IOException {
+    done("load", file(1), "--name=hidden", "--seal=v1");
+    assertThat(done("load", file(2), "--name=hidden@v2").err()).contains("--seal v2");
+    String copy = folder.resolve("copy.safetensors").toString();
+    assertThat(done("export", "hidden@v2", copy).err()).doesNotContain("hides");
+    done("load", file(3), "--name=hidden", "--seal=v2");
+    assertThat(done("export", "hidden@v2", copy).err()).contains("hides");
+    done("mv", "hidden@v2", "hidden@main");
+    assertThat(done("stat", "hidden@main/t0").err()).contains("hides");
+    assertThat(done("rm", "hidden@main", "--dry-run").err()).contains("hides");
+  }
+
   /** The values of a name that is tied otherwise would be those of the wrong tensor. */
   @Test
   void otherTiesAreRefused() throws IOException {
