@@ -30,6 +30,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.function.LongConsumer;
+import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -47,6 +48,10 @@ final class NextVersion {
 
   private static final String UNFINISHED =
       io.tensorhold.server.catalog.ModelVersions.UNFINISHED_LOAD;
+
+  /** What the Trainer of transformers saves beside weights, with another length each time. */
+  private static final Pattern TRAINING_LOG =
+      Pattern.compile("(?:trainer_state|(?:all|train|eval|test|predict)_results)\\.json");
 
   private final ModelHandle model;
   private final ModelVersions versions;
@@ -231,8 +236,11 @@ final class NextVersion {
     List<String> kept = new ArrayList<>();
     for (Parameter file : model.attachments().values()) {
       TensorEntry now = read.get(file.name());
-      if (FolderLayout.isOptional(file.name())
-          && (now == null || !now.shape().equals(file.shape()))) {
+      boolean optional =
+          checkpoint.attachments().isEmpty()
+              || FolderLayout.isOptional(file.name())
+              || TRAINING_LOG.matcher(file.name()).matches();
+      if (optional && (now == null || !now.shape().equals(file.shape()))) {
         read.remove(file.name());
         kept.add(file.name());
       }

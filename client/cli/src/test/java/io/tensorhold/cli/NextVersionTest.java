@@ -282,6 +282,24 @@ class NextVersionTest {
     assertThat(done("rm", "hidden@main", "--dry-run").err()).contains("hides");
   }
 
+  @Test
+  void checkpointsOfATrainerAndBareWeightsAreNextVersions() throws IOException {
+    Path saved = Files.createDirectory(folder.resolve("saved"));
+    Files.writeString(saved.resolve("config.json"), "{}");
+    for (int step : new int[] {500, 1000}) {
+      Files.write(saved.resolve("model.safetensors"), Files.readAllBytes(Path.of(file(step))));
+      Files.writeString(saved.resolve("trainer_state.json"), "{\"global_step\": " + step + "}");
+      RanCommand ran = done("load", saved.toString(), "--name=trainer's", "--seal=s" + step);
+      assertThat(ran.err().contains("has them: trainer_state.json")).isEqualTo(step == 1000);
+    }
+    assertThat(done("load", file(7), "--name=trainer's", "--seal=bare").err())
+        .contains("config.json");
+    ModelHandle model = client.model("trainer's");
+    ModelVersions versions = client.versions(model);
+    assertThat(versions.reader("s1000").pullFloats(model.parameter("t0"))).containsOnly(1000);
+    assertThat(versions.reader("main").pullFloats(model.parameter("t0"))).containsOnly(7);
+  }
+
   /** The values of a name that is tied otherwise would be those of the wrong tensor. */
   @Test
   void otherTiesAreRefused() throws IOException {
