@@ -76,7 +76,15 @@ final class RestoreCommand implements Callable<Integer> {
           Progress progress = new Progress("restore", bytes)) {
         for (String model : wanted) {
           String target = as == null ? model : as;
-          archive.restore(client, checkpoint, model, target, lanes.number(), progress::add);
+          try {
+            archive.restore(client, checkpoint, model, target, lanes.number(), progress::add);
+          } catch (java.io.IOException | RuntimeException e) {
+            List<String> done = wanted.subList(0, wanted.indexOf(model));
+            if (!done.isEmpty()) {
+              Output.error("before the error, these were restored: " + String.join(", ", done));
+            }
+            throw e;
+          }
         }
         Map<String, Object> document =
             new HashMap<>(Map.of("name", checkpoint, "models", wanted, "bytes", bytes));

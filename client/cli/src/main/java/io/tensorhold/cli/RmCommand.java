@@ -6,6 +6,7 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.Version;
+import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -59,6 +60,7 @@ final class RmCommand implements Callable<Integer> {
     Map<String, List<String>> versions = new LinkedHashMap<>();
     Map<String, List<String>> forks = new LinkedHashMap<>();
     long copied = 0;
+    List<String> deleted = new ArrayList<>();
     try (TensorholdClient client = globals.connect()) {
       for (String name : names) {
         ModelAt named = loading ? null : ModelAt.of(client, name);
@@ -75,7 +77,13 @@ final class RmCommand implements Callable<Integer> {
         } else {
           client.delete(name, loading, flatten);
         }
+        deleted.add(name);
       }
+    } catch (RuntimeException e) {
+      if (!deleted.isEmpty()) {
+        Output.error("before the error, these were deleted: " + String.join(", ", deleted));
+      }
+      throw e;
     }
     String space = copied == 0 ? "" : " (up to %s more)".formatted(Output.bytes(copied));
     globals

@@ -300,6 +300,17 @@ class NextVersionTest {
     assertThat(versions.reader("main").pullFloats(model.parameter("t0"))).containsOnly(7);
   }
 
+  @Test
+  void commandsForSeveralModelsSayWhatTheyDidBeforeTheyFailed() throws IOException {
+    String archive = folder.resolve("archive").toString();
+    done("load", file(1), "--name=first of two");
+    done("load", file(2), "--name=second of two");
+    done("checkpoint", "first of two", "second of two", archive);
+    assertThat(run("rm", "first of two", "misspelt").err()).contains("deleted: first of two");
+    assertThat(run("restore", archive, "first of two", "second of two").err())
+        .contains("restored: first of two", "MODEL_EXISTS");
+  }
+
   /** The values of a name that is tied otherwise would be those of the wrong tensor. */
   @Test
   void otherTiesAreRefused() throws IOException {
