@@ -31,19 +31,20 @@ public record BlockChange(Parameter parameter, int block, long bytes, float larg
   static List<BlockChange> between(
       ClusterConnection cluster, ModelHandle model, Version from, Version to) {
     model.requireEditionOf(from);
+    Map<Long, List<BlockHeader>> differing = new HashMap<>();
+    BlockPull.run(
+        cluster,
+        model,
+        model.tensors().stream().map(Parameter::allBlocks).toList(),
+        PullRequest.newBuilder().setSince(from.getId()).setVersion(to.getId()),
+        (header, payload) -> {
+          if (!header.getUnchanged()) {
+            differing.computeIfAbsent(header.getParameterId(), id -> new ArrayList<>()).add(header);
+          }
+        });
     List<BlockChange> changes = new ArrayList<>();
     for (Parameter parameter : model.tensors()) {
-      List<BlockHeader> changed = new ArrayList<>();
-      BlockPull.run(
-          cluster,
-          model,
-          List.of(parameter.allBlocks()),
-          PullRequest.newBuilder().setSince(from.getId()).setVersion(to.getId()),
-          (header, payload) -> {
-            if (!header.getUnchanged()) {
-              changed.add(header);
-            }
-          });
+      List<BlockHeader> changed = differing.getOrDefault(parameter.id(), new ArrayList<>());
       changed.sort(java.util.Comparator.comparingInt(BlockHeader::getBlock));
       for (int i = 0; i < changed.size(); i += AT_ONCE) {
         List<BlockHeader> some = changed.subList(i, Math.min(changed.size(), i + AT_ONCE));
