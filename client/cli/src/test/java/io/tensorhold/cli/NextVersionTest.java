@@ -231,6 +231,86 @@ class NextVersionTest {
         .containsExactly(1, 2);
   }
 
+  @Test
+  void partOfALoadIsNotRestoredOrPulledAsWhole() throws IOException {
+    done("load", file(1, 1), "--name=torn", "--seal=v1");
+    String copy = folder.resolve("copy.safetensors").toString();
+    String archive = folder.resolve("archive").toString();
+    done("export", "torn", copy);
+    done("tag", "torn@v1", "unfinished-load"); // as a killed load leaves it
+    done("checkpoint", "torn", archive, "--name=torn");
+    done("restore", archive, "--as=torn again");
+    assertThat(run("export", "torn again", copy).err()).contains("has not finished");
+    assertThat(run("seal", "torn again", "v2").err()).contains("has not finished");
+    assertThat(run("pull", "torn", "--since=v1", "--out", copy).err()).contains("has not finished");
+
+    done("load", file(2, 2), "--name=torn again", "--seal=v2");
+    done("checkpoint", "torn again", archive, "--name=whole");
+    done("restore", archive, "--name=whole", "--as=torn no more");
+    done("export", "torn no more", copy);
+  }
+
+  /** Pushes need no worker, so a load can't keep them out. */
+  @Test
+  void pushDuringALoadDoesNotGetIntoItsVersion() throws IOException {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("pushed to meanwhile");
+    spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(2);
+    ModelHandle model = client.create(spec.build());
+    ModelVersions versions = client.versions(model);
+    try (Session session = client.openSession("nightly job")) {
+      MemorySegment other = MemorySegment.ofArray(new float[] {7, 8});
+      LongConsumer push =
+          bytes -> session.push(model.parameter("w"), Operation.ASSIGN, Codec.F32, other).join();
+      assertThatThrownBy(() -> load(model, push)).hasMessageContaining("pushed to w");
+    }
+    assertThat(versions.list()).extracting(Version::getName).containsExactly("before-v1");
+    assertThat(versions.tags()).containsKey("unfinished-load");
+    load(model, bytes -> {});
+    assertThat(versions.reader("main").pullFloats(model.parameter("w"))).containsExactly(1, 2);
+  }
+
+  @Test
+  void modelThatHidesAVersionIsNotTakenSilently() throws IOException {
+    done("load", file(1), "--name=hidden", "--seal=v1");
+    assertThat(done("load", file(2), "--name=hidden@v2").err()).contains("--seal v2");
+    String copy = folder.resolve("copy.safetensors").toString();
+    assertThat(done("export", "hidden@v2", copy).err()).doesNotContain("hides");
+    done("load", file(3), "--name=hidden", "--seal=v2");
+    assertThat(done("export", "hidden@v2", copy).err()).contains("hides");
+    done("mv", "hidden@v2", "hidden@main");
+    assertThat(done("stat", "hidden@main/t0").err()).contains("hides");
+    assertThat(done("rm", "hidden@main", "--dry-run").err()).contains("hides");
+  }
+
+  @Test
+  void checkpointsOfATrainerAndBareWeightsAreNextVersions() throws IOException {
+    Path saved = Files.createDirectory(folder.resolve("saved"));
+    Files.writeString(saved.resolve("config.json"), "{}");
+    for (int step : new int[] {500, 1000}) {
+      Files.write(saved.resolve("model.safetensors"), Files.readAllBytes(Path.of(file(step))));
+      Files.writeString(saved.resolve("trainer_state.json"), "{\"global_step\": " + step + "}");
+      RanCommand ran = done("load", saved.toString(), "--name=trainer's", "--seal=s" + step);
+      assertThat(ran.err().contains("has them: trainer_state.json")).isEqualTo(step == 1000);
+    }
+    assertThat(done("load", file(7), "--name=trainer's", "--seal=bare").err())
+        .contains("config.json");
+    ModelHandle model = client.model("trainer's");
+    ModelVersions versions = client.versions(model);
+    assertThat(versions.reader("s1000").pullFloats(model.parameter("t0"))).containsOnly(1000);
+    assertThat(versions.reader("main").pullFloats(model.parameter("t0"))).containsOnly(7);
+  }
+
+  @Test
+  void commandsForSeveralModelsSayWhatTheyDidBeforeTheyFailed() throws IOException {
+    String archive = folder.resolve("archive").toString();
+    done("load", file(1), "--name=first of two");
+    done("load", file(2), "--name=second of two");
+    done("checkpoint", "first of two", "second of two", archive);
+    assertThat(run("rm", "first of two", "misspelt").err()).contains("deleted: first of two");
+    assertThat(run("restore", archive, "first of two", "second of two").err())
+        .contains("restored: first of two", "MODEL_EXISTS");
+  }
+
   /** The values of a name that is tied otherwise would be those of the wrong tensor. */
   @Test
   void otherTiesAreRefused() throws IOException {
