@@ -73,6 +73,13 @@ record ModelAt(ModelHandle model, @Nullable String version) {
     return named;
   }
 
+  /** The same by the name of the version that a tag points to now. */
+  ModelAt fixed(TensorholdClient client) {
+    return version == null
+        ? this
+        : at(client, model, client.versions(model).get(version).getName());
+  }
+
   String requireVersion() {
     return java.util.Objects.requireNonNull(version);
   }

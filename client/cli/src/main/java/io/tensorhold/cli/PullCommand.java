@@ -105,9 +105,10 @@ final class PullCommand implements Callable<Integer> {
     return 0;
   }
 
-  private void update(TensorholdClient client, ModelAt named, String from, Path file)
+  private void update(TensorholdClient client, ModelAt given, String from, Path file)
       throws IOException {
-    NextVersion.requireWhole(client, named);
+    NextVersion.requireWhole(client, given);
+    ModelAt named = given.fixed(client); // tensors and tables of one version, if a tag is moved
     try (Progress progress = new Progress("pull " + name, ModelExporter.bytes(named.model()))) {
       ModelTables tables = ModelTables.of(file, named.model());
       UpdatedFile done =

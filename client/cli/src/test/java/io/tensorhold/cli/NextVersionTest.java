@@ -445,6 +445,17 @@ class NextVersionTest {
       assertThat(run("load", file(3), "--name=nightly", "--seal=3", other).err())
           .contains("is not as " + other.substring(0, other.indexOf('=')));
     }
+    assertThat(
+            run(
+                    "load",
+                    file(3),
+                    "--name=nightly",
+                    "--seal=3",
+                    "--optimizer=adam",
+                    "--hyper=lr=0.1",
+                    "--quorum=2")
+                .err())
+        .contains("is not as --quorum");
     assertThat(client.versions(client.model("nightly")).list()).hasSize(2);
   }
 
