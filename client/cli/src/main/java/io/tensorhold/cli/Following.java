@@ -123,15 +123,16 @@ final class Following implements Closeable {
 
   /** Brings the copy to the next version as soon as there is one; null if the time runs out. */
   private @Nullable Version update(Duration patience) throws IOException {
-    Version next = replaced();
-    if (next == null && !copy.whole()) { // the version that it was fetching may be gone
+    Version next = null;
+    if (replaced() || !copy.whole()) { // the version that it was fetching may be gone
       next = present(versions, named.version());
     }
     if (next == null) {
       List<Version> sealed = next(versions, named.version(), last, patience);
       next = sealed.isEmpty() ? null : sealed.getLast();
-      Version other = next == null ? null : replaced(); // it may be set aside by now
-      next = other == null ? next : other;
+      if (next != null && replaced()) { // its model was set aside meanwhile
+        next = present(versions, named.version());
+      }
     }
     if (next != null) {
       if (next.getModelId() != named.model().id()) { // an upload
@@ -158,26 +159,35 @@ final class Following implements Closeable {
 
   /**
    * Goes on with the model that has taken the name, such as a fork to go back with the training,
-   * once it has a version; returns that, or null if nothing has changed.
+   * and returns whether there is one. It need not have a version: the former model may still be
+   * trained, and its versions are no longer those of the name.
    */
-  private @Nullable Version replaced() {
+  private boolean replaced() {
     String name = named.model().name();
     if (client.list(name, false).stream()
         .noneMatch(one -> one.getName().equals(name) && one.getId() != named.model().id())) {
-      return null;
+      return false;
     }
     ModelHandle model = client.model(name);
     ModelVersions others = client.versions(model);
     Version next = present(others, named.version());
     if (next != null && next.equals(last)) { // the name is that of another edition
-      return null;
+      return false;
     }
-    if (next != null) {
-      named = new ModelAt(model, named.version());
-      versions = others;
-      last = null;
+    if (next == null && firstEdition(model) != firstEdition(named.model())) {
+      String awaited = named.version() == null ? "version" : "tag " + named.version();
+      Output.error("%s is another model now, which has no %s yet".formatted(name, awaited));
     }
-    return next;
+    named = new ModelAt(model, named.version());
+    versions = others;
+    last = null;
+    return true;
+  }
+
+  /** What all uploads to a model have in common. */
+  private static long firstEdition(ModelHandle model) {
+    long first = model.model().getFirstEdition();
+    return first == 0 ? model.id() : first;
   }
 
   /** Opens the copy for the model that is followed now, unless it is open for that one. */

@@ -160,6 +160,36 @@ class FollowingEngineTest {
   }
 
   @Test
+  @Timeout(60)
+  void engineGetsNoVersionOfAModelThatWasSetAside() throws Exception {
+    ModelVersions diverged = model("rewound");
+    diverged.seal("v1");
+    watch("rewound", 0, "true");
+    diverged.seal("v2");
+    List<Path> told = Stream.of("1", "2", "3").map(n -> folder.resolve("told-" + n)).toList();
+    List<String> pipes =
+        Stream.concat(Stream.of("mkfifo"), told.stream().map(Path::toString)).toList();
+    assertThat(new ProcessBuilder(pipes).start().waitFor()).isZero();
+    CompletableFuture<Version> next =
+        CompletableFuture.supplyAsync(
+            () -> {
+              awaitCommand(told.get(0));
+              client.replace(diverged.fork("v1", "rewound-again"), "rewound", "rewound-before");
+              diverged.seal("diverged");
+              awaitCommand(told.get(1));
+              awaitCommand(told.get(2)); // the name was looked at in between
+              return client.versions(client.model("rewound")).seal("v3");
+            });
+    String command = // fails until it is told of v3, and so runs again
+        "cd %s; test $TENSORHOLD_VERSION = v3 || { p=$(ls | grep -m1 told) && echo > $p; rm -f $p; false; }"
+            .formatted(folder);
+    RanCommand ran = watch("rewound", 2, command);
+    assertThat(ran.out()).as(ran.err()).isEqualTo("v2\nv3\n");
+    assertThat(ran.err()).contains("rewound is another model now, which has no version yet");
+    assertThat(next.join().getName()).isEqualTo("v3");
+  }
+
+  @Test
   void restartedEngineIsToldOfItsUpdateAlsoIfTheVersionIsGone() throws IOException {
     ModelVersions versions = model("pruned");
     versions.seal("v1");
