@@ -4,17 +4,25 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.FolderLayout;
 import io.tensorhold.client.checkpoint.TensorAlias;
+import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.nio.file.Files;
+import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.HashSet;
+import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /** A .safetensors file, or a folder with one, that has the whole model. */
@@ -47,6 +55,69 @@ final class FollowingFile implements FollowingCopy {
     this.path = path;
     this.last = present;
     this.replaced = replaced;
+  }
+
+  /**
+   * Refuses a folder with the weights of another model, whose files would be overwritten. One that
+   * lists its files is a copy that this command has made.
+   */
+  void requireOwnFolder() throws IOException {
+    if (!Files.isDirectory(path) || Files.exists(written())) {
+      return;
+    }
+    Optional<Path> found =
+        Stream.of(weights(), "model.safetensors", "pytorch_model.bin")
+            .flatMap(name -> Stream.of(name, name + ".index.json"))
+            .map(path::resolve)
+            .filter(Files::exists)
+            .findFirst();
+    if (found.isPresent() && isOfAnotherModel(found.get())) {
+      throw new CliFailure(
+          "%s has other tensors than %s: name another folder, or export it anew"
+              .formatted(found.get(), model.name()));
+    }
+  }
+
+  private boolean isOfAnotherModel(Path weights) throws IOException {
+    try (Checkpoint present = Checkpoint.open(weights)) {
+      if (hasShapes(present, model)) {
+        return false;
+      }
+      List<ModelHandle> known = editions();
+      known.add(model);
+      known.removeIf(edition -> edition.tensors().isEmpty()); // they say nothing about weights
+      return !known.isEmpty() && known.stream().noneMatch(edition -> hasShapes(present, edition));
+    } catch (CheckpointException | NoSuchFileException e) {
+      return false; // incomplete, so nobody uses it
+    }
+  }
+
+  /** Whether a checkpoint has a model's tensors, whatever their dtypes and ties. */
+  private static boolean hasShapes(Checkpoint checkpoint, ModelHandle model) {
+    Map<String, Parameter> known = new HashMap<>(model.aliases());
+    model.tensors().forEach(one -> known.put(one.name(), one));
+    Set<Long> found = new HashSet<>();
+    for (TensorEntry tensor : checkpoint.tensors()) {
+      Parameter same = known.get(tensor.name());
+      if (same != null && same.shape().equals(tensor.shape())) {
+        found.add(same.id());
+      } else if (tensor.bytes() > 0) {
+        return false;
+      }
+    }
+    return model.tensors().stream().allMatch(one -> found.contains(one.id()));
+  }
+
+  /** The model as each of its uploads has it. */
+  private List<ModelHandle> editions() {
+    Set<Long> seen = new HashSet<>();
+    List<ModelHandle> editions = new ArrayList<>();
+    for (Version version : versions.list()) {
+      if (seen.add(version.getModelId())) {
+        editions.add(versions.model(version));
+      }
+    }
+    return editions;
   }
 
   @Override
@@ -170,12 +241,7 @@ final class FollowingFile implements FollowingCopy {
     if (Files.exists(written())) {
       all.addAll(Files.readAllLines(written()));
     } else {
-      Set<Long> editions = new HashSet<>();
-      for (Version version : versions.list()) {
-        if (editions.add(version.getModelId())) {
-          all.addAll(FolderExport.files(versions.model(version), true));
-        }
-      }
+      editions().forEach(edition -> all.addAll(FolderExport.files(edition, true)));
     }
     Files.write(written(), all);
     return all;

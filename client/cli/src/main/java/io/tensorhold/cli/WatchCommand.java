@@ -112,9 +112,15 @@ final class WatchCommand implements Callable<Integer> {
   private FollowingCopy copy(
       ModelAt named, ModelVersions versions, @Nullable Version present, boolean replaced)
       throws IOException {
-    return out == null
-        ? engine.open(named, versions, present)
-        : new FollowingFile(named.model(), versions, Path.of(out), present, replaced);
+    if (out == null) {
+      return engine.open(named, versions, present);
+    }
+    FollowingFile file =
+        new FollowingFile(named.model(), versions, Path.of(out), present, replaced);
+    if (!replaced) {
+      file.requireOwnFolder();
+    }
+    return file;
   }
 
   private void watch(ModelVersions versions, @Nullable String tag, @Nullable Version first)

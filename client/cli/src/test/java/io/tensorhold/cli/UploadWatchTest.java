@@ -86,6 +86,44 @@ class UploadWatchTest extends Uploading {
     done("verify", copy.toString(), "--model", name);
   }
 
+  @Test
+  void weightsOfAnotherModelAreNotReplacedInWhateverFilesTheyAre() throws Exception {
+    String uploaded = created("team/mistaken");
+    hub.commit(uploaded, model(1)).json();
+    String forked = "team/mistaken-fork";
+    done("fork", uploaded + "@main", forked);
+    done("seal", forked, "v1");
+    String resident = created("team/resident");
+    byte[] weights =
+        safetensors(new Tensor("a", "F32", 200_000, 1), new Tensor("b", "F32", 200_000, 2));
+    hub.commit(resident, Map.of(WEIGHTS, weights, "config.json", text("resident"))).json();
+    Path whole = Files.createDirectory(folder.resolve("whole"));
+    Path parts = Files.createDirectory(folder.resolve("parts"));
+    Path pickled = Files.createDirectory(folder.resolve("pickled"));
+    done("export", resident, whole.toString());
+    done("export", resident, parts.toString(), "--shard-size=1MiB");
+    done("export", resident, pickled.resolve("pytorch_model.bin").toString());
+    for (Path out : List.of(parts, pickled, whole)) {
+      Map<String, byte[]> before = UploadedFiles.in(out);
+      for (String name : List.of(forked, uploaded)) {
+        RanCommand ran =
+            RanCommand.of("watch", name, "--out=" + out, "--count=1", "-s", SharedServer.address());
+        assertThat(ran.err()).as("%s in %s", name, out).contains("has other tensors than " + name);
+        assertSame(out.toString(), UploadedFiles.in(out), before);
+      }
+    }
+  }
+
+  @Test
+  void aFolderMayHaveTheTensorsOfAnEarlierCommit() throws Exception {
+    String name = created("team/grown");
+    hub.commit(name, Map.of(WEIGHTS, safetensors(head(1)))).json();
+    done("export", name, folder.toString());
+    hub.commit(name, model(2)).json();
+    done("watch", name, "--out=" + folder, "--count=1");
+    assertSame("next", visible(folder), model(2));
+  }
+
   private static void awaitFile(Path file, Future<?> writer) {
     Replicas.until(file.toString(), () -> Files.exists(file) || writer.isDone());
   }
