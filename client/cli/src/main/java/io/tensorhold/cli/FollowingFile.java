@@ -139,11 +139,8 @@ final class FollowingFile implements FollowingCopy {
   public void update(Version now) throws IOException {
     whole = false;
     write(now);
-    if (Files.exists(written())
-        && model.model().getFirstEdition() == 0) { // back before all commits
-      new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
-          .deleteOthers(mayBeThere(), isCommit());
-      Files.delete(written());
+    if (Files.isDirectory(path) && !isCommit()) {
+      deleteFormerFiles(now);
     }
     if (Files.isDirectory(path) && !model.tensors().isEmpty()) {
       new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
@@ -152,6 +149,22 @@ final class FollowingFile implements FollowingCopy {
     replaced = false;
     last = now;
     whole = true;
+  }
+
+  /**
+   * Deletes what was written for commits, or for a former model of the name: readers would take its
+   * chat template, for example, for that of this one.
+   */
+  private void deleteFormerFiles(Version now) throws IOException {
+    if (Files.exists(written())) {
+      new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
+          .deleteOthers(Files.readAllLines(written()), false);
+    }
+    if (model.attachments().isEmpty()) {
+      Files.deleteIfExists(written());
+    } else {
+      Files.write(written(), FolderExport.files(model, false));
+    }
   }
 
   private void write(Version now) throws IOException {
@@ -224,7 +237,7 @@ final class FollowingFile implements FollowingCopy {
         || (model.parameters().isEmpty() && FolderExport.isUploaded(model));
   }
 
-  /** Lists what this command has written to a folder, once commits can delete files. */
+  /** Lists what this command has written to a folder, if that is more than the weights. */
   private Path written() {
     return path.resolve(".tensorhold-files");
   }

@@ -112,6 +112,27 @@ class FollowingFileTest {
   }
 
   @Test
+  void filesOfAFormerModelGoAndThoseOfTheUserStay() throws IOException {
+    sealed("chat-weights", 3, "v1");
+    Path source = Files.createDirectory(folder.resolve("source"));
+    assertThat(run("export", "chat-weights", source).status()).isZero();
+    Files.writeString(source.resolve("config.json"), "{}");
+    Files.writeString(source.resolve("chat_template.jinja"), "preferred to the tokenizer's");
+    assertThat(run("load", source, "--name", "chat", "--seal", "v1").status()).isZero();
+    Path out = Files.createDirectory(folder.resolve("out"));
+    Files.writeString(out.resolve("notes.txt"), "mine");
+    assertThat(run("watch", "chat", "--out", out, "--count", 1).status()).isZero();
+    assertThat(out.resolve("chat_template.jinja")).exists();
+
+    Files.delete(source.resolve("chat_template.jinja"));
+    assertThat(run("load", source, "--name", "chat-next", "--seal", "v2").status()).isZero();
+    client.replace(client.model("chat-next"), "chat", "chat-before");
+    assertThat(run("watch", "chat", "--out", out, "--count", 1).out()).isEqualTo("v2\n");
+    assertThat(UploadedFiles.in(out))
+        .containsOnlyKeys(".tensorhold-files", "config.json", "model.safetensors", "notes.txt");
+  }
+
+  @Test
   void fileMayHaveATiedTensorTwice() throws IOException {
     ModelSpec.Builder spec = ModelSpec.newBuilder().setName("once");
     spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(3);
