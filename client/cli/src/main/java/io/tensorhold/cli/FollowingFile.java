@@ -137,6 +137,12 @@ final class FollowingFile implements FollowingCopy {
 
   @Override
   public void update(Version now) throws IOException {
+    if (!Files.isDirectory(path) && model.tensors().isEmpty() && FolderExport.isUploaded(model)) {
+      // No CliFailure, which would end a running watch: the next commit may have weights again.
+      throw new IOException(
+          "%s@%s was uploaded without weights in safetensors: its files can only be written to a folder"
+              .formatted(model.name(), now.getName()));
+    }
     whole = false;
     write(now);
     if (Files.isDirectory(path) && !isCommit()) {

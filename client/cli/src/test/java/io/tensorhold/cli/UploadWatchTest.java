@@ -19,6 +19,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 
 /** Folders that follow commits. */
@@ -122,6 +123,27 @@ class UploadWatchTest extends Uploading {
     hub.commit(name, model(2)).json();
     done("watch", name, "--out=" + folder, "--count=1");
     assertSame("next", visible(folder), model(2));
+  }
+
+  @Test
+  void aFileGoesOnAfterACommitWithoutWeights() throws Exception {
+    String name = created("team/emptied");
+    hub.commit(name, model(1)).json();
+    List<Path> told = Stream.of("1", "2", "3").map(n -> folder.resolve("told-" + n)).toList();
+    String command = // fails until it is told of commit-3, and so runs again
+        "cd %s; test $TENSORHOLD_VERSION = commit-3 || { test -e go && touch told-$(($(ls | grep -c told) + 1)) || touch told-1; false; }"
+            .formatted(folder);
+    Path out = folder.resolve("out.safetensors");
+    CompletableFuture<String> watch =
+        CompletableFuture.supplyAsync(
+            () -> done("watch", name, "--out=" + out, "--count=2", "--run=" + command));
+    awaitFile(told.get(0), watch);
+    hub.commit(name, Map.of("README.md", text("soon")), WEIGHTS).json();
+    Files.createFile(folder.resolve("go"));
+    awaitFile(told.get(2), watch); // the commit was looked at after the second run
+    hub.commit(name, model(2)).json();
+    assertThat(watch.get(1, TimeUnit.MINUTES).lines()).containsExactly("commit-1", "commit-3");
+    done("verify", out.toString(), "--model", name);
   }
 
   private static void awaitFile(Path file, Future<?> writer) {
