@@ -19,6 +19,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 
 /** Folders that follow commits. */
@@ -84,6 +85,65 @@ class UploadWatchTest extends Uploading {
     assertThat(HubClient.JSON.readTree(index.toFile()).get("weight_map"))
         .isEqualTo(HubClient.JSON.valueToTree(Map.of("frozen", WEIGHTS, "head", WEIGHTS)));
     done("verify", copy.toString(), "--model", name);
+  }
+
+  @Test
+  void weightsOfAnotherModelAreNotReplacedInWhateverFilesTheyAre() throws Exception {
+    String uploaded = created("team/mistaken");
+    hub.commit(uploaded, model(1)).json();
+    String forked = "team/mistaken-fork";
+    done("fork", uploaded + "@main", forked);
+    done("seal", forked, "v1");
+    String resident = created("team/resident");
+    byte[] weights =
+        safetensors(new Tensor("a", "F32", 200_000, 1), new Tensor("b", "F32", 200_000, 2));
+    hub.commit(resident, Map.of(WEIGHTS, weights, "config.json", text("resident"))).json();
+    Path whole = Files.createDirectory(folder.resolve("whole"));
+    Path parts = Files.createDirectory(folder.resolve("parts"));
+    Path pickled = Files.createDirectory(folder.resolve("pickled"));
+    done("export", resident, whole.toString());
+    done("export", resident, parts.toString(), "--shard-size=1MiB");
+    done("export", resident, pickled.resolve("pytorch_model.bin").toString());
+    for (Path out : List.of(parts, pickled, whole)) {
+      Map<String, byte[]> before = UploadedFiles.in(out);
+      for (String name : List.of(forked, uploaded)) {
+        RanCommand ran =
+            RanCommand.of("watch", name, "--out=" + out, "--count=1", "-s", SharedServer.address());
+        assertThat(ran.err()).as("%s in %s", name, out).contains("has other tensors than " + name);
+        assertSame(out.toString(), UploadedFiles.in(out), before);
+      }
+    }
+  }
+
+  @Test
+  void aFolderMayHaveTheTensorsOfAnEarlierCommit() throws Exception {
+    String name = created("team/grown");
+    hub.commit(name, Map.of(WEIGHTS, safetensors(head(1)))).json();
+    done("export", name, folder.toString());
+    hub.commit(name, model(2)).json();
+    done("watch", name, "--out=" + folder, "--count=1");
+    assertSame("next", visible(folder), model(2));
+  }
+
+  @Test
+  void aFileGoesOnAfterACommitWithoutWeights() throws Exception {
+    String name = created("team/emptied");
+    hub.commit(name, model(1)).json();
+    List<Path> told = Stream.of("1", "2", "3").map(n -> folder.resolve("told-" + n)).toList();
+    String command = // fails until it is told of commit-3, and so runs again
+        "cd %s; test $TENSORHOLD_VERSION = commit-3 || { test -e go && touch told-$(($(ls | grep -c told) + 1)) || touch told-1; false; }"
+            .formatted(folder);
+    Path out = folder.resolve("out.safetensors");
+    CompletableFuture<String> watch =
+        CompletableFuture.supplyAsync(
+            () -> done("watch", name, "--out=" + out, "--count=2", "--run=" + command));
+    awaitFile(told.get(0), watch);
+    hub.commit(name, Map.of("README.md", text("soon")), WEIGHTS).json();
+    Files.createFile(folder.resolve("go"));
+    awaitFile(told.get(2), watch); // the commit was looked at after the second run
+    hub.commit(name, model(2)).json();
+    assertThat(watch.get(1, TimeUnit.MINUTES).lines()).containsExactly("commit-1", "commit-3");
+    done("verify", out.toString(), "--model", name);
   }
 
   private static void awaitFile(Path file, Future<?> writer) {
