@@ -15,6 +15,7 @@ import java.io.UncheckedIOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermissions;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
@@ -164,6 +165,18 @@ class FollowingFileTest {
     Path wanted = Files.createDirectory(folder.resolve(version)).resolve(out.getFileName());
     assertThat(run("export", model + "@" + version, wanted).status()).isZero();
     assertThat(out).hasSameBinaryContentAs(wanted);
+  }
+
+  @Test
+  void updatedFileKeepsItsPermissions() throws IOException {
+    ModelHandle model = sealed("private", 3, "v1");
+    Path out = folder.resolve("private.safetensors");
+    assertThat(run("export", "private@v1", out).status()).isZero();
+    Files.setPosixFilePermissions(out, PosixFilePermissions.fromString("rw-r-----"));
+    client.versions(model).seal("v2");
+    assertThat(run("pull", "private@v2", "--since", "v1", "--out", out).status()).isZero();
+    assertThat(PosixFilePermissions.toString(Files.getPosixFilePermissions(out)))
+        .isEqualTo("rw-r-----");
   }
 
   @Test

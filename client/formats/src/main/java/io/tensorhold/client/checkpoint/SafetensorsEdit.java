@@ -6,6 +6,7 @@ import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
 import java.nio.channels.FileLock;
 import java.nio.channels.OverlappingFileLockException;
+import java.nio.file.FileSystemException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
@@ -150,9 +151,14 @@ public final class SafetensorsEdit implements Closeable {
     }
   }
 
-  /** Puts the copy on disk, and in the place of the file. */
+  /** Puts the copy on disk, and in the place of the file, with its permissions. */
   public void commit() throws IOException {
     channel.force(true);
+    try {
+      Files.setPosixFilePermissions(copy, Files.getPosixFilePermissions(file));
+    } catch (UnsupportedOperationException | FileSystemException e) {
+      // This file system has none, or the file is gone.
+    }
     Files.move(copy, file, StandardCopyOption.ATOMIC_MOVE, StandardCopyOption.REPLACE_EXISTING);
     NewFile.force(file.resolveSibling("."));
   }
