@@ -88,6 +88,9 @@ final class ImportTableCommand implements Callable<Integer> {
         TensorholdClient client = globals.connect()) {
       long rows = TableImport.rows(checkpoint);
       ModelHandle existing = existing(client);
+      if (existing != null && type == null && checkpoint instanceof StreamedTable guessed) {
+        guessed.requireKeysAsIn(client, chosen(existing));
+      }
       boolean state;
       double seconds;
       try (Progress progress = new Progress("import " + name, bytes(checkpoint))) {

@@ -96,6 +96,18 @@ final class IntegerKeys {
     return true;
   }
 
+  /** The key for which all are taken for texts; empty if there is none. */
+  String firstText() {
+    return other == null ? "" : other;
+  }
+
+  /** Whether a key is an integer in a file of integers. */
+  static boolean isInteger(String key) {
+    IntegerKeys alone = new IntegerKeys();
+    alone.add(key);
+    return alone.numbers && alone.lost == null;
+  }
+
   /** The key that such a text is. */
   static long of(String key) {
     return decimal(key.strip()).longValue();

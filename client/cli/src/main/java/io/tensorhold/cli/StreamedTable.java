@@ -1,7 +1,10 @@
 package io.tensorhold.cli;
 
+import static io.tensorhold.client.checkpoint.CheckpointException.quote;
+
 import io.tensorhold.client.KeyTexts;
 import io.tensorhold.client.Table;
+import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.TensorEntry;
@@ -11,6 +14,8 @@ import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.BitSet;
 import java.util.List;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
@@ -37,10 +42,17 @@ final class StreamedTable implements Checkpoint {
     Rows open() throws IOException;
   }
 
+  private static final int MOST_SAMPLED = 256;
+
   private final Path file;
   private final int dim;
   private final Source source;
   private final boolean numbers;
+  private final IntegerKeys integers = new IntegerKeys();
+
+  /** The first keys that could be integers as well as texts. */
+  private final List<String> ambiguous = new ArrayList<>();
+
   private final TensorEntry keys;
   private final TensorEntry values;
 
@@ -67,11 +79,13 @@ final class StreamedTable implements Checkpoint {
     this.dim = dim;
     this.source = source;
     long count = 0;
-    IntegerKeys integers = new IntegerKeys();
     float[] unused = new float[dim];
     try (Rows all = source.open()) {
       for (String key = all.next(unused); key != null; key = all.next(unused), count++) {
         integers.add(key);
+        if (ambiguous.size() < MOST_SAMPLED && IntegerKeys.isInteger(key)) {
+          ambiguous.add(key);
+        }
       }
     }
     if (announced >= 0 && announced != count) {
@@ -91,6 +105,59 @@ final class StreamedTable implements Checkpoint {
             ? null
             : new TensorEntry(
                 TableFile.TEXTS, DType.F32, ofTexts, Float.BYTES * ofTexts.elements());
+  }
+
+  /**
+   * Refuses keys that were taken for another type than a table's are: its rows would stay as they
+   * are, beside new ones that nobody looks up. The table does not say which type it has, but the
+   * rows of some keys do.
+   */
+  void requireKeysAsIn(TensorholdClient client, Table table) throws CheckpointException {
+    if (ambiguous.isEmpty()) {
+      return;
+    }
+    BitSet asIntegers =
+        written(client, table, ambiguous.stream().mapToLong(IntegerKeys::of).toArray());
+    BitSet asTexts = written(client, table, Table.keys(ambiguous));
+    BitSet missed = (BitSet) (numbers ? asTexts : asIntegers).clone();
+    missed.andNot(numbers ? asIntegers : asTexts);
+    String key = quote(ambiguous.get(Math.max(0, missed.nextSetBit(0))));
+    if (!numbers && !missed.isEmpty()) {
+      throw new CheckpointException(
+          file,
+          ("has the key %s, which makes texts of all, but %s is an integer in the table:"
+                  + " leave such rows out, or use --key-type text")
+              .formatted(quote(integers.firstText()), key));
+    }
+    if (numbers && (!missed.isEmpty() || (asIntegers.isEmpty() && hasTexts(client, table)))) {
+      throw new CheckpointException(
+          file,
+          ("has only integers for keys, such as %s, but the table has texts:"
+                  + " use --key-type text, or --key-type integer")
+              .formatted(key));
+    }
+  }
+
+  /** Positions of the keys that have rows. */
+  private static BitSet written(TensorholdClient client, Table table, long[] keys) {
+    BitSet rows = client.pullWrittenRows(table, keys, new float[keys.length * table.dim()]).join();
+    rows.flip(0, keys.length);
+    return rows;
+  }
+
+  private static boolean hasTexts(TensorholdClient client, Table table) {
+    Table texts = KeyTexts.of(table);
+    boolean[] any = {false};
+    if (texts != null) {
+      client
+          .scan(texts)
+          .values(
+              (keys, _) -> {
+                any[0] |= keys.length > 0;
+                return !any[0];
+              });
+    }
+    return any[0];
   }
 
   @Override
