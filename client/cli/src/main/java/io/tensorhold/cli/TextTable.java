@@ -10,6 +10,7 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Locale;
 import java.util.Set;
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -23,6 +24,11 @@ final class TextTable {
   /** What the first column is called above columns that have numbers for names. */
   private static final Set<String> KEY_NAMES =
       Set.of("", "id", "index", "key", "keys", "name", "token", "word");
+
+  /** Values that are missing or not finite, as programs write them: no names of columns. */
+  private static final Pattern NO_VALUE =
+      Pattern.compile(
+          "|[+-]?(?:nan|inf|infinity)|na|#?n/a|<na>|null|none|\\\\n", Pattern.CASE_INSENSITIVE);
 
   /** In this order: GloVe has words that are commas, but none that are tabs. */
   private static final String SEPARATORS = "\t;, ";
@@ -148,7 +154,7 @@ final class TextTable {
   /**
    * Whether a line has names of columns: texts, or numbers that count from 0 or 1. Above these, the
    * column of keys has a usual name, or the line is unlike the next one: by its key, or since that
-   * has fractions.
+   * has fractions. The column of keys may be the 0 of that count.
    */
   private boolean isHeader(String first, String second) {
     String[] fields = fields(first);
@@ -157,11 +163,13 @@ final class TextTable {
       return false; // words may have spaces
     }
     boolean texts = true;
+    boolean anyName = false;
     boolean fromZero = true;
     boolean fromOne = true;
     for (int i = 1; i < fields.length; i++) {
       String one = unquoted(fields[i].strip());
       texts &= !one.isEmpty() && !one.equalsIgnoreCase("nan") && !isNumber(one, separator);
+      anyName |= !NO_VALUE.matcher(one).matches();
       fromZero &= one.equals(String.valueOf(i - 1));
       fromOne &= one.equals(String.valueOf(i));
     }
@@ -172,7 +180,8 @@ final class TextTable {
         !isNumber(name, separator)
             && (isNumber(next[0], separator)
                 || (fields.length > SURE_COUNT && (usual || fractions)));
-    return texts || (fromZero && usual) || ((fromZero || fromOne) && unlike);
+    boolean allCount = name.equals("0") && fromOne && fields.length > SURE_COUNT && fractions;
+    return (texts && anyName) || allCount || (fromZero && usual) || ((fromZero || fromOne) && unlike);
   }
 
   /** A line's key; its values go into an array. */

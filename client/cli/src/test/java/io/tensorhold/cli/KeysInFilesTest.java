@@ -82,4 +82,16 @@ class KeysInFilesTest {
     assertThatThrownBy(() -> keys(PARQUET.resolve("decimal-keys.parquet")))
         .hasMessageContaining("DECIMAL(18,2)");
   }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"1,NA,NA", "1,inf,-inf", "1,null,null", "1,-nan,Infinity", "1,#N/A,#N/A"})
+  void aFirstRowWithoutFiniteValuesIsNotTakenForAHeader(String first) {
+    assertThatThrownBy(() -> keys(text(first + "|2,3,4"))).hasMessageContaining("line 1");
+  }
+
+  @Test
+  void aHeaderMayNumberTheColumnOfKeysToo() throws IOException {
+    assertThat(keys(text("0,1,2,3|1001,0.5,1,2|-2,1,2,3"))).containsExactly(1001, -2);
+    assertThat(keys(text("0,1,2,3|1,4,5,6"))).containsExactly(0, 1);
+  }
 }
