@@ -100,7 +100,7 @@ final class ImportTableCommand implements Callable<Integer> {
         state = existing == null ? created(client, checkpoint, load) : load.into(chosen(existing));
         seconds = progress.seconds();
       }
-      String keys = (texts(checkpoint) ? KeyType.TEXT : KeyType.INTEGER).toString();
+      String keys = (TableFile.hasTexts(checkpoint) ? KeyType.TEXT : KeyType.INTEGER).toString();
       globals
           .output()
           .print(
@@ -118,10 +118,6 @@ final class ImportTableCommand implements Callable<Integer> {
       throw bad.of(file);
     }
     return 0;
-  }
-
-  private static boolean texts(Checkpoint checkpoint) {
-    return checkpoint.tensors().stream().anyMatch(one -> one.name().equals(TableFile.TEXTS));
   }
 
   private static long bytes(Checkpoint checkpoint) {

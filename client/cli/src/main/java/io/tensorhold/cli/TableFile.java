@@ -68,6 +68,23 @@ final class TableFile {
 
   /** The same, if somebody said which column of a text has the keys, or that they are texts. */
   static Checkpoint open(Path file, KeyColumn keyed) throws IOException {
+    Checkpoint table = ofItsKind(file, keyed);
+    Boolean said = keyed.texts();
+    if (said != null && said != hasTexts(table)) {
+      table.close();
+      throw new CliFailure(
+          "--key-type is for files of text, and %s stores its keys as %s: convert them there"
+              .formatted(file, said ? "integers" : "texts"));
+    }
+    return table;
+  }
+
+  /** Whether the keys of a file are hashes of texts that it has. */
+  static boolean hasTexts(Checkpoint file) {
+    return file.tensors().stream().anyMatch(one -> one.name().equals(TEXTS));
+  }
+
+  private static Checkpoint ofItsKind(Path file, KeyColumn keyed) throws IOException {
     if (TextTable.isNamed(file)) {
       return TextTable.open(file, keyed);
     }
@@ -164,8 +181,7 @@ final class TableFile {
             "its metadata %s is of no single table: export it again".formatted(SPEC));
       }
       ModelSpec.Builder named = spec.toBuilder().setName(name).clearMadeSteps();
-      return file.tensors().stream().anyMatch(one -> one.name().equals(TEXTS))
-          ? named.addParameters(KeyTexts.spec(spec.getParameters(0).getName())).build()
+      return hasTexts(file) ? named.addParameters(KeyTexts.spec(spec.getParameters(0).getName())).build()
           : named.build();
     } catch (IllegalArgumentException | InvalidProtocolBufferException e) {
       throw new BadTable(

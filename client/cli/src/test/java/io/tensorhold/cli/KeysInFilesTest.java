@@ -94,4 +94,12 @@ class KeysInFilesTest {
     assertThat(keys(text("0,1,2,3|1001,0.5,1,2|-2,1,2,3"))).containsExactly(1001, -2);
     assertThat(keys(text("0,1,2,3|1,4,5,6"))).containsExactly(0, 1);
   }
+
+  @Test
+  void aTypeOfKeysThatAFileContradictsIsRefused() throws IOException {
+    Path numbers = PARQUET.resolve("double-keys.parquet");
+    assertThatThrownBy(() -> keys(numbers, new KeyColumn(null, true)))
+        .hasMessageContaining("--key-type");
+    assertThat(keys(numbers, new KeyColumn(null, false))).containsExactly(16_777_217, -2);
+  }
 }
