@@ -62,7 +62,7 @@ final class TextTable {
     long[] announced = separator == ' ' && second != null ? announced(first, second) : null;
     rows = announced == null ? -1 : announced[0];
     before = keyed.name() == null ? 0 : column(first, keyed.name());
-    int values = fields(row).length - 1 - before;
+    int values = fields(row.substring(start(row, row.length()))).length - 1;
     dim = announced == null ? Math.min(values, width(row)) : Math.toIntExact(announced[1]);
     header =
         keyed.name() != null || announced != null || (second != null && isHeader(first, second));

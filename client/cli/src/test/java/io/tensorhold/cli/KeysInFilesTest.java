@@ -102,4 +102,10 @@ class KeysInFilesTest {
         .hasMessageContaining("--key-type");
     assertThat(keys(numbers, new KeyColumn(null, false))).containsExactly(16_777_217, -2);
   }
+
+  @Test
+  void columnsBeforeTheKeysMayHaveSeparatorsInQuotes() throws IOException {
+    Path file = text("name,id,a,b|\"Doe, J\",17,0.1,0.2|Roe,18,1,2");
+    assertThat(keys(file, new KeyColumn("id", null))).containsExactly(17, 18);
+  }
 }
