@@ -27,6 +27,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.UUID;
 import java.util.function.LongConsumer;
@@ -163,7 +164,24 @@ final class FolderExport {
    * all of safetensors, which they prefer, and those of PyTorch if the model has no others.
    */
   List<String> replacedWeights() throws IOException {
-    Set<String> own = files(model, true);
+    Map<String, Set<String>> byFolder = new TreeMap<>();
+    for (String path : files(model, true)) {
+      int name = path.lastIndexOf('/') + 1;
+      byFolder.computeIfAbsent(path.substring(0, name), _ -> new TreeSet<>()).add(path.substring(name));
+    }
+    List<String> replaced = new ArrayList<>();
+    for (Map.Entry<String, Set<String>> inner : byFolder.entrySet()) {
+      replacedIn(folder.resolve(inner.getKey()), inner.getValue())
+          .forEach(name -> replaced.add(inner.getKey() + name));
+    }
+    return replaced;
+  }
+
+  /** The same in one folder, such as a pipeline's unet, which gets files of some names. */
+  private static List<String> replacedIn(Path folder, Set<String> own) throws IOException {
+    if (!Files.isDirectory(folder)) {
+      return List.of();
+    }
     List<String> there;
     try (Stream<Path> files = Files.list(folder)) {
       there = files.map(file -> file.getFileName().toString()).toList();

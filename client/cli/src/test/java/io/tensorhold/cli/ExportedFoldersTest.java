@@ -49,4 +49,27 @@ class ExportedFoldersTest extends Uploading {
     assertThat(ran.status()).isZero();
     assertThat(ran.err()).contains(config.toString());
   }
+
+  @Test
+  void noWeightsOfAnEarlierExportStayInSubfolders() throws Exception {
+    String name = created("team/pipeline");
+    Map<String, byte[]> first =
+        Map.of(
+            "text_encoder/model.safetensors", text("whole"),
+            "unet/diffusion_pytorch_model-00001-of-00001.safetensors", text("part"),
+            "unet/diffusion_pytorch_model.safetensors.index.json", text("{}"));
+    hub.commit(name, first).json();
+    done("export", name, folder.toString());
+    Map<String, byte[]> second =
+        Map.of(
+            "text_encoder/pytorch_model.bin", text("pickled"),
+            "unet/diffusion_pytorch_model.safetensors", text("whole"));
+    hub.commit(name, second, first.keySet().toArray(String[]::new)).json();
+    done("export", name, folder.toString());
+    assertSame("second", UploadedFiles.in(folder), second);
+    done("export", name + "@commit-1", folder.toString());
+    assertThat(UploadedFiles.in(folder))
+        .containsKeys(first.keySet().toArray(String[]::new))
+        .doesNotContainKey("unet/diffusion_pytorch_model.safetensors");
+  }
 }
