@@ -167,7 +167,9 @@ final class FolderExport {
     Map<String, Set<String>> byFolder = new TreeMap<>();
     for (String path : files(model, true)) {
       int name = path.lastIndexOf('/') + 1;
-      byFolder.computeIfAbsent(path.substring(0, name), _ -> new TreeSet<>()).add(path.substring(name));
+      byFolder
+          .computeIfAbsent(path.substring(0, name), _ -> new TreeSet<>())
+          .add(path.substring(name));
     }
     List<String> replaced = new ArrayList<>();
     for (Map.Entry<String, Set<String>> inner : byFolder.entrySet()) {

@@ -181,7 +181,8 @@ final class TableFile {
             "its metadata %s is of no single table: export it again".formatted(SPEC));
       }
       ModelSpec.Builder named = spec.toBuilder().setName(name).clearMadeSteps();
-      return hasTexts(file) ? named.addParameters(KeyTexts.spec(spec.getParameters(0).getName())).build()
+      return hasTexts(file)
+          ? named.addParameters(KeyTexts.spec(spec.getParameters(0).getName())).build()
           : named.build();
     } catch (IllegalArgumentException | InvalidProtocolBufferException e) {
       throw new BadTable(

@@ -181,7 +181,10 @@ final class TextTable {
             && (isNumber(next[0], separator)
                 || (fields.length > SURE_COUNT && (usual || fractions)));
     boolean allCount = name.equals("0") && fromOne && fields.length > SURE_COUNT && fractions;
-    return (texts && anyName) || allCount || (fromZero && usual) || ((fromZero || fromOne) && unlike);
+    return (texts && anyName)
+        || allCount
+        || (fromZero && usual)
+        || ((fromZero || fromOne) && unlike);
   }
 
   /** A line's key; its values go into an array. */
