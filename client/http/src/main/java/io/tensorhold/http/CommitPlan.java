@@ -23,8 +23,6 @@ import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.VisibleText;
 import java.io.IOException;
 import java.io.InputStream;
-import java.nio.ByteBuffer;
-import java.nio.ByteOrder;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
@@ -369,11 +367,7 @@ final class CommitPlan {
 
   /** Heads are parsed on the heap, and kept in the catalog. */
   private void requireSmallHead(String path, Spool.File file) throws IOException {
-    byte[] length;
-    try (InputStream in = Files.newInputStream(file.path())) {
-      length = Arrays.copyOf(in.readNBytes(Long.BYTES), Long.BYTES);
-    }
-    long bytes = ByteBuffer.wrap(length).order(ByteOrder.LITTLE_ENDIAN).getLong();
+    long bytes = file.headBytes();
     long others = spec.getFilesList().stream().mapToLong(one -> one.getHead().size()).sum();
     if (bytes > HEAD_BYTES - others && bytes < file.bytes()) { // else it is damaged
       throw new TensorholdException(

@@ -25,6 +25,10 @@ import org.jspecify.annotations.Nullable;
  */
 final class CommitRequest implements AutoCloseable {
   private static final int MAX_CHANGES = 10_000;
+
+  /** What a tensor usually takes of a safetensors header. */
+  private static final int TENSOR_BYTES = 100;
+
   private static final int MAX_PATH_BYTES = io.tensorhold.server.base.Limits.NAME_BYTES;
   private static final Set<String> FIELDS =
       Set.of("summary", "description", "parentCommit", "path", "encoding", "oid", "size");
@@ -70,6 +74,17 @@ final class CommitRequest implements AutoCloseable {
   /** The commit that main has to be so far; empty: any. */
   String parent() {
     return parent;
+  }
+
+  /** Whether the headers of its safetensors files are long enough for very many tensors. */
+  boolean hasManyTensors() throws IOException {
+    long bytes = 0;
+    for (Change change : changes) {
+      if (change instanceof Sent(String path, Spool.File file) && path.endsWith(".safetensors")) {
+        bytes += Math.clamp(file.headBytes(), 0, file.bytes());
+      }
+    }
+    return bytes >= (long) Handles.MANY_TENSORS * TENSOR_BYTES;
   }
 
   /** Reads the whole body. */

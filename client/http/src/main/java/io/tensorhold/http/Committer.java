@@ -15,6 +15,8 @@ import java.io.IOException;
 import java.time.Duration;
 import java.util.HashSet;
 import java.util.Set;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
 import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
@@ -37,6 +39,9 @@ final class Committer {
 
   /** Callers may share a client, and so a lease: the catalog does not keep them apart. */
   private final Set<String> committing = new HashSet<>();
+
+  /** A commit has several descriptions of its model on the heap: large ones take turns. */
+  private final Lock large = new ReentrantLock(true);
 
   Committer(Revisions revisions, Spool spool) {
     this.revisions = revisions;
@@ -75,7 +80,7 @@ final class Committer {
       long end = System.nanoTime() + PATIENCE.toNanos();
       while (true) {
         try {
-          return attempt(client, client.model(name), request);
+          return attemptInTurn(client, name, request);
         } catch (TensorholdException e) {
           boolean overtaken = e.is(Reason.MODEL_EXISTS) || e.is(Reason.VERSION_EXISTS);
           if (!overtaken || System.nanoTime() - end > 0) {
@@ -89,6 +94,20 @@ final class Committer {
         committing.remove(name);
         committing.notifyAll();
       }
+    }
+  }
+
+  private Version attemptInTurn(TensorholdClient client, String name, CommitRequest request)
+      throws IOException, InterruptedException {
+    if (!Handles.isLarge(revisions.model(client, name)) && !request.hasManyTensors()) {
+      return attempt(client, client.model(name), request);
+    }
+    large.lockInterruptibly();
+    try {
+      ModelHandle shared = revisions.model(client, name);
+      return attempt(client, takesPushes(shared) ? client.model(name) : shared, request);
+    } finally {
+      large.unlock();
     }
   }
 
@@ -226,13 +245,12 @@ final class Committer {
   }
 
   /** The model that a card calls its base, if it is here and has tensors of the same names. */
-  private static @Nullable Version baseModel(
-      TensorholdClient client, ModelCard card, ModelSpec spec) {
+  private @Nullable Version baseModel(TensorholdClient client, ModelCard card, ModelSpec spec) {
     Set<String> names =
         spec.getParametersList().stream().map(one -> one.getName()).collect(Collectors.toSet());
     for (String name : card.values("base_model")) {
       try {
-        ModelHandle base = Repositories.model(client, name);
+        ModelHandle base = revisions.model(client, name);
         if (base.tables().isEmpty()
             && base.tensors().stream().anyMatch(tensor -> names.contains(tensor.name()))) {
           ModelVersions versions = client.versions(base);

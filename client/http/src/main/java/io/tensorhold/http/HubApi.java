@@ -49,7 +49,7 @@ final class HubApi {
     } else if (exchange.rawPath().equals("/api/whoami-v2")) {
       Answers.json(exchange, caller(client));
     } else if (resolve > 0 && path.size() > resolve + 2) {
-      ModelHandle model = Repositories.model(client, String.join("/", path.subList(0, resolve)));
+      ModelHandle model = revisions.model(client, String.join("/", path.subList(0, resolve)));
       String file = String.join("/", path.subList(resolve + 2, path.size()));
       file(client, exchange, model, path.get(resolve + 1), file);
     } else {

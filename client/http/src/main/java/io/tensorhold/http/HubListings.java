@@ -51,7 +51,7 @@ final class HubListings {
     while (kind < rest.size() && !KINDS.contains(rest.get(kind))) {
       kind++;
     }
-    ModelHandle model = Repositories.model(client, String.join("/", rest.subList(0, kind)));
+    ModelHandle model = revisions.model(client, String.join("/", rest.subList(0, kind)));
     String revision = kind + 1 < rest.size() ? rest.get(kind + 1) : Revisions.MAIN;
     switch (kind < rest.size() ? rest.get(kind) : "revision") {
       case "revision" ->
@@ -111,7 +111,7 @@ final class HubListings {
   /** None for a model that is no repository, or no longer there. */
   private List<String> tags(TensorholdClient client, String name) {
     try {
-      return tags(revisions.main(client, client.model(name)));
+      return tags(revisions.main(client, revisions.model(client, name)));
     } catch (TensorholdException e) {
       if (!e.is(Reason.MODEL_UNKNOWN) && !e.is(Reason.REQUEST_INVALID)) {
         throw e;

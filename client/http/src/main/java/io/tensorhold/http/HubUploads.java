@@ -121,7 +121,7 @@ final class HubUploads {
   /** Only who may upload gets one of the few turns that uploads have. */
   private Change writing(Exchange exchange, String id, OfModel change) {
     return client -> {
-      ModelHandle model = Repositories.model(client, id);
+      ModelHandle model = revisions.model(client, id);
       if (!Repositories.isWritable(client, model.name())) {
         // What a commit begins with: the cluster refuses it, and its audit log says so.
         var _ = client.create(ModelSpec.newBuilder().setName(model.name()).build());
@@ -197,7 +197,7 @@ final class HubUploads {
   }
 
   private void delete(TensorholdClient client, Exchange exchange) throws IOException {
-    String name = Repositories.model(client, named(client, exchange)).name();
+    String name = revisions.model(client, named(client, exchange)).name();
     client.delete(name, false);
     spool.forget(name);
     Answers.json(exchange, Map.of());

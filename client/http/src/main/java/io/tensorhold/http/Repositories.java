@@ -1,9 +1,6 @@
 package io.tensorhold.http;
 
-import io.tensorhold.client.ModelHandle;
-import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
-import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Permission;
 
 /**
@@ -14,18 +11,6 @@ final class Repositories {
   private static final String NOBODY = "_";
 
   private Repositories() {}
-
-  /** The model of a repository. */
-  static ModelHandle model(TensorholdClient client, String id) {
-    try {
-      return client.model(id);
-    } catch (TensorholdException e) {
-      if (e.is(Reason.MODEL_UNKNOWN) && !name(id).equals(id)) {
-        return client.model(name(id));
-      }
-      throw e;
-    }
-  }
 
   /** The name that a new model of a repository gets. */
   static String name(String id) {

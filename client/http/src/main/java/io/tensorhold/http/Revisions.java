@@ -2,14 +2,15 @@ package io.tensorhold.http;
 
 import com.google.protobuf.ByteString;
 import io.tensorhold.client.ModelHandle;
-import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Reader;
+import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.io.OutputStream;
+import java.lang.ref.SoftReference;
 import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.Comparator;
@@ -89,12 +90,30 @@ final class Revisions {
         }
       };
 
+  /** Descriptions that may be large are decoded one at a time. */
+  private final Object decoding = new Object();
+
+  private final Handles handles = new Handles();
   private @Nullable String cluster;
 
   private static final class State {
-    private @Nullable Snapshot snapshot;
+    /** Soft: those of models with many tensors don't all fit into the heap. */
+    private SoftReference<@Nullable Snapshot> snapshot = new SoftReference<>(null);
+
     private String commit = "";
     private long lookedAt;
+  }
+
+  /** The model of a repository. */
+  ModelHandle model(TensorholdClient client, String id) {
+    try {
+      return handles.model(client, id);
+    } catch (TensorholdException e) {
+      if (e.is(Reason.MODEL_UNKNOWN) && !Repositories.name(id).equals(id)) {
+        return handles.model(client, Repositories.name(id));
+      }
+      throw e;
+    }
   }
 
   /** Versions of a model by their 40 digits, oldest first. */
@@ -113,10 +132,9 @@ final class Revisions {
 
   /** A version of a model. */
   Revision of(TensorholdClient client, ModelHandle model, Version version) {
-    ModelVersions versions = client.versions(model);
-    ModelHandle edition = versions.model(version);
-    Reader reader = client.versions(edition).reader(version.getName());
-    return new Revision(commit(client, version), sealed(edition, version, reader), reader, version);
+    Snapshot snapshot = sealed(client, model, version);
+    Reader reader = client.versions(snapshot.model()).reader(version.getName());
+    return new Revision(commit(client, version), snapshot, reader, version);
   }
 
   /** What main is, without the 40 digits of a present state, which take a look at all blocks. */
@@ -167,7 +185,7 @@ final class Revisions {
     State present = state(model.id(), 0);
     Reader reader = client.reader(Duration.ZERO);
     synchronized (present) {
-      Snapshot known = present.snapshot;
+      Snapshot known = present.snapshot.get();
       boolean fresh = System.nanoTime() - present.lookedAt < FRESH.toNanos();
       if (known == null || (!fresh && !name.equals(present.commit))) {
         known = look(client, model, reader, present);
@@ -189,13 +207,17 @@ final class Revisions {
     }
   }
 
-  private Snapshot sealed(ModelHandle model, Version version, Reader reader) {
-    State state = state(model.id(), version.getId());
+  private Snapshot sealed(TensorholdClient client, ModelHandle model, Version version) {
+    State state = state(version.getModelId(), version.getId());
     synchronized (state) {
-      Snapshot known = state.snapshot;
+      Snapshot known = state.snapshot.get();
       if (known == null) {
-        known = new Snapshot(model, version.getId(), reader);
-        state.snapshot = known;
+        synchronized (version.hasCommit() || Handles.isLarge(model) ? decoding : state) {
+          ModelHandle edition = client.versions(model).model(version);
+          Reader reader = client.versions(edition).reader(version.getName());
+          known = new Snapshot(edition, version.getId(), reader);
+        }
+        state.snapshot = new SoftReference<>(known);
       }
       return known;
     }
@@ -205,7 +227,7 @@ final class Revisions {
     Snapshot now = new Snapshot(model, 0, reader);
     Hash hash = new Hash().add(cluster(client)).add(model.id());
     now.files().forEach((path, file) -> hash.add(path).add(now.etag(reader, file)));
-    present.snapshot = now;
+    present.snapshot = new SoftReference<>(now);
     present.commit = hash.hex(40);
     present.lookedAt = System.nanoTime();
     return now;

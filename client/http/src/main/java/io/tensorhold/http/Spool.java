@@ -6,12 +6,15 @@ import io.tensorhold.server.app.HttpListener;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
+import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.DigestOutputStream;
 import java.security.MessageDigest;
 import java.security.SecureRandom;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.HexFormat;
 import java.util.Map;
@@ -87,6 +90,14 @@ final class Spool {
 
     long bytes() {
       return bytes;
+    }
+
+    /** The length of its header, if it is a safetensors file. */
+    long headBytes() throws IOException {
+      try (InputStream in = Files.newInputStream(path)) {
+        byte[] length = Arrays.copyOf(in.readNBytes(Long.BYTES), Long.BYTES);
+        return ByteBuffer.wrap(length).order(ByteOrder.LITTLE_ENDIAN).getLong();
+      }
     }
 
     @Override

@@ -28,6 +28,9 @@ public final class Limits {
   /** Number of parents of a parameter of an edition; a longer chain begins anew at its oldest. */
   public static final int EDITION_DEPTH = 16;
 
+  /** Parents of all parameters of an edition, which its description lists: chains are shorter. */
+  public static final int EDITION_PARENTS = 100_000;
+
   /** Number of characters of a commit's title and description. */
   public static final int COMMIT_CHARS = 16 << 10;
 

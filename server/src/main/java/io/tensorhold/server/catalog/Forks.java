@@ -98,7 +98,7 @@ final class Forks {
     if (!base.getWeightsOnly()) {
       requireSameOptimizer(parameter, parent);
     }
-    if (edition && parent.getParentsCount() >= Limits.EDITION_DEPTH) {
+    if (edition && parent.getParentsCount() >= editionDepth()) {
       // Its loader assigns all of it. What has never changed, as a frozen layer, stays shared.
       parameter.setPlacedAs(parent.getPlacedAs());
       parameter.addParents(parent.getParentsList().getLast().toBuilder().setWeightsOnly(true));
@@ -121,6 +121,10 @@ final class Forks {
       parameter.addParents(
           further.toBuilder().setWeightsOnly(further.getWeightsOnly() || base.getWeightsOnly()));
     }
+  }
+
+  private int editionDepth() {
+    return Math.clamp(Limits.EDITION_PARENTS / fork.getParametersCount(), 2, Limits.EDITION_DEPTH);
   }
 
   /** Refuses a model that shares no parameter with its base; call it after {@link #inherit}. */

@@ -317,7 +317,7 @@ public final class StoredModel {
   }
 
   /** One parent for each version that the model depends on. */
-  Collection<Parent> parents() {
+  public Collection<Parent> parents() {
     return summary.parents;
   }
 

@@ -37,16 +37,21 @@ public final class CatalogCache {
   /** What a model takes besides its parameters, counted in parameters. */
   private static final int MODEL = 16;
 
+  /** So many parents of a fork's parameter take as much as the parameter. */
+  private static final int PARENTS = 4;
+
   private static final int SESSION_BITS = 10;
   private static final CompletableFuture<Void> CAUGHT_UP = CompletableFuture.completedFuture(null);
 
   /** A model, and the catalog index at which it was last found unchanged. */
   private static final class Entry {
     final CachedModel model;
+    final long size;
     volatile long validAt;
 
-    Entry(CachedModel model, long validAt) {
+    Entry(CachedModel model, long size, long validAt) {
       this.model = model;
+      this.size = size;
       this.validAt = validAt;
     }
 
@@ -136,12 +141,12 @@ public final class CatalogCache {
       return known;
     }
     remove(model.id());
-    int size = MODEL + model.parameters();
+    long size = MODEL + (long) model.parameters() * (PARENTS + model.parents().size()) / PARENTS;
     if (parameters + size > maxParameters) {
       models.clear();
       parameters = 0;
     }
-    Entry decoded = new Entry(CachedModel.of(model), -1);
+    Entry decoded = new Entry(CachedModel.of(model), size, -1);
     models.put(model.id(), decoded);
     parameters += size;
     return decoded;
@@ -150,7 +155,7 @@ public final class CatalogCache {
   private synchronized void remove(long id) {
     Entry removed = models.remove(id);
     if (removed != null) {
-      parameters -= MODEL + removed.model.records().size();
+      parameters -= removed.size;
     }
   }
 
