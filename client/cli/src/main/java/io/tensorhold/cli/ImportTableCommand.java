@@ -88,6 +88,9 @@ final class ImportTableCommand implements Callable<Integer> {
         TensorholdClient client = globals.connect()) {
       long rows = TableImport.rows(checkpoint);
       ModelHandle existing = existing(client);
+      if (existing != null && type == null && checkpoint instanceof StreamedTable guessed) {
+        guessed.requireKeysAsIn(client, chosen(existing));
+      }
       boolean state;
       double seconds;
       try (Progress progress = new Progress("import " + name, bytes(checkpoint))) {
@@ -97,7 +100,7 @@ final class ImportTableCommand implements Callable<Integer> {
         state = existing == null ? created(client, checkpoint, load) : load.into(chosen(existing));
         seconds = progress.seconds();
       }
-      String keys = (texts(checkpoint) ? KeyType.TEXT : KeyType.INTEGER).toString();
+      String keys = (TableFile.hasTexts(checkpoint) ? KeyType.TEXT : KeyType.INTEGER).toString();
       globals
           .output()
           .print(
@@ -115,10 +118,6 @@ final class ImportTableCommand implements Callable<Integer> {
       throw bad.of(file);
     }
     return 0;
-  }
-
-  private static boolean texts(Checkpoint checkpoint) {
-    return checkpoint.tensors().stream().anyMatch(one -> one.name().equals(TableFile.TEXTS));
   }
 
   private static long bytes(Checkpoint checkpoint) {
