@@ -229,14 +229,15 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
    * @param secret what this server knows of the cluster's secret; it says which level it accepts
    */
   public void createCluster(int replication, ClusterSecret secret) throws IOException {
-    raft.groups().create(catalog.group(), me);
-    repair.create();
-    for (ShardReplica shard : shards) {
-      if (shard.stateMachine().damage() == null) {
-        raft.groups().create(shard.group(), me);
-      }
+    if (!isCatalogMember()) {
+      raft.groups().create(catalog.group(), me);
+      createShards(); // now, so that all groups elect at the same time
     }
     raft.groups().awaitLeadingAlone(catalog.group(), "the catalog");
+    // The catalog's only voter need not be the only server: shards may have moved to listeners.
+    if (catalog.leadership().leads() && catalog.state().map().getServersCount() <= 1) {
+      createShards();
+    }
     int present = catalog.state().formatLevel();
     int accepted = secret.acceptedLevel(present);
     if (catalog.state().map().getClusterId().isEmpty()) {
@@ -260,7 +261,17 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     }
   }
 
-  /** Whether this server holds no catalog, or is the only member of its group. */
+  /** Creates the shards that are not here, empty. */
+  private void createShards() throws IOException {
+    repair.create();
+    for (ShardReplica shard : shards) {
+      if (shard.stateMachine().damage() == null) {
+        raft.groups().create(shard.group(), me);
+      }
+    }
+  }
+
+  /** Whether this server holds no catalog, or is the only voter of its group. */
   public boolean isAlone() throws IOException {
     return !isCatalogMember() || raft.groups().members(catalog.group()).equals(List.of(me.getId()));
   }
