@@ -147,6 +147,9 @@ public final class TensorholdServer implements AutoCloseable {
                   disk::available,
                   tls));
       secret.follow(node.catalog().state());
+      if (identity.founded()) {
+        node.requireCatalogLog();
+      }
       node.start();
       membership.beforeCreation(node.misaddressed());
       data.identify(identity);

@@ -21,6 +21,7 @@ import io.tensorhold.wire.channel.TlsIdentity;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
+import java.nio.file.Files;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -236,6 +237,9 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     raft.groups().awaitLeadingAlone(catalog.group(), "the catalog");
     // The catalog's only voter need not be the only server: shards may have moved to listeners.
     if (catalog.leadership().leads() && catalog.state().map().getServersCount() <= 1) {
+      if (!catalog.state().all().isEmpty()) {
+        requireShardLogs();
+      }
       createShards();
     }
     int present = catalog.state().formatLevel();
@@ -258,6 +262,32 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     if (accepted > catalog.state().formatLevel() && catalog.state().map().getServersCount() == 1) {
       CatalogCommand.Upgrade upgrade = secret.upgradeTo(accepted);
       catalog.append(CatalogCommand.newBuilder().setUpgrade(upgrade).build()).join();
+    }
+  }
+
+  /** A new log would lack what was acknowledged, and blocks that a shard lacks read as zeros. */
+  private void requireShardLogs() throws IOException {
+    for (ShardReplica shard : shards) {
+      if (!logs.exists(shard.group()) && !logs.isQuarantined(shard.group())) {
+        throw new IOException(
+            "the log of shard %d is gone from %s, and no other server has it: restore the data directory from a backup, or begin with an empty one and load the models again"
+                .formatted(shard.shard(), logs.of(shard.group()).directory()));
+      }
+    }
+  }
+
+  /**
+   * Checks, before {@link #start}, that the server that has created the cluster still has the
+   * catalog. It would create an empty one, whose models get the ids, and so the blocks, of the
+   * former ones.
+   */
+  public void requireCatalogLog() throws IOException {
+    RaftGroupId group = catalog.group();
+    boolean saved = Files.exists(logs.files().catalog().snapshot());
+    if (!(logs.hasSegments(group) || (saved && logs.exists(group)))) {
+      throw new IOException(
+          "the log of the catalog is gone from %s: restore the data directory from a backup. If other servers have replicas of all it held, delete %s and start it with --join HOST:PORT"
+              .formatted(logs.of(group).directory(), logs.files().logs()));
     }
   }
 

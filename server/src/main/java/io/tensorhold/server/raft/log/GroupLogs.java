@@ -27,6 +27,11 @@ public record GroupLogs(DataFiles files) {
     return Files.isDirectory(files.log(group.getUuid()).directory());
   }
 
+  /** Whether a group's log, quarantined or not, has a file of entries. */
+  public boolean hasSegments(RaftGroupId group) throws IOException {
+    return !RatisSegment.list(of(group)).isEmpty();
+  }
+
   public boolean isQuarantined(RaftGroupId group) {
     return Files.isDirectory(files.quarantinedLog(group.getUuid()).directory());
   }
