@@ -288,6 +288,13 @@ public final class Main implements Callable<Integer> {
   /** Runs a command as a process of its own. */
   public static void main(String[] args) {
     int status = run(args);
+    boolean server = args.length > 0 && args[0].equals("server"); // its output is no result
+    if (!server && System.out.checkError() && !Terminal.outputIsPipe()) {
+      Output.error(
+          "the output is incomplete: standard output can't be written to, as on a full disk."
+              + " What the command has changed stays changed");
+      status = Math.max(status, 1);
+    }
     EventLoops.endClients();
     System.exit(status);
   }

@@ -16,7 +16,23 @@ final class Terminal {
   private static final boolean COLOURS =
       OUT && ERR && value("NO_COLOR").isEmpty() && !value("TERM").equals("dumb");
 
+  /** The type of a file in its mode, and two of its values: see inode(7). */
+  private static final int TYPE = 0170000;
+
+  private static final int PIPE = 0010000;
+  private static final int SOCKET = 0140000;
+
   private Terminal() {}
+
+  /** Whether standard output goes to a process, which may stop reading once it has enough. */
+  static boolean outputIsPipe() {
+    try {
+      int type = (int) Files.getAttribute(Path.of("/dev/fd/1"), "unix:mode") & TYPE;
+      return type == PIPE || type == SOCKET;
+    } catch (IOException unknown) {
+      return false;
+    }
+  }
 
   private static String value(String variable) {
     return System.getenv().getOrDefault(variable, "");
