@@ -62,6 +62,11 @@ final class InboundMemory implements Http2LocalFlowController {
   /** Since when the memory has been exhausted; 0: it is not. */
   private static final AtomicLong EXHAUSTED_SINCE = new AtomicLong();
 
+  /** How long it is exhausted before garbage is collected, once for each value of the above. */
+  private static final long COLLECT_NANOS = TimeUnit.SECONDS.toNanos(1);
+
+  private static final AtomicLong COLLECTED_FOR = new AtomicLong();
+
   private final Http2ConnectionHandler http2;
   private final ChannelHandlerContext context;
   private final Http2LocalFlowController flow;
@@ -164,7 +169,11 @@ final class InboundMemory implements Http2LocalFlowController {
     portion -= data.readableBytes();
     if (portion <= 0) {
       portion = PORTION_BYTES;
-      if (!paused && DIRECT.getMemoryUsed() > SCARCE_BYTES) {
+      long used = DIRECT.getMemoryUsed();
+      if (used <= EXHAUSTED_BYTES && EXHAUSTED_SINCE.get() != 0) {
+        EXHAUSTED_SINCE.set(0); // it may have ended while no connection was paused
+      }
+      if (!paused && used > SCARCE_BYTES) {
         paused = true;
         context.channel().config().setAutoRead(false); // ends the present round of reads
         readOnAfter(PAUSE_MILLIS, 0);
@@ -221,8 +230,11 @@ final class InboundMemory implements Http2LocalFlowController {
       EXHAUSTED_SINCE.compareAndSet(0, now);
     } else if (now - since > PATIENCE_NANOS && EXHAUSTED_SINCE.compareAndSet(since, now)) {
       OPEN.stream()
+          .filter(memory -> memory.held > 0) // to end another would free nothing
           .max(Comparator.comparingLong(memory -> memory.held))
           .ifPresent(memory -> memory.context.executor().execute(memory::end));
+    } else if (now - since > COLLECT_NANOS && COLLECTED_FOR.getAndSet(since) != since) {
+      System.gc(); // unreachable buffers count as used; the JDK collects only at the very limit
     }
   }
 
