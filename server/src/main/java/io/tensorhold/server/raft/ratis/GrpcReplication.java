@@ -1,6 +1,7 @@
 package io.tensorhold.server.raft.ratis;
 
 import java.io.IOException;
+import java.lang.reflect.Method;
 import java.time.Duration;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.ratis.conf.Parameters;
@@ -75,6 +76,27 @@ public final class GrpcReplication implements RpcType {
         }
         return false;
       }
+    }
+
+    /**
+     * Ratis 3.3.0 ignores a later term of a follower that it does not count as caught up, even if
+     * that is a voter. Such a follower refuses all entries and wins no pre-vote, so it would be cut
+     * off until another server leads.
+     */
+    @Override
+    public boolean onFollowerTerm(long term) {
+      FollowerInfo follower = getFollower();
+      if (term > getServer().getInfo().getCurrentTerm()
+          && getServer().getRaftConf().getPeer(follower.getId()) != null) { // a voter
+        try {
+          Method catchUp = follower.getClass().getDeclaredMethod("catchUp");
+          catchUp.setAccessible(true);
+          catchUp.invoke(follower);
+        } catch (ReflectiveOperationException e) {
+          throw new LinkageError("Ratis is not of the release that this is written for", e);
+        }
+      }
+      return super.onFollowerTerm(term);
     }
 
     @Override
