@@ -190,7 +190,9 @@ def three_servers() -> Iterator[list[Server]]:
         for one in servers:
             with tensorhold.connect(one.address, deadline=60) as client:
                 client.core.cluster.seeds = [one.address]
+                limit = time.monotonic() + 120
                 while not led(client, one.address):
+                    assert time.monotonic() < limit
                     time.sleep(0.1)
         yield servers
     finally:

@@ -14,7 +14,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
-import java.util.stream.Stream;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -102,22 +102,16 @@ class FollowingEngineTest {
     model("deleted").seal("v1");
     watch("deleted", 0, "true");
     client.versions(client.model("deleted")).seal("v2");
-    Path before = folder.resolve("told-1");
-    Path after = folder.resolve("told-2");
-    String[] pipes = {"mkfifo", before.toString(), after.toString()};
-    assertThat(new ProcessBuilder(pipes).start().waitFor()).isZero();
+    List<Path> told = pipes(2);
     CompletableFuture<Version> next =
         CompletableFuture.supplyAsync(
             () -> {
-              awaitCommand(before);
+              awaitCommand(told.get(0));
               client.delete("deleted", false);
-              awaitCommand(after);
+              awaitCommand(told.get(1));
               return model("deleted").seal("v3");
             });
-    String command = // fails until it is told of v3, and so runs again
-        "cd %s; test $TENSORHOLD_VERSION = v3 || { p=$(ls | grep -m1 told) && echo > $p; rm -f $p; false; }"
-            .formatted(folder);
-    RanCommand ran = watch("deleted", 2, command);
+    RanCommand ran = watchUntilV3("deleted");
     assertThat(ran.status()).as(ran.err()).isZero();
     assertThat(ran.out()).isEqualTo("v2\nv3\n");
     assertThat(next.join().getName()).isEqualTo("v3");
@@ -130,10 +124,7 @@ class FollowingEngineTest {
     versions.seal("v1");
     watch("widened", 0, "true");
     versions.seal("v2");
-    List<Path> told = Stream.of("1", "2", "3").map(n -> folder.resolve("told-" + n)).toList();
-    List<String> pipes =
-        Stream.concat(Stream.of("mkfifo"), told.stream().map(Path::toString)).toList();
-    assertThat(new ProcessBuilder(pipes).start().waitFor()).isZero();
+    List<Path> told = pipes(3);
     CompletableFuture<Version> next =
         CompletableFuture.supplyAsync(
             () -> {
@@ -150,10 +141,7 @@ class FollowingEngineTest {
               client.replace(own, "widened", "wide");
               return sealed;
             });
-    String command = // fails until it is told of v3, and so runs again
-        "cd %s; test $TENSORHOLD_VERSION = v3 || { p=$(ls | grep -m1 told) && echo > $p; rm -f $p; false; }"
-            .formatted(folder);
-    RanCommand ran = watch("widened", 2, command);
+    RanCommand ran = watchUntilV3("widened");
     assertThat(ran.status()).as(ran.err()).isZero();
     assertThat(ran.out()).isEqualTo("v2\nv3\n");
     assertThat(next.join().getName()).isEqualTo("v3");
@@ -166,10 +154,7 @@ class FollowingEngineTest {
     diverged.seal("v1");
     watch("rewound", 0, "true");
     diverged.seal("v2");
-    List<Path> told = Stream.of("1", "2", "3").map(n -> folder.resolve("told-" + n)).toList();
-    List<String> pipes =
-        Stream.concat(Stream.of("mkfifo"), told.stream().map(Path::toString)).toList();
-    assertThat(new ProcessBuilder(pipes).start().waitFor()).isZero();
+    List<Path> told = pipes(3);
     CompletableFuture<Version> next =
         CompletableFuture.supplyAsync(
             () -> {
@@ -180,10 +165,7 @@ class FollowingEngineTest {
               awaitCommand(told.get(2)); // the name was looked at in between
               return client.versions(client.model("rewound")).seal("v3");
             });
-    String command = // fails until it is told of v3, and so runs again
-        "cd %s; test $TENSORHOLD_VERSION = v3 || { p=$(ls | grep -m1 told) && echo > $p; rm -f $p; false; }"
-            .formatted(folder);
-    RanCommand ran = watch("rewound", 2, command);
+    RanCommand ran = watchUntilV3("rewound");
     assertThat(ran.out()).as(ran.err()).isEqualTo("v2\nv3\n");
     assertThat(ran.err()).contains("rewound is another model now, which has no version yet");
     assertThat(next.join().getName()).isEqualTo("v3");
@@ -231,5 +213,24 @@ class FollowingEngineTest {
     try (FollowingCopy copy = options.open(ModelAt.of(client, "exported"), versions, null)) {
       assertThat(copy.present()).as("the engine may have v1").isNull();
     }
+  }
+
+  /** Named pipes, of which each run of {@link #watchUntilV3}'s command writes to the next. */
+  private List<Path> pipes(int count) throws Exception {
+    List<Path> pipes =
+        IntStream.rangeClosed(1, count).mapToObj(n -> folder.resolve("told-" + n)).toList();
+    for (Path pipe : pipes) {
+      assertThat(new ProcessBuilder("mkfifo", pipe.toString()).start().waitFor()).isZero();
+    }
+    return pipes;
+  }
+
+  /** Follows two versions with a command that fails until it is told of v3, and so runs again. */
+  private RanCommand watchUntilV3(String model) {
+    return watch(
+        model,
+        2,
+        "cd %s; test $TENSORHOLD_VERSION = v3 || { p=$(ls | grep -m1 told) && echo > $p; rm -f $p; false; }"
+            .formatted(folder));
   }
 }
