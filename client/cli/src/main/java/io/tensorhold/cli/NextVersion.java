@@ -19,6 +19,7 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelCheck;
 import io.tensorhold.wire.BackupVersion;
+import io.tensorhold.wire.LoadTags;
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.Collection;
@@ -45,9 +46,6 @@ import org.jspecify.annotations.Nullable;
 final class NextVersion {
   /** What readers get over HTTP who name no revision. */
   static final String MAIN = "main";
-
-  private static final String UNFINISHED =
-      io.tensorhold.server.catalog.ModelVersions.UNFINISHED_LOAD;
 
   /** What the Trainer of transformers saves beside weights, with another length each time. */
   private static final Pattern TRAINING_LOG =
@@ -77,7 +75,7 @@ final class NextVersion {
       requireNewName(); // now that no other load can take it
       ModelLoader.requireFinite(checkpoint, model);
       keepPresentState();
-      versions.tag(MAIN, UNFINISHED);
+      versions.tag(MAIN, LoadTags.UNFINISHED);
       ModelLoader loader = new ModelLoader(client, progress);
       loader.loadRecorded(checkpoint, model, writer.session());
       if (model.model().getSpec().getDurability() == Durability.CHECKPOINTED) {
@@ -99,7 +97,7 @@ final class NextVersion {
     } catch (Refusal refusal) {
       throw new CliFailure("--seal: " + refusal.getMessage());
     }
-    if (name.equals(MAIN) || name.equals(UNFINISHED)) {
+    if (name.equals(MAIN) || name.equals(LoadTags.UNFINISHED)) {
       throw new CliFailure(
           "--seal: %s is a tag that load sets itself: choose another name".formatted(name));
     }
@@ -125,7 +123,7 @@ final class NextVersion {
   /** Seals what the load would overwrite and no version has, and gives readers a main. */
   private void keepPresentState() {
     Map<String, Version> tags = versions.tags();
-    Version former = tags.get(UNFINISHED); // then the present state is a mixture
+    Version former = tags.get(LoadTags.UNFINISHED); // then the present state is a mixture
     if (former == null) {
       List<Version> named =
           versions.list().stream().filter(one -> !BackupVersion.is(one.getName())).toList();
@@ -176,7 +174,7 @@ final class NextVersion {
       if (other.isPresent()) {
         throw pushedTo(other.get());
       }
-      versions.deleteTag(UNFINISHED);
+      versions.deleteTag(LoadTags.UNFINISHED);
       versions.seal(name);
       if (!holds(client, writer)) {
         versions.delete(name);
@@ -212,7 +210,8 @@ final class NextVersion {
 
   /** Refuses to read a present state that a load has written a part of. */
   static void requireWhole(TensorholdClient client, ModelAt named) {
-    if (named.version() == null && client.versions(named.model()).tags().containsKey(UNFINISHED)) {
+    if (named.version() == null
+        && client.versions(named.model()).tags().containsKey(LoadTags.UNFINISHED)) {
       throw new CliFailure(
           "model %s has a part of a load that has not finished: name a version, such as %1$s@%s"
               .formatted(named.label(), MAIN));

@@ -12,6 +12,7 @@ import io.tensorhold.server.catalog.CatalogCommands.Plan;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.CatalogTag;
+import io.tensorhold.wire.LoadTags;
 import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
@@ -34,13 +35,6 @@ import org.jspecify.annotations.Nullable;
  * all of them, but in {@link #dropAllOf} and {@link #anyOther}.
  */
 public final class ModelVersions {
-  /**
-   * The tag that a model has while its present state may be a part of one checkpoint and a part of
-   * another. A load sets it before its first push and deletes it after its last, so it outlasts a
-   * load that is killed.
-   */
-  public static final String UNFINISHED_LOAD = "unfinished-load";
-
   /** Heap of a version's objects, with its entries in maps. */
   private static final int OBJECT_BYTES = 400;
 
@@ -266,12 +260,12 @@ public final class ModelVersions {
 
   /** Refuses to build on a present state that a load has written a part of. */
   void requireWhole(StoredModel model) {
-    if (tags(model.id()).containsKey(UNFINISHED_LOAD)) {
+    if (tags(model.id()).containsKey(LoadTags.UNFINISHED)) {
       throw new Refusal(
               Reason.REQUEST_INVALID,
               ("model %s has a part of a load that has not finished: wait for it, or load again. To"
                       + " go on with the mixture, delete the tag %s")
-                  .formatted(quote(model.name()), UNFINISHED_LOAD))
+                  .formatted(quote(model.name()), LoadTags.UNFINISHED))
           .with("model", model.name());
     }
   }

@@ -9,6 +9,7 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.Manifest;
 import io.tensorhold.proto.v1.ManifestModel;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.wire.LoadTags;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
@@ -39,7 +40,7 @@ final class ArchiveRestore {
         versions.tag(versions.seal(from.getMain().getVersion()).getName(), MainVersion.TAG);
         fill(model, manifest, MainVersion.since(from));
         if (from.getMain().getUnfinishedLoad()) {
-          versions.tag(MainVersion.TAG, MainVersion.UNFINISHED_LOAD);
+          versions.tag(MainVersion.TAG, LoadTags.UNFINISHED);
         }
       }
       return client.publish(model);

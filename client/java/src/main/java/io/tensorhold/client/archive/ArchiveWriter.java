@@ -18,6 +18,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.wire.BackupVersion;
+import io.tensorhold.wire.LoadTags;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.lang.foreign.Arena;
@@ -148,7 +149,7 @@ final class ArchiveWriter {
   }
 
   private static boolean hasUnfinishedLoad(ModelVersions versions) {
-    return versions.tags().containsKey(MainVersion.UNFINISHED_LOAD);
+    return versions.tags().containsKey(LoadTags.UNFINISHED);
   }
 
   /**

@@ -12,9 +12,6 @@ final class MainVersion {
   /** What readers get over HTTP who name no revision. */
   static final String TAG = "main";
 
-  /** The tag of a model whose present state may have a part of a load. */
-  static final String UNFINISHED_LOAD = "unfinished-load";
-
   private MainVersion() {}
 
   /** The tensors of both states. */
