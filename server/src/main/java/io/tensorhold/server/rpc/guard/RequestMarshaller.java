@@ -1,7 +1,6 @@
 package io.tensorhold.server.rpc.guard;
 
 import com.google.protobuf.Descriptors.Descriptor;
-import com.google.protobuf.MessageLite;
 import io.grpc.KnownLength;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
@@ -98,13 +97,19 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
     }
   }
 
-  private Received<Q> small(InputStream in) {
-    Q request = marshaller.parse(in);
-    long kept =
-        (oneRequest || quick) && request instanceof MessageLite message
-            ? size.of(message.toByteArray())
-            : 0;
-    return Received.message(request, 0, kept);
+  private Received<Q> small(InputStream in) throws IOException {
+    if (!(oneRequest || quick) || marshaller instanceof HeaderMarshaller<Q>) {
+      return Received.message(marshaller.parse(in), 0, 0);
+    }
+    byte[] bytes = in.readNBytes(in.available());
+    return Received.message(marshaller.parse(new Known(bytes)), 0, size.of(bytes));
+  }
+
+  /** gRPC parses a stream of known length as an array, which is faster. */
+  private static final class Known extends ByteArrayInputStream implements KnownLength {
+    Known(byte[] bytes) {
+      super(bytes);
+    }
   }
 
   private Received<Q> whole(byte[] bytes) {
