@@ -170,7 +170,7 @@ final class Membership {
         new Identity(
             DataDirectory.newId(), DataDirectory.newId(), config.shards(), true, false, null);
     log.info(
-        "creating the new cluster {} with {} shards: {} has none, and there is no server to join",
+        "creating the new cluster {} with {} shards: {} holds no cluster, and there is no server to join",
         founder.clusterId(),
         founder.shardCount(),
         data.files().directory().toAbsolutePath());
