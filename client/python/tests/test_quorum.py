@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import signal
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -11,6 +14,7 @@ from torch import nn
 
 import tensorhold
 from tensorhold import Optimizer, Quorum
+from tensorhold._waits import training_status, waits
 from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
 
 SGD = Optimizer("sgd", {"lr": 1.0})
@@ -97,3 +101,81 @@ def test_a_remote_optimizer_alone_makes_the_steps_of_torch_optim(client, name):
 def test_a_wrong_quorum_is_refused(client, name, options, text):
     with pytest.raises(tensorhold.InvalidError, match=text):
         client.create_model(name, {"w": (2,)}, optimizer=SGD, **options)
+
+
+def line() -> nn.Linear:
+    """A weight that begins at zero."""
+    net = nn.Linear(1, 1, bias=False)
+    nn.init.zeros_(net.weight)
+    return net
+
+
+def diloco(net: nn.Module, worker: tensorhold.Worker, every: int) -> DiLoCo:
+    return DiLoCo(net, torch.optim.SGD(net.parameters(), lr=1), worker, every)
+
+
+def lower(outer: DiLoCo, by: float = 1) -> None:
+    """An inner step that lowers every weight."""
+    for one in outer.param_groups[0]["params"]:
+        one.grad = torch.full_like(one, by)
+    outer.step()
+
+
+@pytest.mark.parametrize("goes_on", [True, False])
+def test_diloco_counts_an_interrupted_outer_step_once(client, name, goes_on):
+    net = line()
+    create_from_module(client, name, net, optimizer=SGD, quorum=2, straggler_timeout=DAY)
+    with client.join(name) as worker:
+        outer = diloco(net, worker, 1)
+
+        async def interrupt_when_it_waits() -> None:
+            while not waits(await training_status(worker.core.cluster, worker.model.id)):
+                await asyncio.sleep(0.01)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+        with client.join(name):
+            worker._loop.start(interrupt_when_it_waits())
+            with pytest.raises(KeyboardInterrupt):
+                lower(outer)
+        while not client.pull(name)["weight"].any():  # the round closes without the other
+            pass
+        if goes_on:
+            lower(outer)
+        else:
+            outer.sync()
+    assert client.pull(name)["weight"].item() == (-2 if goes_on else -1)
+
+
+def test_diloco_that_was_left_out_of_a_step_goes_on_with_the_stored_values(client, name):
+    nets = line(), line()
+    options = {"consistency": "bsp", "workers": 2, "on_straggler": "proceed"}
+    create_from_module(client, name, nets[0], optimizer=SGD, straggler_timeout=0.05, **options)
+    with client.join(name) as a, client.join(name) as b:
+        early, late = diloco(nets[0], a, 1), diloco(nets[1], b, 1)
+        lower(early)
+        with pytest.raises(tensorhold.StepError):
+            lower(late, 5)
+        assert nets[1].weight.item() == -1
+
+
+def test_diloco_does_not_send_the_rounding_of_a_half_precision_module(client, name):
+    net = line()
+    create_from_module(client, name, net, optimizer=Optimizer("sgd", {"lr": 2**-4}), quorum=1)
+    client.push(name, {"weight": np.array([[256]], np.float32)})
+    with client.join(name) as worker:
+        outer = diloco(net.bfloat16(), worker, 1)
+        for _ in range(4):  # each is a sixteenth of what the module can tell apart
+            lower(outer)
+    assert client.pull(name)["weight"].item() == 256 - 4 / 16
+
+
+def test_dilocos_of_two_parts_of_a_module_send_each_step_once(client, name):
+    net = nn.Sequential(line(), line())
+    create_from_module(client, name, net, optimizer=SGD, quorum=1)
+    with client.join(name) as worker:
+        diloco(net[0], worker, 2)  # the next one takes its place
+        parts = diloco(net[0], worker, 2), diloco(net[1], worker, 2)
+        for outer in parts * 3:
+            lower(outer)
+        client.versions(name).seal("v1")  # sends what the store does not train
+    assert [one.item() for one in client.pull(name).values()] == [-3, -3]

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import torch
 
 from tensorhold import aio
-from tensorhold.errors import error
+from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._identity import module_of, named, whole_module
 from tensorhold.worker import Worker
@@ -56,39 +56,55 @@ class DiLoCo:
         members = [(name, one) for name, one in pairs if one.requires_grad]
         module, names = whole_module(given, members, worker.model, {})
         self._tensors = dict(named(members, worker.model, module, names, ()))
+        known = worker.core.before_leaving
+        parts = known if isinstance(known, _Parts) else _Parts()
+        parts.trained.update(self._tensors)
         self._buffers = (
-            Buffers(module, worker, names, self._tensors) if module is not None else None
+            Buffers(module, worker, names, parts.trained) if module is not None else None
         )
         self._received = {
             name: one.detach().to("cpu", torch.float32, copy=True).contiguous()
             for name, one in self._tensors.items()
         }
+        """The values that the inner steps began with, rounded as the tensors hold them."""
         self._optimizer = optimizer
         self._worker = worker
         self._every = every
         self._sent: dict[str, torch.Tensor] = {}
         self._sent_work = 0, 0
+        self._pending: int | None = None
+        """The outer step that was sent, until its values are taken over or it is refused."""
         self._updated: dict[str, torch.Tensor] = {}
         self.inner_steps = 0
         self._unsent_steps = self._unsent_samples = 0
         if worker.model.consistency == "quorum":
             self._pull_unseen()
-        worker.core.before_leaving = self._sync_rest
+        parts.add(self)
+        worker.core.before_leaving = parts
 
     @torch.no_grad()
     def _pull_unseen(self) -> None:
         """Takes over the values of which the worker's model has recorded no pull."""
         model = self._worker.model
         unseen = {
-            name: one.numpy()
+            name: one
             for name, one in self._received.items()
             if any(model.computed_at(model[name].id, i) is None for i in range(model[name].blocks))
         }
         if unseen:
-            client = aio.AsyncClient(self._worker.core.cluster, aio.ROOM)
-            self._worker._loop.run(client.pull(model, unseen, out=unseen))
-        for name in unseen:
-            self._tensors[name].copy_(self._received[name])
+            self._worker._loop.run(self._pull(unseen))
+        for name, pulled in unseen.items():
+            self._tensors[name].copy_(pulled)
+            self._receive(name, pulled)
+
+    async def _pull(self, into: Mapping[str, torch.Tensor]) -> None:
+        arrays = {name: one.numpy() for name, one in into.items()}
+        client = aio.AsyncClient(self._worker.core.cluster, aio.ROOM)
+        await client.pull(self._worker.model, arrays, out=arrays)
+
+    def _receive(self, name: str, values: torch.Tensor) -> None:
+        # What a half-precision tensor rounds away is no work of the inner steps.
+        self._received[name] = values.to(self._tensors[name].dtype).to(torch.float32)
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As the inner optimizer's."""
@@ -126,27 +142,58 @@ class DiLoCo:
 
     @torch.no_grad()
     def sync(self) -> None:
-        """An outer step now; one that got no answer is sent again, as it was.
+        """An outer step now; one that got no answer, or was interrupted, is sent again as it was.
 
         What this worker did since it was sent is added to the values that come back.
+
+        Raises:
+            StepError: with STEP_CLOSED, the step was made without this rank. Its values are taken
+                over all the same, and training can go on.
         """
-        if self._worker.unfinished is None:
-            self._worker.step_and_pull(*self._begin())
-        else:
-            self._worker.retry()
+        worker = self._worker
+        if self._made_unseen():
+            worker._loop.run(self._catch_up())
+            if not self._unsent_steps:
+                return
+        try:
+            if self._pending is None:
+                self._begin()
+                worker.step_and_pull(*self._arrays())
+            elif worker.unfinished is None:
+                worker.step_and_pull(*self._arrays())
+            else:
+                worker.retry()
+        except InvalidError:
+            self._pending = None  # the next one has this work too
+            raise
+        except StepError:
+            if self._made_unseen():  # some shards may have counted it: it is never sent twice
+                worker._loop.run(self._catch_up())
+            raise
+        self._take_over()
+
+    def _made_unseen(self) -> bool:
+        """Whether the pending step is made, as after an interrupt or `worker.retry()`."""
+        return self._pending is not None and self._pending <= self._worker.last_step
+
+    async def _catch_up(self) -> None:
+        await self._pull(self._updated)
         self._take_over()
 
     async def _sync_rest(self) -> None:
         """The outer step of what has changed since the last one, when the worker leaves."""
+        if self._made_unseen():
+            await self._catch_up()
         received = self._received
         if any(
             not one.cpu().equal(received[name].to(one.dtype)) for name, one in self._tensors.items()
         ):
-            await self._worker.core.step(*self._begin())
+            self._begin()
+            await self._worker.core.step(*self._arrays())
             self._take_over()
 
-    def _begin(self) -> tuple[dict[str, Any], dict[str, Any]]:
-        """The pseudo-gradients by name, and memory for the values that are made of them."""
+    def _begin(self) -> None:
+        """Notes what the next outer step sends."""
         self._sent_work = self._unsent_steps, self._unsent_samples
         self._worker.set_work(max(1, self._unsent_steps), max(1, self._unsent_samples))
         self._sent = {
@@ -154,6 +201,10 @@ class DiLoCo:
             for name, one in self._tensors.items()
         }
         self._updated = {name: torch.empty_like(one) for name, one in self._received.items()}
+        self._pending = self._worker.last_step + 1
+
+    def _arrays(self) -> tuple[dict[str, Any], dict[str, Any]]:
+        """The pseudo-gradients by name, and memory for the values that are made of them."""
         return (
             {name: (self._received[name] - sent).numpy() for name, sent in self._sent.items()},
             {name: one.numpy() for name, one in self._updated.items()},
@@ -164,8 +215,30 @@ class DiLoCo:
         for name, one in self._tensors.items():
             since = one.detach().to("cpu", torch.float32) - self._sent[name]
             one.copy_(self._updated[name] + since)
-            self._received[name] = self._updated[name]
+            self._receive(name, self._updated[name])
+        self._pending = None
         self._unsent_steps -= self._sent_work[0]
         self._unsent_samples -= self._sent_work[1]
         if self._buffers is not None:
             self._buffers.stepped()
+
+
+class _Parts:
+    """The DiLoCos of a worker, such as those of a generator and a discriminator.
+
+    Called when the worker leaves, it sends what each has left.
+    """
+
+    def __init__(self) -> None:
+        self.trained: set[str] = set()
+        """Names that any of them trains, and that none may assign as a buffer."""
+        self._all: list[DiLoCo] = []
+
+    def add(self, new: DiLoCo) -> None:
+        """Adds one in place of those that train any of its tensors."""
+        others = [one for one in self._all if one._tensors.keys().isdisjoint(new._tensors)]
+        self._all = [*others, new]
+
+    async def __call__(self) -> None:
+        for one in self._all:
+            await one._sync_rest()
