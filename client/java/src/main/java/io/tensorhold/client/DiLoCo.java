@@ -1,5 +1,6 @@
 package io.tensorhold.client;
 
+import io.tensorhold.proto.v1.ShardSteps;
 import java.lang.foreign.MemorySegment;
 import java.util.Comparator;
 import java.util.HashMap;
@@ -59,12 +60,16 @@ public final class DiLoCo {
   private long outerSteps;
   private @Nullable Sent sent;
 
+  /** Of {@link #sent} while it is under way; null if that has failed, and is to be sent again. */
+  private @Nullable CompletableFuture<PushResult> answer;
+
   /** A fragment whose new values have not been applied yet. */
   private record Sent(
+      long number,
       List<Parameter> fragment,
+      Map<Parameter, @Nullable MemorySegment> gradients,
       Map<Parameter, float[]> then,
-      Map<Parameter, float[]> updated,
-      CompletableFuture<PushResult> answer) {}
+      Map<Parameter, float[]> updated) {}
 
   /**
    * Begins with values that were just pulled. Rounds of a QUORUM model need to know their age: if
@@ -99,7 +104,7 @@ public final class DiLoCo {
     this.overlap = overlap;
     this.sentSteps = new long[count];
     this.sentSamples = new long[count];
-    this.outerSteps = worker.lastStep();
+    this.outerSteps = Math.max(worker.lastStep(), worker.progress().highest());
     ModelHandle model = worker.model();
     if (model.hasRounds() && count > 1) {
       // Ranks count their own steps. Workers that wait at different fragments would never meet.
@@ -132,6 +137,9 @@ public final class DiLoCo {
    * Call it after every inner step: it sends a fragment if one is due, and applies the new values
    * of one that was sent {@code overlap} steps ago.
    *
+   * <p>Training can go on after a failure. The next call sends the outer step again as it was, and
+   * it counts once. After STEP_CLOSED the fragment has the stored values instead.
+   *
    * @throws TensorholdException why an outer step failed, as {@link Worker#step} says
    */
   public void afterInnerStep() {
@@ -150,8 +158,11 @@ public final class DiLoCo {
     }
     samples += stepSamples;
     innerSteps++;
+    if (sent != null && answer == null) {
+      takeOver(sent);
+    }
     if (innerSteps % interval == 0) {
-      var _ = send(true);
+      answer = push(next(true));
     }
     if (sent != null && innerSteps % interval == overlap) {
       takeOver(sent);
@@ -186,7 +197,7 @@ public final class DiLoCo {
     int count = fragments.size();
     if (worker.model().hasRounds()) {
       for (int i = 0; i < count; i++) {
-        takeOver(send(nextFragment().stream().anyMatch(this::hasChanged)));
+        takeOver(next(nextFragment().stream().anyMatch(this::hasChanged)));
       }
       return;
     }
@@ -194,7 +205,7 @@ public final class DiLoCo {
     for (int i = 0; unchanged < count; i++) {
       List<Parameter> fragment = nextFragment();
       if (i < count && fragment.stream().anyMatch(this::hasChanged)) {
-        takeOver(send(true));
+        takeOver(next(true));
         unchanged = 0;
       } else {
         unchanged = takePart(fragment) ? 0 : unchanged + 1;
@@ -223,8 +234,13 @@ public final class DiLoCo {
     long before = optimizerSteps(fragment);
     Map<Parameter, @Nullable MemorySegment> nothing = new HashMap<>();
     fragment.forEach(parameter -> nothing.put(parameter, null));
+    try {
+      join(worker.step(outerSteps + 1, nothing));
+    } catch (TensorholdException e) {
+      var _ = next(false); // to be sent again, and to bring the values
+      throw e;
+    }
     outerSteps++;
-    join(worker.step(outerSteps, nothing));
     if (optimizerSteps(fragment) == before) {
       return false;
     }
@@ -254,11 +270,10 @@ public final class DiLoCo {
     return steps.get();
   }
 
-  /** Sends the next fragment; unless it has changed, as one without gradients. */
-  private Sent send(boolean changed) {
+  /** The next outer step; unless its fragment has changed, as one without gradients. */
+  private Sent next(boolean changed) {
     List<Parameter> fragment = nextFragment();
     Map<Parameter, @Nullable MemorySegment> gradients = new HashMap<>();
-    Map<Parameter, MemorySegment> targets = new HashMap<>();
     Map<Parameter, float[]> then = new HashMap<>();
     Map<Parameter, float[]> updated = new HashMap<>();
     for (Parameter parameter : fragment) {
@@ -268,22 +283,25 @@ public final class DiLoCo {
       for (int i = 0; i < now.length; i++) {
         gradient[i] = old[i] - now[i];
       }
-      float[] target = new float[now.length];
       then.put(parameter, now);
-      updated.put(parameter, target);
+      updated.put(parameter, new float[now.length]);
       gradients.put(parameter, changed ? MemorySegment.ofArray(gradient) : null);
-      targets.put(parameter, MemorySegment.ofArray(target));
     }
     int index = (int) (outerSteps % fragments.size());
     worker.setWork(
         Math.max(1, innerSteps - sentSteps[index]), Math.max(1, samples - sentSamples[index]));
     sentSteps[index] = innerSteps;
     sentSamples[index] = samples;
-    outerSteps++;
-    Sent now =
-        new Sent(fragment, then, updated, worker.stepAndPull(outerSteps, gradients, targets));
-    sent = now;
-    return now;
+    Sent next = new Sent(++outerSteps, fragment, gradients, then, updated);
+    sent = next;
+    return next;
+  }
+
+  private CompletableFuture<PushResult> push(Sent step) {
+    Map<Parameter, MemorySegment> targets = new HashMap<>();
+    step.updated.forEach(
+        (parameter, target) -> targets.put(parameter, MemorySegment.ofArray(target)));
+    return worker.stepAndPull(step.number, step.gradients, targets);
   }
 
   private static void join(CompletableFuture<PushResult> step) {
@@ -294,8 +312,39 @@ public final class DiLoCo {
     }
   }
 
-  private void takeOver(Sent done) {
-    join(done.answer);
+  /**
+   * Waits for an outer step, after sending it unless it is under way, and applies its values. Some
+   * shards may have counted one that fails: so its work is never part of a later step.
+   */
+  private void takeOver(Sent step) {
+    CompletableFuture<PushResult> awaited = answer == null ? push(step) : answer;
+    answer = null;
+    try {
+      join(awaited);
+    } catch (TensorholdException e) {
+      switch (e.reason()) {
+        case "STEP_CLOSED", "STEP_CONFLICT" -> catchUp(step);
+        case "NONFINITE" -> sent = null; // no shard has it, and none would take it
+        default -> {}
+      }
+      throw e;
+    }
+    apply(step);
+  }
+
+  /** Applies the stored values in place of a step's answer, and skips the steps that are made. */
+  private void catchUp(Sent step) {
+    for (Parameter parameter : step.fragment) {
+      Parameter own = worker.model().parameter(parameter.id());
+      step.updated.put(parameter, worker.reader().pullFloats(own));
+    }
+    for (ShardSteps shard : worker.training().shards()) {
+      outerSteps = Math.max(outerSteps, shard.getClosedStep());
+    }
+    apply(step);
+  }
+
+  private void apply(Sent done) {
     for (Parameter parameter : done.fragment) {
       float[] own = valuesOf(parameter);
       float[] then = done.then.get(parameter);

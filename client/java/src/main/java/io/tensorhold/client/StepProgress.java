@@ -177,6 +177,11 @@ final class StepProgress {
     return lowest > made + 1 ? lowest : 0;
   }
 
+  /** The highest step that was made or is under way; 0: none. */
+  synchronized long highest() {
+    return underWay.stream().mapToLong(attempt -> attempt.number).reduce(made, Math::max);
+  }
+
   /** Whether all steps have ended, and none has failed that was not made later. */
   synchronized boolean finished() {
     return underWay.isEmpty() && failed <= made;
