@@ -13,15 +13,20 @@ import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.PushResult;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.Worker;
 import io.tensorhold.client.archive.Archive;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.QuorumSpec;
+import io.tensorhold.proto.v1.StragglerPolicy;
+import io.tensorhold.server.app.ServerConfig;
+import io.tensorhold.wire.ShardHash;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.file.Path;
@@ -29,6 +34,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -41,6 +47,8 @@ import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /**
  * Scripted workers of a QUORUM model on a real server. A gradient (x, y) has these as the first
@@ -453,6 +461,169 @@ class QuorumTest {
     Runnable first = training(join(0), 1, 2, 0, 1);
     Runnable second = training(join(1), 1, 0, 2, 1);
     CompletableFuture.allOf(start(first), start(second)).join();
+    assertMovedBy(weights(), 2, 1);
+  }
+
+  /** Sends (x, y) for one tensor. */
+  private static CompletableFuture<PushResult> send(
+      Worker worker, long step, String tensor, float x, float y) {
+    MemorySegment gradient = MemorySegment.ofArray(gradient(x, y, BLOCKS * BLOCK));
+    return worker.step(step, Map.of(worker.model().parameter(tensor), gradient));
+  }
+
+  /** Two workers that send different tensors, so that each round lacks the other. */
+  private void crossWaits() {
+    CompletableFuture.allOf(send(workers.get(0), 1, "w", 1, 0), send(workers.get(1), 1, "v", 0, 1))
+        .join();
+    assertMovedBy(weights(), 1, 0);
+    assertMovedBy(client.pullFloats(client.model(name).parameter("v")), 0, 1);
+  }
+
+  @Test
+  void workersThatWaitForEachOtherGoOn() {
+    model(2, QuorumTest::addSecondFragment);
+    var _ = List.of(join(0), join(1));
+    crossWaits();
+  }
+
+  @Test
+  void graceEndsWhenAllWaitAtDifferentRounds() {
+    model(1, spec -> addSecondFragment(spec.setQuorum(spec.getQuorumBuilder().setGraceMs(DAY))));
+    var _ = List.of(join(0), join(1));
+    crossWaits();
+  }
+
+  @Test
+  void ofWorkersThatWaitAtDifferentFragmentsTheOneThatIsBehindCatchesUp() {
+    model(2, QuorumTest::addSecondFragment);
+    Worker behind = join(0);
+    CompletableFuture<PushResult> ahead = send(join(1), 2, "v", 0, 1);
+    var _ = send(behind, 1, "w", 1, 0).join();
+    CompletableFuture.allOf(ahead, send(behind, 2, "v", 1, 0)).join();
+    assertMovedBy(client.pullFloats(client.model(name).parameter("v")), 0.5, 0.5);
+  }
+
+  @Test
+  void workerThatWasDroppedAtAFragmentCountsInItAgain() {
+    model(2, spec -> addSecondFragment(spec.setQuorum(spec.getQuorumBuilder().setDropLate(true))));
+    Worker a = join(0);
+    Worker late = join(1);
+    CompletableFuture.allOf(step(a, 1, 0, 0), send(late, 1, "w", 0, 0)).join(); // and pulls nothing
+    assertMovedBy(step(late, 2, 0, 9).join(), 0, 0);
+    CompletableFuture<PushResult> other = send(late, 3, "v", 0, 0);
+    var _ = step(a, 2, 1, 0).join();
+    CompletableFuture.allOf(other, send(a, 3, "v", 0, 0)).join();
+
+    CompletableFuture<float[]> first = step(a, 4, 1, 0);
+    untilWaiting(a, 4);
+    assertMovedBy(step(late, 4, 0, 1).join(), 2 / 3., 1 / 3.);
+    assertMovedBy(first.join(), 2 / 3., 1 / 3.);
+  }
+
+  @Test
+  @Tag("long")
+  void workersThatWaitForEachOtherOnDifferentServersGoOn(@TempDir Path folder) throws IOException {
+    try (LocalServer first = new LocalServer(folder.resolve("first"), "64MiB");
+        LocalServer _ =
+            LocalServer.joining(first, folder.resolve("second"), ServerConfig.DEFAULTS.tls());
+        TensorholdClient own = first.connect()) {
+      client = own;
+      ModelHandle model =
+          model(
+              2,
+              spec -> {
+                for (int i = 0; i < 8; i++) {
+                  spec.addParametersBuilder().setName("t" + i).setDtype(DType.F32).addDims(1);
+                }
+              });
+      Map<Boolean, Parameter> byServer = new HashMap<>();
+      Replicas.until(
+          "tensors whose shards have different leaders",
+          () -> {
+            byServer.clear();
+            ClusterMap map = own.map();
+            for (Parameter one : model.parameters()) {
+              if (one.blocks() == 1) {
+                int shard = ShardHash.shard(one.id(), 0, map.getShardCount());
+                String leader = map.getShards(shard).getLeader();
+                byServer.put(leader.equals(map.getServers(0).getId()), one);
+              }
+            }
+            return byServer.size() == 2
+                && map.getShardsList().stream().noneMatch(shard -> shard.getLeader().isEmpty());
+          });
+      MemorySegment one = MemorySegment.ofArray(new float[] {1});
+      Worker a = join(0);
+      Worker b = join(1);
+      CompletableFuture<PushResult> ahead = b.step(2, Map.of(byServer.get(true), one));
+      var _ = a.step(1, Map.of(byServer.get(false), one)).join();
+      CompletableFuture.allOf(ahead, a.step(2, Map.of(byServer.get(true), one))).join();
+      byServer.values().forEach(sent -> assertThat(own.pullFloats(sent)).containsExactly(-1));
+      leave();
+    }
+  }
+
+  /** DiLoCo of the tensor w, which is sent after every inner step. */
+  private static DiLoCo outerOf(Worker worker, float[] values) {
+    Parameter w = worker.model().parameter("w");
+    return new DiLoCo(worker, List.of(List.of(w)), Map.of(w, values), 1, 0);
+  }
+
+  private static void innerStep(DiLoCo outer, float[] values, float x, float y) {
+    for (int at = 0; at < values.length; at += BLOCK) {
+      values[at] -= x;
+      values[at + 1] -= y;
+    }
+    outer.afterInnerStep();
+  }
+
+  private static void asBsp(ModelSpec.Builder spec, int ranks) {
+    spec.clearQuorum().setConsistency(Consistency.BSP).setWorkers(ranks);
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void diLoCoContinuesAfterTheStepsThatItsWorkerHasMade(boolean rounds) {
+    model(1, rounds ? spec -> {} : spec -> asBsp(spec, 1));
+    Worker worker = join(0);
+    float[] values = step(worker, 1, 1, 0).join();
+    for (int epoch = 0; epoch < 2; epoch++) {
+      DiLoCo outer = outerOf(worker, values);
+      innerStep(outer, values, 0, 1);
+      outer.finish();
+    }
+    assertMovedBy(weights(), 1, 2);
+  }
+
+  @Test
+  void diLoCoSendsAFailedOuterStepAgain() {
+    model(1, spec -> {});
+    Worker worker = join(0);
+    float[] values = new float[BLOCKS * BLOCK];
+    DiLoCo outer = outerOf(worker, values);
+    worker.setHyper(Map.of("", Map.of("lr", -1.0)));
+    assertThatThrownBy(() -> innerStep(outer, values, 1, 0)).hasMessageContaining("lr");
+    worker.setHyper(Map.of());
+    outer.finish();
+    assertMovedBy(weights(), 1, 0);
+    assertMovedBy(values, 1, 0);
+  }
+
+  @Test
+  void diLoCoThatWasLeftOutGoesOnWithTheStoredValuesAndTheOpenStep() {
+    model(
+        1,
+        spec -> asBsp(spec.setOnStraggler(StragglerPolicy.PROCEED).setStragglerTimeoutMs(50), 2));
+    Worker early = join(0);
+    float[] values = new float[BLOCKS * BLOCK];
+    DiLoCo late = outerOf(join(1), values);
+    var _ = step(early, 1, 1, 0).join();
+    var _ = step(early, 2, 1, 0).join();
+    assertThatThrownBy(() -> innerStep(late, values, 0, 5))
+        .isInstanceOfSatisfying(
+            TensorholdException.class, e -> assertThat(e.reason()).isEqualTo("STEP_CLOSED"));
+    assertMovedBy(values, 2, 0);
+    innerStep(late, values, 0, 1);
     assertMovedBy(weights(), 2, 1);
   }
 

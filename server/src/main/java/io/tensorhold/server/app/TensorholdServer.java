@@ -25,6 +25,7 @@ import io.tensorhold.server.rpc.peer.ClusterClient.Address;
 import io.tensorhold.server.rpc.peer.PeerCalls;
 import io.tensorhold.server.rpc.peer.ReplicaClient;
 import io.tensorhold.server.store.RocksDbResources;
+import io.tensorhold.server.training.DeadlockDetector;
 import io.tensorhold.server.training.Trainer;
 import io.tensorhold.wire.TlsFiles;
 import io.tensorhold.wire.channel.TlsIdentity;
@@ -166,6 +167,7 @@ public final class TensorholdServer implements AutoCloseable {
       }
       node.awaitLeadingAlone();
       Trainer trainer = add(new Trainer(node, bspBuffer.bytes()));
+      add(new DeadlockDetector(node, trainer, others::steps));
       finalCheckpoint = new FinalCheckpoint(node, trainer);
       traffic.watchMemory("gradients", bspBuffer.bytes(), trainer::waitingBytes);
       node.beforeHandOver(trainer::checkpointAll);

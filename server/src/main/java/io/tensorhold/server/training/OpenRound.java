@@ -37,6 +37,12 @@ final class OpenRound {
   /** Whether the command that closes it is on its way to the log. */
   boolean closing;
 
+  /** Whether all that it waits for wait themselves, so that it is to close at once. */
+  boolean deadlocked;
+
+  /** Whether a deadlock has made it release its answers and stay open. */
+  boolean keptOpen;
+
   private Map<String, Double> hyper = Map.of();
   private boolean hyperOnTime;
   private boolean quorum;
@@ -95,6 +101,9 @@ final class OpenRound {
 
   /** Whether it is time to close it. */
   boolean isDue(BitSet live, long now) {
+    if (deadlocked) {
+      return true;
+    }
     if (!hasQuorum(live, now)) {
       return !answers.isEmpty() && now - answers.getFirst().since >= BspBarrier.patience(spec());
     }

@@ -53,8 +53,8 @@ import org.slf4j.LoggerFactory;
  * closed before a pulled the block. So b began its work before a did, and the worker that began
  * first waits for none that waits. This holds while workers send the same tensors, or the same
  * fragments in turn, and each gradient is in a round. A dropped one is not: if it were, a worker
- * that was late once could stay late, and be dropped for ever. The straggler timeout ends such
- * cycles.
+ * that was late once could stay late, and be dropped for ever. {@link DeadlockDetector} ends the
+ * cycles that arise otherwise.
  */
 final class QuorumBarrier {
   private static final Logger logger = LoggerFactory.getLogger(QuorumBarrier.class);
@@ -186,6 +186,11 @@ final class QuorumBarrier {
   /** Forgets a round; its answers are released, or refused if there is a failure. */
   private void end(OpenRound round, @Nullable Throwable failure, List<Runnable> unlocked) {
     open.remove(new BlockKey(round.parameter.id(), round.block), round);
+    release(round, failure, unlocked);
+  }
+
+  private static void release(
+      OpenRound round, @Nullable Throwable failure, List<Runnable> unlocked) {
     for (Answer answer : round.answers) {
       if (failure != null) {
         unlocked.add(() -> answer.free.completeExceptionally(failure));
@@ -226,12 +231,14 @@ final class QuorumBarrier {
     }
     if (overdue != null) {
       logger.warn(
-          "round {} of {} of model \"{}\" lacks {} after {} ms: it closes without its quorum",
+          "round {} of {} of model \"{}\" lacks {} {}: it closes without its quorum",
           overdue.number + 1,
           overdue.model.name(overdue.parameter.id()),
           overdue.spec().getName(),
           roster.describe(overdue.modelId(), overdue.awaited(live, now).stream().boxed().toList()),
-          BspBarrier.patience(overdue.spec()) / 1_000_000);
+          overdue.deadlocked
+              ? "while all workers wait, at different tensors or blocks"
+              : "after %d ms".formatted(BspBarrier.patience(overdue.spec()) / 1_000_000));
     }
     for (List<OpenRound> some : pushes) {
       List<Part> parts = some.stream().map(OpenRound::closingPart).toList();
@@ -306,6 +313,49 @@ final class QuorumBarrier {
     unlocked.forEach(Runnable::run);
   }
 
+  /** Raises the entries of models to the nanoseconds for which their oldest answers have waited. */
+  synchronized void longestWaits(Map<Long, Long> byModel) {
+    long now = nanos.getAsLong();
+    for (OpenRound round : open.values()) {
+      if (!round.answers.isEmpty()) {
+        byModel.merge(round.modelId(), now - round.answers.getFirst().since, Math::max);
+      }
+    }
+  }
+
+  /**
+   * Closes the rounds of a model that steps of a deadlock wait for.
+   *
+   * <p>Where late gradients are dropped, a round without its quorum first only releases its
+   * answers. Closing it would drop the next gradient of those that it lacks, which would run into
+   * the same deadlock: they would never count in this fragment.
+   *
+   * @param inGrace only those that have their quorum
+   */
+  void breakDeadlock(long modelId, Deadlock deadlock, boolean inGrace) {
+    List<Runnable> unlocked = new ArrayList<>();
+    synchronized (this) {
+      BitSet live = live(modelId);
+      long now = nanos.getAsLong();
+      List<OpenRound> rounds =
+          open.values().stream()
+              .filter(round -> round.modelId() == modelId)
+              .filter(round -> !inGrace || round.hasQuorum(live, now))
+              .filter(round -> round.answers.stream().anyMatch(one -> deadlock.has(one.push)))
+              .toList();
+      for (OpenRound round : rounds) {
+        if (inGrace || round.keptOpen || !round.spec().getQuorum().getDropLate()) {
+          round.deadlocked = true;
+        } else {
+          round.keptOpen = true;
+          release(round, null, unlocked);
+        }
+      }
+      closeDue(rounds, live, unlocked);
+    }
+    unlocked.forEach(Runnable::run);
+  }
+
   /** Total nanoseconds that answers have waited. */
   long waitedNanos() {
     return waited.sum();
@@ -318,7 +368,7 @@ final class QuorumBarrier {
     for (OpenRound round : open.values()) {
       if (!round.answers.isEmpty() && round.answers.getFirst().push.stepModel() == model) {
         live = live == null ? live(round.modelId()) : live;
-        BitSet ofRound = round.awaited(live, nanos.getAsLong());
+        BitSet ofRound = round.closing ? new BitSet() : round.awaited(live, nanos.getAsLong());
         round.answers.forEach(
             answer -> missing.computeIfAbsent(answer, _ -> new BitSet()).or(ofRound));
       }

@@ -43,7 +43,10 @@ final class ShardTrainer {
   private final BspBarrier loggedSteps;
   private final BspBarrier overlaySteps;
   private final SspBarrier ssp;
-  private final QuorumBarrier rounds;
+
+  /** The barrier of QUORUM models. */
+  final QuorumBarrier rounds;
+
   private final Roster roster;
   private final LongSupplier nanos;
   private final BooleanSupplier numbered;

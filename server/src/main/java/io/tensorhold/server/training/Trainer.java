@@ -22,6 +22,7 @@ import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -112,6 +113,18 @@ public final class Trainer implements AutoCloseable {
   public long waitedMillis() {
     long nanos = shards.stream().mapToLong(ShardTrainer::waitedNanos).sum();
     return TimeUnit.NANOSECONDS.toMillis(nanos);
+  }
+
+  /** By QUORUM model that has a waiting worker here, nanoseconds of its longest wait. */
+  Map<Long, Long> longestRoundWaits() {
+    Map<Long, Long> byModel = new HashMap<>();
+    shards.forEach(shard -> shard.rounds.longestWaits(byModel));
+    return byModel;
+  }
+
+  /** Does {@link QuorumBarrier#breakDeadlock} on all shards. */
+  void breakDeadlock(long modelId, Deadlock deadlock, boolean inGrace) {
+    shards.forEach(shard -> shard.rounds.breakDeadlock(modelId, deadlock, inGrace));
   }
 
   /** Bytes of gradients that wait for those of other ranks. */

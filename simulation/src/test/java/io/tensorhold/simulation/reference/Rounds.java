@@ -97,7 +97,8 @@ public final class Rounds {
       if (late < 0 || (late > 0 && dropsLate) || (one.seen >= 0 && round > one.seen + 1)) {
         return "%s is in round %d".formatted(one, round);
       }
-      if (late == 0 && one.seen >= 0 && one.seen < round && attempts(one).count() == 1) {
+      boolean waits = late == 0 && !dropsLate; // otherwise a deadlock may have released it
+      if (waits && one.seen >= 0 && one.seen < round && attempts(one).count() == 1) {
         return "%s was on time, and acknowledged before its round had closed".formatted(one);
       }
       rounds.computeIfAbsent(round, _ -> new ArrayList<>()).add(one);

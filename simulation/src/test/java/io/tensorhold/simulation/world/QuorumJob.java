@@ -28,9 +28,9 @@ import org.jspecify.annotations.Nullable;
 /**
  * A workload: ranks of different speeds train a QUORUM model, whole or in two fragments.
  *
- * <p>Promise: each block is as its {@link Rounds} allow. Where no worker is killed and no gradient
- * dropped, rounds have their quorum while all ranks are there, and the job ends without the
- * straggler timeout.
+ * <p>Promise: each block is as its {@link Rounds} allow. The job ends without the straggler
+ * timeout. Where no worker is killed and no gradient dropped, rounds have their quorum while all
+ * ranks are there.
  */
 final class QuorumJob implements Work {
   /** The value of {@code simulation.jobs} that asks for these. */
@@ -103,11 +103,7 @@ final class QuorumJob implements Work {
           .getParametersBuilder(i)
           .setBlockElements(ELEMENTS);
     }
-    model
-        .spec()
-        .setStragglerTimeoutMs(killed || dropsLate ? 10_000 : 86_400_000)
-        .getQuorumBuilder()
-        .setDropLate(dropsLate);
+    model.spec().setStragglerTimeoutMs(86_400_000).getQuorumBuilder().setDropLate(dropsLate);
     try (TensorholdClient client = clients.connect()) {
       var _ = Clients.persist(() -> client.create(model));
     }

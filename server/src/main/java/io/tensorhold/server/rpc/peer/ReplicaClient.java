@@ -4,7 +4,10 @@ import com.google.protobuf.ByteString;
 import io.grpc.ManagedChannel;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
+import io.tensorhold.proto.v1.GetTrainingStatusRequest;
 import io.tensorhold.proto.v1.Server;
+import io.tensorhold.proto.v1.ShardSteps;
+import io.tensorhold.proto.v1.TrainingGrpc;
 import io.tensorhold.server.admin.PeerStatus;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.FormatLevel;
@@ -27,6 +30,7 @@ import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.net.UnknownHostException;
 import java.util.Iterator;
+import java.util.List;
 import java.util.OptionalLong;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
@@ -40,6 +44,7 @@ public final class ReplicaClient implements PeerReplicas {
 
   private static final int COMPARE_SECONDS = 5;
   private static final int SURVEY_SECONDS = 5;
+  private static final int STEPS_SECONDS = 2;
   private static final int CONNECT_MILLIS = 5000;
 
   private final String clusterId;
@@ -178,6 +183,18 @@ public final class ReplicaClient implements PeerReplicas {
         answer.getDiskFull(),
         new ReplicaSpace(
             answer.hasDiskFree() ? answer.getDiskFree() : Long.MAX_VALUE, answer.getDiskMissing()));
+  }
+
+  /** The steps of a model on the shards that a server leads. */
+  public List<ShardSteps> steps(Server server, long modelId) throws IOException {
+    return call(
+        server.getAddress(),
+        stub ->
+            TrainingGrpc.newBlockingStub(stub.getChannel())
+                .withDeadlineAfter(STEPS_SECONDS, TimeUnit.SECONDS)
+                .getTrainingStatus(
+                    GetTrainingStatusRequest.newBuilder().setModelId(modelId).build())
+                .getShardsList());
   }
 
   private static void connect(String text) throws IOException {
