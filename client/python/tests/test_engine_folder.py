@@ -21,7 +21,9 @@ from safetensors.numpy import load_file, save, save_file
 
 import tensorhold
 from tensorhold import Tensor
+from tensorhold._engine_files import SparseDiskFiles
 from tensorhold.engine_folder import EngineFolder
+from tensorhold.versions import ModelCopy
 
 BITS = {"half": np.uint16, "wide": np.uint32, "whole": np.uint64}
 
@@ -230,7 +232,7 @@ def test_an_engine_must_start_with_the_model(client, name, tmp_path, start):
     client.create_model(name, other)
     with pytest.raises(tensorhold.TensorholdError, match=r"wide is \('F32', \(1001,\)\) in"):
         client.versions(name).engine_folder(tmp_path / "updates", start, "vllm")
-    shutil.rmtree(tmp_path / "updates")
+    assert not (tmp_path / "updates").exists()
 
 
 def flat(value: float) -> dict[str, np.ndarray]:
@@ -571,3 +573,79 @@ def test_a_part_of_the_checkpoint_may_be_replaced_by_an_older_file(client, name,
     updates.update(client.versions(name).seal("v1"))
     os.utime(tmp_path / "a.safetensors", (0, 0))  # as rsync -a leaves it
     assert updates.version is None
+
+
+def test_vllm_gets_every_element_if_two_files_have_a_tensor(client, name, tmp_path):
+    save_file(flat(7), tmp_path / "model.safetensors")
+    engine = VllmReader(tmp_path / "updates", tmp_path)
+    (tmp_path / "model.safetensors").rename(tmp_path / "model-00001-of-00001.safetensors")
+    save_file(flat(1), tmp_path / "model.safetensors")
+    seal(client, client.create_model(name, flat(0)), 1, "v1")
+    engine.go_to(client.versions(name).engine_folder(engine.folder, tmp_path, "vllm").update("v1"))
+    assert (engine.weights["w"] == 1).all()
+
+
+@pytest.mark.parametrize("method", [(ModelCopy, "update"), (SparseDiskFiles, "write")])
+def test_an_interrupted_update_is_made_up_for(client, name, tmp_path, monkeypatch, method):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    model = client.create_model(name, flat(0))
+    updates = client.versions(name).engine_folder(tmp_path / "updates", tmp_path, "vllm")
+    engine = VllmReader(tmp_path / "updates", tmp_path)
+    updates.update(seal(client, model, 1, "v1"))
+    real = getattr(*method)
+
+    def interrupted(*args):
+        real(*args)
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(*method, interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            updates.update(seal(client, model, 2, "v2"))
+    assert updates.number == len(list(engine.folder.glob("patch-*")))
+    engine.go_to(updates.update("v2"))
+    assert (engine.weights["w"] == 2).all()
+
+
+def test_a_refused_folder_stays_as_it_is(client, name, tmp_path):
+    seal(client, client.create_model(name, flat(0)), 1, "v1")
+    versions, folder = client.versions(name), tmp_path / "updates"
+    for one in ("right", "other", "pointer"):
+        (tmp_path / one).mkdir()
+    save_file(flat(0), tmp_path / "right/model.safetensors")
+    save_file({"x": flat(0)["w"]}, tmp_path / "other/model.safetensors")
+    (tmp_path / "pointer/model.safetensors").write_text("version of a file that git has not got")
+    for checkpoint in ("other", "pointer", "absent", "right/model.safetensors"):
+        with pytest.raises(tensorhold.TensorholdError) as refusal:
+            versions.engine_folder(folder, tmp_path / checkpoint, "vllm")
+        assert refusal.value.reason == "CHECKPOINT_INVALID"
+    assert not folder.exists()
+    versions.engine_folder(folder, tmp_path / "right", "vllm").update("v1")
+    with pytest.raises(tensorhold.TensorholdError):
+        versions.engine_folder(folder, tmp_path / "other", "vllm")
+    assert (load_file(folder / ".weights.safetensors")["w"] == 1).all()
+
+
+def test_a_program_may_change_its_directory(client, name, tmp_path, monkeypatch):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    seal(client, client.create_model(name, flat(0)), 1, "v1")
+    monkeypatch.chdir(tmp_path)
+    updates = client.versions(name).engine_folder("updates", ".", "vllm")
+    monkeypatch.chdir("updates")
+    engine = VllmReader(tmp_path / "updates", tmp_path)
+    engine.go_to(updates.update("v1"))
+    assert (engine.weights["w"] == 1).all()
+
+
+def test_a_folder_that_is_made_again_is_locked_again(server, client, name, tmp_path):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    seal(client, client.create_model(name, flat(0)), 1, "v1")
+    folder = tmp_path / "updates"
+    first = client.versions(name).engine_folder(folder, tmp_path, "vllm")
+    shutil.rmtree(folder)
+    second = client.versions(name).engine_folder(folder, tmp_path, "vllm")
+    watch = ("watch", name, "--deltas", str(folder), "--checkpoint", str(tmp_path))
+    assert "another process writes" in server.refusal(*watch, "--for", "vllm", "--count", "0")
+    with pytest.raises(tensorhold.TensorholdError, match="opened again"):
+        first.update("v1")
+    assert second.update("v1") == 1

@@ -26,6 +26,8 @@ Changes = Mapping[str, NDArray[np.int64]]
 ZSTD_BLOCK = 1 << 17
 PART_ELEMENTS = 1 << 22
 WEIGHTS = (".safetensors", ".index.json", ".pt", ".pth", ".bin", ".gguf", ".onnx")
+NO_SAFETENSORS = (ValueError, OverflowError, MemoryError, KeyError)
+"""What reading a file of another format raises."""
 
 
 class Stored(NamedTuple):
@@ -114,8 +116,8 @@ def replace(path: Path, parts: Iterable[bytes | memoryview]) -> None:
     _sync(path.parent)
 
 
-def _sync(folder: Path) -> None:
-    number = os.open(folder, os.O_RDONLY)
+def _sync(path: Path) -> None:
+    number = os.open(path, os.O_RDONLY)
     try:
         os.fsync(number)
     finally:
@@ -133,6 +135,9 @@ def differing(old: Array, new: Array) -> NDArray[np.int64]:
 
 class EngineFiles(Protocol):
     """The numbered updates of one kind of engine."""
+
+    def takes_changes(self, names: Iterable[str]) -> bool:
+        """Whether changes will do against the tensors that were read from the checkpoint."""
 
     def exists(self, number: int) -> bool:
         """Whether an update is there."""
@@ -158,10 +163,14 @@ class SparseDiskFiles:
     """More than an update without changes takes, and less than any other."""
     MOST_FILLED = 500
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, folder: Path, checkpoint: Path) -> None:
+        self._folder, self._checkpoint = folder, checkpoint
         for begun in folder.glob(".patch-*"):  # by a process that was killed
             begun.unlink()
+
+    def takes_changes(self, names: Iterable[str]) -> bool:
+        """Not if several files have a tensor: vLLM chooses among them unlike transformers."""
+        return _has_each_once(self._checkpoint, names)
 
     def _file(self, number: int) -> Path:
         return self._folder / f"patch-{number:012d}.safetensors"
@@ -249,8 +258,14 @@ class WeightVersionFiles:
 
     def __init__(self, folder: Path, checkpoint: Path) -> None:
         self._folder, self._checkpoint = folder, checkpoint
-        self._changeable = False
-        """Whether the checkpoint was found to take changes; another gets a whole model anyway."""
+
+    def takes_changes(self, names: Iterable[str]) -> bool:
+        """Whether SGLang can change its copy of the checkpoint.
+
+        It looks for a tensor in all .safetensors files, also in those that it does not load, and
+        changes the last that it finds.
+        """
+        return _has_each_once(self._checkpoint, names)
 
     def _version(self, number: int) -> Path:
         return self._folder / f"weight_v{number:06d}"
@@ -273,7 +288,8 @@ class WeightVersionFiles:
             for file in self._checkpoint.iterdir():
                 hidden = file.name.startswith(".")
                 if file.is_file() and not hidden and not file.name.endswith(WEIGHTS):
-                    shutil.copyfile(file, written / file.name)
+                    _sync(shutil.copyfile(file, written / file.name))
+            _sync(written)
         else:
             self._write_changes(written, number, changes, weights)
         shutil.rmtree(self._version(number), ignore_errors=True)
@@ -291,22 +307,7 @@ class WeightVersionFiles:
             if not shard.exists():
                 return size
             size += shard.stat().st_size
-        self._changeable = self._changeable or self._has_each_once(weights)
-        return size if self._changeable else math.inf
-
-    def _has_each_once(self, names: Iterable[str]) -> bool:
-        """Whether SGLang can change its copy of the checkpoint.
-
-        It looks for a tensor in all .safetensors files, also in those that it does not load, and
-        changes the last that it finds.
-        """
-        copies: Counter[str] = Counter()
-        for file in self._checkpoint.glob("[!.]*.safetensors"):
-            try:
-                copies.update(read_safetensors(file).keys())
-            except (ValueError, OverflowError, MemoryError, TensorholdError):  # no such header
-                return False
-        return all(copies[name] == 1 for name in names)
+        return size
 
     def _write_changes(
         self, written: Path, number: int, changes: Changes, weights: Mapping[str, Stored]
@@ -345,6 +346,17 @@ class WeightVersionFiles:
             first -= 1
         for number in range(first, kept):  # if that is cut short, the rest is found
             shutil.rmtree(self._version(number))
+
+
+def _has_each_once(checkpoint: Path, names: Iterable[str]) -> bool:
+    """Whether each tensor is in exactly one .safetensors file of a folder."""
+    copies: Counter[str] = Counter()
+    for file in checkpoint.glob("[!.]*.safetensors"):
+        try:
+            copies.update(read_safetensors(file).keys())
+        except (*NO_SAFETENSORS, TensorholdError):
+            return False
+    return all(copies[name] == 1 for name in names)
 
 
 def _highest(folder: Path, pattern: str) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
@@ -14,6 +15,7 @@ import numpy as np
 
 from tensorhold._arrays import Array
 from tensorhold._engine_files import (
+    NO_SAFETENSORS,
     EngineFiles,
     SparseDiskFiles,
     Stored,
@@ -80,9 +82,8 @@ class EngineFolder:
     def __init__(
         self, versions: Source, folder: str | Path, checkpoint: str | Path, engine: Engine
     ) -> None:
-        self._versions, self._folder = versions, Path(folder)
+        self._versions, self._folder = versions, Path(folder).absolute()
         self._checkpoint = Path(checkpoint).absolute()
-        self._folder.mkdir(parents=True, exist_ok=True)
         if engine not in ("vllm", "sglang"):
             raise error("ENGINE_UNKNOWN", f"engine: value={engine} allowed=vllm, sglang")
         if engine == "vllm" and self._folder.resolve() == self._checkpoint.resolve():
@@ -90,13 +91,15 @@ class EngineFolder:
                 "FOLDER_IN_USE",
                 f"{folder} is the checkpoint, of which updates would seem a part: name another",
             )
+        model, start = versions.core.model, self._start()
+        self._check(model, start)
+        self._folder.mkdir(parents=True, exist_ok=True)
         self._lock = _lock(self._folder.resolve())
         self._files: EngineFiles = (
-            SparseDiskFiles(self._folder)
+            SparseDiskFiles(self._folder, self._checkpoint)
             if engine == "vllm"
             else WeightVersionFiles(self._folder, self._checkpoint)
         )
-        model = versions.core.model
         own = {"engine": engine.upper(), "model": model.id, "name": model.name}
         initial: dict[str, Any] = {**own, "checkpoint": self._state(), "updates": [], "boot": ""}
         self._ledger = initial
@@ -112,14 +115,12 @@ class EngineFolder:
             )
         self._ledger |= own
         weights = self._folder / ".weights.safetensors"
-        start = self._start()
         found = has_header(weights) and _specs(read_safetensors(weights)) == _specs(start)
         if not found:
             if self._ledger["boot"]:  # which would be believed of these weights, too
                 self._save(self._ledger["updates"], "")
             write_safetensors(weights, start, {"format": "pt"})
         self._weights = read_safetensors(weights, "r+")
-        self._check(model)
         there = [one for one in self._ledger["updates"] if self._files.exists(one["number"])]
         self._last: dict[str, Any] | None = there[-1] if there else None
         if (highest := self._files.highest()) > self.number:
@@ -144,6 +145,16 @@ class EngineFolder:
 
     def _start(self) -> dict[str, Stored]:
         """The tensors that the engine starts with."""
+        try:
+            return self._read_start()
+        except (OSError, *NO_SAFETENSORS) as why:
+            raise error(
+                "CHECKPOINT_INVALID",
+                f"{self._checkpoint} can't be read ({why!r}): name a folder of whole .safetensors "
+                "files",
+            ) from why
+
+    def _read_start(self) -> dict[str, Stored]:
         tensors: dict[str, Stored] = {}
         whole, index = (self._checkpoint / f"model.safetensors{end}" for end in ("", ".index.json"))
         if whole.exists():  # as transformers chooses
@@ -152,11 +163,14 @@ class EngineFolder:
             parts = set(json.loads(index.read_bytes())["weight_map"].values())
             files = [self._checkpoint / part for part in sorted(parts)]
         else:
-            files = sorted(self._checkpoint.glob("*.safetensors"))
+            files = sorted(self._checkpoint.glob("[!.]*.safetensors"))
         for file in files:
             tensors |= read_safetensors(file)
         if not tensors:
-            raise error("CHECKPOINT_INVALID", f"{self._checkpoint} has no .safetensors file")
+            raise error(
+                "CHECKPOINT_INVALID",
+                f"{self._checkpoint} has no .safetensors file: name a folder that has",
+            )
         return tensors
 
     def _state(self) -> str:
@@ -165,9 +179,9 @@ class EngineFolder:
         changed = sum(file.st_mtime_ns // 1_000_000 for file in files)
         return f"{sum(file.st_size for file in files)} bytes, changed at {changed}"
 
-    def _check(self, model: Any) -> None:
+    def _check(self, model: Any, tensors: Mapping[str, Stored]) -> None:
         """Raises an error if the engine starts with other tensors than a model has."""
-        start = _specs(self._weights)
+        start = _specs(tensors)
         known = {name: model[name] for name in start if name in model}  # tied ones, too
         ids = {one.id for one in known.values()}
         missing = [name for name, one in model.items() if one.id not in ids]
@@ -211,16 +225,19 @@ class EngineFolder:
         to = self._versions.get(version) if isinstance(version, str) else version
         model = self._versions.model_of(to)
         if model is not self._versions.core.model:  # an upload; earlier ones may be deleted
-            self._check(model)
+            self._check(model, self._weights)
             self._versions, self._copy = self._versions._of(model), None
             self._ledger["model"] = model.id
         start = self._state()
         known = start == self._ledger["checkpoint"] and (self._exact or self._restore())
+        known = known and (self._last is not None or self._files.takes_changes(self._weights))
         candidates = set(self._weights)
-        if self._copy is None:
-            self._copy = self._versions.copy(to, self._arrays(model))
+        # A call that is interrupted may leave it ahead of the weights, or still being written to.
+        copy, self._copy = self._copy, None
+        if copy is None:
+            copy = self._versions.copy(to, self._arrays(model))
         else:
-            changed = self._copy.update(to)
+            changed = copy.update(to)
             if known and self._exact:
                 candidates = {name for name in candidates if model[name].name in changed}
         self._exact = False
@@ -228,7 +245,7 @@ class EngineFolder:
         updates = [one for one in self._ledger["updates"] if one["number"] < number][-999:]
         updates.append({"number": number, "version": to.name, **_identity(to)})
         self._save(updates, "")
-        new = {name: self._flat(self._copy[model[name].name], name) for name in candidates}
+        new = {name: self._flat(copy[model[name].name], name) for name in candidates}
         changes = {
             name: differing(self._weights[name].values, values)
             if known
@@ -237,8 +254,12 @@ class EngineFolder:
         }
         for name, values in new.items():
             self._weights[name].values[changes[name]] = values[changes[name]]
-        self._files.write(number, changes, self._weights)
-        self._last, self._exact = updates[-1], True
+        try:
+            self._files.write(number, changes, self._weights)
+        finally:
+            if self._files.exists(number):  # no other update may get its number
+                self._last = updates[-1]
+        self._copy, self._exact = copy, True
         self._ledger["checkpoint"] = start
         self._save(updates, _boot())
         try:
@@ -312,12 +333,21 @@ class _Lock:
                 f"another process writes to {folder}: end it, or name another folder",
             ) from None
 
+    def holds(self, folder: Path) -> bool:
+        """Not if the folder was deleted and made again."""
+        path = folder / ".lock"
+        return path.exists() and os.path.samestat(path.stat(), os.fstat(self._file.fileno()))
+
 
 _LOCKS: WeakValueDictionary[Path, _Lock] = WeakValueDictionary()
 
 
 def _lock(folder: Path) -> _Lock:
-    return _LOCKS.get(folder) or _LOCKS.setdefault(folder, _Lock(folder))
+    lock = _LOCKS.get(folder)
+    if lock is not None and not lock.holds(folder):
+        lock.turn, lock = object(), None
+    _LOCKS[folder] = lock = lock or _Lock(folder)
+    return lock
 
 
 def _boot() -> str:
