@@ -87,7 +87,10 @@ final class Following implements Closeable {
     return known.isEmpty() ? null : known.getLast();
   }
 
-  /** Follows some versions, and ends when the command has succeeded for the last of them. */
+  /**
+   * Follows some versions, and ends when the command has succeeded for the last of them. It fails
+   * before that if whoever read their names has left.
+   */
   void follow(int count, Consumer<Version> seen) throws IOException, InterruptedException {
     boolean told = has == null || run(has);
     for (int i = 0; i < count || !told; ) {
@@ -118,6 +121,11 @@ final class Following implements Closeable {
       if (updated != null && i++ < count) {
         seen.accept(updated);
       }
+      if (told && i < count && Terminal.readerHasLeft()) {
+        throw new CliFailure(
+            "standard output was closed, so %s is no longer kept up to date"
+                .formatted(copy.path()));
+      }
     }
   }
 
@@ -128,7 +136,14 @@ final class Following implements Closeable {
       next = present(versions, named.version());
     }
     if (next == null) {
-      List<Version> sealed = next(versions, named.version(), last, patience);
+      List<Version> sealed;
+      long end = System.nanoTime() + patience.toNanos();
+      do {
+        sealed = next(versions, named.version(), last);
+      } while (sealed.isEmpty()
+          && System.nanoTime() - end < 0
+          && copy.whole()
+          && !Terminal.readerHasLeft());
       next = sealed.isEmpty() ? null : sealed.getLast();
       if (next != null && replaced()) { // its model was set aside meanwhile
         next = present(versions, named.version());
@@ -147,13 +162,12 @@ final class Following implements Closeable {
     return next;
   }
 
-  /** The versions after one, or the one that the tag was moved to; none if the time runs out. */
-  static List<Version> next(
-      ModelVersions versions, @Nullable String tag, @Nullable Version last, Duration patience) {
+  /** The versions after one, or the one that the tag was moved to; none after some seconds. */
+  static List<Version> next(ModelVersions versions, @Nullable String tag, @Nullable Version last) {
     if (tag == null) {
-      return versions.await(last, patience);
+      return versions.await(last, Duration.ZERO);
     }
-    Version moved = versions.awaitTag(tag, last, patience);
+    Version moved = versions.awaitTag(tag, last, Duration.ZERO);
     return moved == null ? List.of() : List.of(moved);
   }
 

@@ -12,7 +12,10 @@ interface FollowingCopy extends Closeable {
   /** The version that they are known to have; null: none, or one that is gone. */
   @Nullable Version present();
 
-  /** Whether somebody can use them: an update that failed may leave a file of no version. */
+  /**
+   * Whether somebody can use them: an update that failed may leave a file of no version, and
+   * updates lead to none from another checkpoint.
+   */
   boolean whole();
 
   /** Name of the version of which commands may not have been told by an earlier process. */

@@ -4,10 +4,13 @@ import io.tensorhold.client.EngineFolder;
 import io.tensorhold.client.EngineFolder.Engine;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
+import java.nio.channels.FileChannel;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
 import java.util.Comparator;
 import java.util.Locale;
 import java.util.Map;
@@ -68,6 +71,12 @@ final class FollowingEngine implements FollowingCopy {
       }
       if (folder != null) {
         var _ = engine();
+        if (folder.toString().isEmpty()
+            || (checkpoint != null && checkpoint.toString().isEmpty())) {
+          throw new CliFailure(
+              "--deltas or --checkpoint is empty: name a folder, such as . for this one");
+        }
+        FollowingFile.requireNoFile("--deltas", folder);
         if (out) {
           throw new CliFailure("--out and --deltas can't be used together: run watch twice");
         }
@@ -82,15 +91,24 @@ final class FollowingEngine implements FollowingCopy {
     FollowingCopy open(ModelAt named, ModelVersions versions, @Nullable Version first)
         throws IOException {
       Path updates = Objects.requireNonNull(folder);
-      Version exported = null;
       Path own = checkpoint == null ? updates.resolve("checkpoint") : checkpoint;
-      if (checkpoint == null && !Files.exists(own)) {
-        Version start = first == null ? present(named, versions) : first;
-        export(versions.model(start), versions, start, own);
-        // In a folder that was in use, engines may run with an earlier checkpoint.
-        exported = Files.exists(updates.resolve("versions.json")) ? null : start;
+      if (checkpoint != null || Files.exists(own)) {
+        return new FollowingEngine(updates, versions.engineFolder(updates, own, engine()), null);
       }
-      return new FollowingEngine(updates, versions.engineFolder(updates, own, engine()), exported);
+      Version start = first == null ? present(named, versions) : first;
+      // In a folder that was in use, engines may run with an earlier checkpoint.
+      Version exported = Files.exists(updates.resolve("versions.json")) ? null : start;
+      export(versions.model(start), versions, start, own);
+      EngineFolder opened;
+      try {
+        opened = versions.engineFolder(updates, own, engine());
+      } catch (CheckpointException refused) { // such as the folder of another model
+        delete(own);
+        throw refused;
+      }
+      System.err.printf(
+          "tensorhold: %s has version %s: start the engine with it%n", own, start.getName());
+      return new FollowingEngine(updates, opened, exported);
     }
 
     private static Version present(ModelAt named, ModelVersions versions) {
@@ -117,18 +135,30 @@ final class FollowingEngine implements FollowingCopy {
                 .formatted(model.name(), version.getName()));
       }
       Path written = target.resolveSibling(".checkpoint");
-      if (Files.exists(written)) { // left by a process that was killed
-        try (Stream<Path> files = Files.walk(written)) {
-          for (Path file : files.sorted(Comparator.reverseOrder()).toList()) {
-            Files.delete(file);
-          }
+      Files.createDirectories(written);
+      try (FileChannel lock =
+          FileChannel.open(
+              target.resolveSibling(".checkpoint.lock"),
+              StandardOpenOption.CREATE,
+              StandardOpenOption.WRITE)) {
+        if (lock.tryLock() == null || Files.exists(target)) {
+          throw new IOException(
+              "another process writes to %s: end it, or name another folder"
+                  .formatted(target.getParent()));
+        }
+        delete(written); // what a process has left that was killed
+        Files.createDirectory(written);
+        new ModelExporter(versions.reader(version.getName()), model, bytes -> {}).write(written, 0);
+        Files.move(written, target);
+      }
+    }
+
+    private static void delete(Path folder) throws IOException {
+      try (Stream<Path> files = Files.walk(folder)) {
+        for (Path file : files.sorted(Comparator.reverseOrder()).toList()) {
+          Files.delete(file);
         }
       }
-      Files.createDirectories(written);
-      new ModelExporter(versions.reader(version.getName()), model, bytes -> {}).write(written, 0);
-      Files.move(written, target);
-      System.err.printf(
-          "tensorhold: %s has version %s: start the engine with it%n", target, version.getName());
     }
   }
 
@@ -147,10 +177,10 @@ final class FollowingEngine implements FollowingCopy {
     return folder.number() == 0 ? exported : folder.version();
   }
 
-  /** An update that failed leaves those before it as they are. */
+  /** An update that failed leaves those before it as they are; another checkpoint does not. */
   @Override
   public boolean whole() {
-    return true;
+    return folder.number() == 0 || folder.versionName() != null;
   }
 
   @Override

@@ -30,6 +30,7 @@ final class FollowingFile implements FollowingCopy {
   private final ModelHandle model;
   private final ModelVersions versions;
   private final Path path;
+  private final boolean folder;
 
   /** What the file had last; after a failure also parts of a later version. */
   private @Nullable Version last;
@@ -48,21 +49,81 @@ final class FollowingFile implements FollowingCopy {
       ModelHandle model,
       ModelVersions versions,
       Path path,
+      boolean folder,
       @Nullable Version present,
       boolean replaced) {
     this.model = model;
     this.versions = versions;
     this.path = path;
+    this.folder = folder;
     this.last = present;
     this.replaced = replaced;
+  }
+
+  /** Whether --out names a folder; a model with tables gets one by any name but a file's. */
+  static boolean isFolder(String out, ModelHandle model) {
+    return out.endsWith("/")
+        || Files.isDirectory(Path.of(out))
+        || (!model.tables().isEmpty() && !out.matches(ModelExporter.FILES));
+  }
+
+  /** Refuses a file where a folder is to be, or one that is to have it. */
+  static void requireNoFile(String option, Path folder) {
+    Path there = folder.toAbsolutePath();
+    while (!Files.exists(there)) {
+      there = there.getParent();
+    }
+    if (!Files.isDirectory(there)) {
+      throw new CliFailure("%s %s: %s is a file, not a folder".formatted(option, folder, there));
+    }
+  }
+
+  /** Refuses now what the first version would, which may be days away; then makes the folder. */
+  void prepare() throws IOException {
+    if (folder) {
+      requireNoFile("--out", path);
+      requireOwnFolder();
+      Files.createDirectories(path);
+    } else {
+      requireOwnFile();
+    }
+    Path written = folder ? path : path.toAbsolutePath().getParent();
+    if (!Files.isWritable(written)) {
+      throw new CliFailure("--out %s: no permission to write to %s".formatted(path, written));
+    }
+  }
+
+  private void requireOwnFile() throws IOException {
+    String name = path.toString();
+    if (!name.matches(ModelExporter.FILES) || name.endsWith(".onnx")) {
+      throw new CliFailure(
+          ("--out: value=%s allowed=*.safetensors, *.pt, *.pth, *.bin, *.gguf, or a folder: one that"
+                  + " is there, or a name with / at its end")
+              .formatted(path));
+    }
+    Path parent = path.toAbsolutePath().getParent();
+    if (!Files.isDirectory(parent)) {
+      throw new CliFailure(
+          "--out %s: there is no folder %s to write it in".formatted(path, parent));
+    }
+    if (!Files.exists(path) || !name.endsWith(".safetensors")) {
+      ModelExporter.requireFolder(model, path);
+      return;
+    }
+    Checkpoint.openFile(path).close();
+    if (isOfAnotherModel(path)) {
+      throw new CliFailure(
+          "%s has other tensors than %s: name another file, or export it anew"
+              .formatted(path, model.name()));
+    }
   }
 
   /**
    * Refuses a folder with the weights of another model, whose files would be overwritten. One that
    * lists its files is a copy that this command has made.
    */
-  void requireOwnFolder() throws IOException {
-    if (!Files.isDirectory(path) || Files.exists(written())) {
+  private void requireOwnFolder() throws IOException {
+    if (Files.exists(written())) {
       return;
     }
     Optional<Path> found =
@@ -137,7 +198,7 @@ final class FollowingFile implements FollowingCopy {
 
   @Override
   public void update(Version now) throws IOException {
-    if (!Files.isDirectory(path) && model.tensors().isEmpty() && FolderExport.isUploaded(model)) {
+    if (!folder && model.tensors().isEmpty() && FolderExport.isUploaded(model)) {
       // No CliFailure, which would end a running watch: the next commit may have weights again.
       throw new IOException(
           "%s@%s was uploaded without weights in safetensors: its files can only be written to a folder"
@@ -145,10 +206,10 @@ final class FollowingFile implements FollowingCopy {
     }
     whole = false;
     write(now);
-    if (Files.isDirectory(path) && !isCommit()) {
+    if (folder && !isCommit()) {
       deleteFormerFiles(now);
     }
-    if (Files.isDirectory(path) && !model.tensors().isEmpty()) {
+    if (folder && !model.tensors().isEmpty()) {
       new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
           .redirectIndex(isCommit());
     }
@@ -174,12 +235,13 @@ final class FollowingFile implements FollowingCopy {
   }
 
   private void write(Version now) throws IOException {
-    Path file = Files.isDirectory(path) ? path.resolve(weights()) : path;
+    Path file = folder ? path.resolve(weights()) : path;
     ModelExporter exporter = new ModelExporter(versions.reader(now.getName()), model, bytes -> {});
     if (file.equals(path)) {
       writeWeights(file, now, exporter);
       return;
     }
+    Files.createDirectories(path);
     FolderExport.deleteUnfinished(path);
     if (isCommit()) {
       writeCommit(now);

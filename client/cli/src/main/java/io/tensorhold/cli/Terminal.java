@@ -1,6 +1,12 @@
 package io.tensorhold.cli;
 
 import java.io.IOException;
+import java.lang.foreign.Arena;
+import java.lang.foreign.FunctionDescriptor;
+import java.lang.foreign.Linker;
+import java.lang.foreign.MemorySegment;
+import java.lang.foreign.ValueLayout;
+import java.lang.invoke.MethodHandle;
 import java.nio.file.Files;
 import java.nio.file.Path;
 
@@ -22,7 +28,42 @@ final class Terminal {
   private static final int PIPE = 0010000;
   private static final int SOCKET = 0140000;
 
+  /** POLLERR and POLLHUP of poll(2). */
+  private static final int BROKEN = 0x8 | 0x10;
+
   private Terminal() {}
+
+  /** Loaded only by commands that wait for long: linking takes time. */
+  private static final class Poll {
+    @SuppressWarnings("restricted") // it calls a function of the C library
+    static final MethodHandle CALL =
+        Linker.nativeLinker()
+            .downcallHandle(
+                Linker.nativeLinker().defaultLookup().findOrThrow("poll"),
+                FunctionDescriptor.of(
+                    ValueLayout.JAVA_INT,
+                    ValueLayout.ADDRESS,
+                    ValueLayout.JAVA_LONG,
+                    ValueLayout.JAVA_INT));
+  }
+
+  /**
+   * Whether the process that read standard output has closed it, as head does. A write would tell
+   * too, but the next one may be days away.
+   */
+  static boolean readerHasLeft() {
+    if (!outputIsPipe()) {
+      return false;
+    }
+    try (Arena arena = Arena.ofConfined()) {
+      MemorySegment asked = arena.allocateFrom(ValueLayout.JAVA_INT, 1, 0); // fd, events, revents
+      int ready = (int) Poll.CALL.invokeExact(asked, 1L, 0);
+      return System.out.checkError()
+          || (ready > 0 && (asked.get(ValueLayout.JAVA_SHORT, 6) & BROKEN) != 0);
+    } catch (Throwable e) { // as method handles declare
+      throw new IllegalStateException(e);
+    }
+  }
 
   /** Whether standard output goes to a process, which may stop reading once it has enough. */
   static boolean outputIsPipe() {

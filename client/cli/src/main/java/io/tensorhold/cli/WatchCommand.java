@@ -5,9 +5,7 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
-import java.nio.file.Files;
 import java.nio.file.Path;
-import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
@@ -69,9 +67,18 @@ final class WatchCommand implements Callable<Integer> {
               + " --deltas, $TENSORHOLD_NUMBER. If it fails, it is run again until it succeeds or there is a newer version.")
   private @Nullable String command;
 
+  /** Decided once: a folder that somebody deletes is made again. */
+  private boolean outIsFolder;
+
   @Override
   public Integer call() throws IOException, InterruptedException {
     engine.check(out != null);
+    if (count < 0) {
+      throw new CliFailure("--count: value=%d allowed=0 or more".formatted(count));
+    }
+    if ("".equals(out)) {
+      throw new CliFailure("--out is empty: name a file or a folder, such as . for this one");
+    }
     if (command != null && out == null && !engine.used()) {
       throw new CliFailure("--run needs --out or --deltas: it runs when that is up to date");
     }
@@ -80,9 +87,7 @@ final class WatchCommand implements Callable<Integer> {
       ModelVersions versions = client.versions(named.model());
       checkTag(named, versions);
       Version first = since == null ? null : versions.get(since);
-      if (out != null && out.endsWith("/")) {
-        Files.createDirectories(Path.of(out));
-      }
+      outIsFolder = out != null && FollowingFile.isFolder(out, named.model());
       if (out == null && !engine.used()) {
         watch(versions, named.version(), first);
         return 0;
@@ -116,9 +121,9 @@ final class WatchCommand implements Callable<Integer> {
       return engine.open(named, versions, present);
     }
     FollowingFile file =
-        new FollowingFile(named.model(), versions, Path.of(out), present, replaced);
+        new FollowingFile(named.model(), versions, Path.of(out), outIsFolder, present, replaced);
     if (!replaced) {
-      file.requireOwnFolder();
+      file.prepare();
     }
     return file;
   }
@@ -131,10 +136,10 @@ final class WatchCommand implements Callable<Integer> {
       last = tag != null ? versions.tags().get(tag) : known.isEmpty() ? null : known.getLast();
     }
     PassingFailures failures = new PassingFailures();
-    for (int seen = 0; seen < count; ) {
+    for (int seen = 0; seen < count && !System.out.checkError() && !Terminal.readerHasLeft(); ) {
       List<Version> sealed = List.of();
       try {
-        sealed = Following.next(versions, tag, last, Duration.ofMinutes(1));
+        sealed = Following.next(versions, tag, last);
         failures.passed();
       } catch (TensorholdException e) {
         if (!PassingFailures.mayPass(e)) {

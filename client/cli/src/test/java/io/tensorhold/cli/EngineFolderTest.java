@@ -1,5 +1,6 @@
 package io.tensorhold.cli;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
@@ -518,6 +519,105 @@ class EngineFolderTest {
       try (EngineFolder after = versions.engineFolder(updates, start, Engine.VLLM)) {
         assertThat(after.version()).as("%s", start).isNull();
       }
+    }
+  }
+
+  /** As save_pretrained leaves a folder in which a model was first saved in one file. */
+  @Test
+  void vllmGetsEveryElementIfTwoFilesOfItsCheckpointHaveATensor() throws IOException {
+    ModelHandle model = client.create(spec("stale").build());
+    startWith(7, model);
+    Running engine = new Running();
+    String part = "model-00001-of-00001.safetensors";
+    Files.move(checkpoint().resolve("model.safetensors"), checkpoint().resolve(part));
+    startWith(1, model);
+    try (EngineFolder opened = open(model, Engine.VLLM)) {
+      EngineFolder.Update update = opened.update(sealed(model, 1, "v1"));
+      assertThat(engine.goTo(update.number())).containsOnly(1);
+      assertThat(update.whole()).contains("in several files");
+      assertThat(opened.update(sealed(model, 2, "v2")).whole()).isEmpty();
+    }
+  }
+
+  private EngineFolder open(ModelHandle model, Engine engine) throws IOException {
+    return client.versions(model).engineFolder(folder.resolve("updates"), checkpoint(), engine);
+  }
+
+  @Test
+  void tensorsThatTheModelTiesMayDifferInTheCheckpoint() throws IOException {
+    ModelSpec.Builder untied = spec("untied");
+    untied.addParametersBuilder().setName("x").setDtype(DType.F32).addDims(ELEMENTS);
+    startWith(1, client.create(untied.build())); // and x is 0
+    for (int value : List.of(0, 1)) {
+      ModelSpec.Builder spec = spec("tied to " + value);
+      spec.addAliasesBuilder().setName("x").setOf("w").addDims(ELEMENTS);
+      ModelHandle model = client.create(spec.build());
+      Path updates = folder.resolve("updates" + value);
+      try (EngineFolder opened =
+          client.versions(model).engineFolder(updates, checkpoint(), Engine.VLLM)) {
+        opened.update(sealed(model, value, "v1"));
+      }
+      assertThat(floats(updates.resolve("patch-000000000001.safetensors"), "0.values"))
+          .hasSize(2 * ELEMENTS)
+          .containsOnly(value);
+    }
+  }
+
+  @Test
+  void anOpenFolderNoticesThatItsCheckpointWasReplaced() throws IOException {
+    ModelHandle model = client.create(spec("noticed").build());
+    startWith(1, model);
+    Version version = sealed(model, 1, "v1");
+    try (EngineFolder opened = open(model, Engine.VLLM)) {
+      opened.update(version);
+      startWith(3, model);
+      assertThat(opened.version()).isNull();
+      assertThat(opened.versionName()).isNull();
+      assertThat(opened.update(version).whole()).isEqualTo("the checkpoint was replaced");
+    }
+  }
+
+  @Test
+  @Timeout(60)
+  void aFolderStaysLockedWhenItsProcessTriesToOpenItAgain() throws Exception {
+    ModelHandle model = client.create(spec("locked").build());
+    startWith(1, model);
+    try (EngineFolder _ = open(model, Engine.VLLM)) {
+      assertThatThrownBy(() -> open(model, Engine.VLLM).close()).hasMessageContaining("writes to");
+      Process other =
+          WatchProcessTest.watch(
+                  "locked",
+                  "--deltas",
+                  folder.resolve("updates"),
+                  "--checkpoint",
+                  checkpoint(),
+                  "--for",
+                  "vllm",
+                  "--count",
+                  0)
+              .start();
+      assertThat(other.getErrorStream()).asString(UTF_8).contains("another process writes to");
+    }
+    open(model, Engine.VLLM).close();
+  }
+
+  @Test
+  void aRefusedCheckpointOrModelLeavesTheFolderAsItIs() throws IOException {
+    ModelSpec.Builder spec = spec("intruder");
+    spec.addParametersBuilder().setName("x").setDtype(DType.F32).addDims(ELEMENTS);
+    ModelHandle other = client.create(spec.build());
+    ModelHandle model = client.create(spec("settled").build());
+    startWith(1, other);
+    assertThatThrownBy(() -> open(model, Engine.VLLM).close()).hasMessageContaining("missing");
+    assertThat(folder.resolve("updates")).doesNotExist();
+    startWith(1, model);
+    try (EngineFolder opened = open(model, Engine.VLLM)) {
+      opened.update(sealed(model, 2, "v1"));
+    }
+    startWith(1, other);
+    for (ModelHandle refused : List.of(model, other)) {
+      assertThatThrownBy(() -> open(refused, Engine.VLLM).close()).isInstanceOf(IOException.class);
+      assertThat(floats(folder.resolve("updates/.weights.safetensors"), "w")).containsOnly(2);
     }
   }
 }

@@ -233,4 +233,34 @@ class FollowingEngineTest {
         "cd %s; test $TENSORHOLD_VERSION = v3 || { p=$(ls | grep -m1 told) && echo > $p; rm -f $p; false; }"
             .formatted(folder));
   }
+
+  @Test
+  @Timeout(60)
+  void engineIsNotToldANumberThatLeadsOnFromAFormerCheckpoint() {
+    ModelVersions versions = model("swapped");
+    versions.seal("v1");
+    watch("swapped", 0, "true");
+    versions.seal("v2");
+    String command = // its first run fails, as while the engine is started with other files
+        "cd %s; echo $TENSORHOLD_NUMBER >> told; ! mkdir once || ! touch -t 200001010000 checkpoint/*"
+            .formatted(folder);
+    RanCommand ran = watch("swapped", 1, command);
+    assertThat(ran.out()).as(ran.err()).isEqualTo("v2\n");
+    assertThat(folder.resolve("told")).hasContent("1\n2");
+  }
+
+  @Test
+  void noCheckpointStaysInTheFolderOfAnotherModel() throws IOException {
+    ModelVersions versions = model("tenant");
+    versions.seal("v1");
+    watch("tenant", 0, "true");
+    versions.seal("v2");
+    watch("tenant", 1, "true");
+    Files.move(folder.resolve("checkpoint"), folder.resolve("elsewhere"));
+    model("visitor").seal("v1");
+    assertThat(watch("visitor", 0, "true").err())
+        .contains("name another folder")
+        .doesNotContain("start the engine");
+    assertThat(folder.resolve("checkpoint")).doesNotExist();
+  }
 }

@@ -17,6 +17,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
@@ -201,5 +202,63 @@ class FollowingFileTest {
     RanCommand waiting = run("watch", "fixed@prodution", "--count", 0, "--out", out);
     assertThat(waiting.status()).isZero();
     assertThat(waiting.err()).contains("has no tag prodution yet");
+  }
+
+  @Test
+  void whatNoVersionCouldBeWrittenToIsRefusedBeforeThereIsOne() throws IOException {
+    sealed("patient", 3, "v1");
+    Files.writeString(folder.resolve("plain"), "");
+    Files.writeString(folder.resolve("cut.safetensors"), "x");
+    Files.write(
+        folder.resolve("other.safetensors"),
+        UploadedFiles.safetensors(new Tensor("z", "F32", 3, 1)));
+    Map.of(
+            "absent/w.safetensors", "there is no folder",
+            "w.txt", "allowed=*.safetensors",
+            "w.onnx", "allowed=*.safetensors",
+            "plain/", "is a file, not a folder",
+            "plain/inner/", "is a file, not a folder",
+            "cut.safetensors", "cut.safetensors",
+            "other.safetensors", "has other tensors")
+        .forEach(
+            (out, refusal) -> {
+              RanCommand ran =
+                  run(
+                      "watch",
+                      "patient",
+                      "--since",
+                      "v1",
+                      "--count",
+                      0,
+                      "--out",
+                      folder + "/" + out);
+              assertThat(ran.status()).as(out).isNotZero();
+              assertThat(ran.err()).contains(refusal);
+            });
+    assertThat(run("watch", "patient", "--count", 0, "--out", "").err()).contains("is empty");
+    assertThat(run("watch", "patient", "--count=-1").err()).contains("allowed=0 or more");
+    assertThat(run("watch", "patient", "--deltas", folder.resolve("plain"), "--for", "vllm").err())
+        .contains("is a file, not a folder");
+  }
+
+  @Test
+  @Timeout(60)
+  void folderThatWasDeletedIsMadeAgain() throws Exception {
+    ModelHandle model = sealed("cleaned", 3, "v1");
+    Path told = folder.resolve("told");
+    assertThat(new ProcessBuilder("mkfifo", told.toString()).start().waitFor()).isZero();
+    CompletableFuture<?> next =
+        CompletableFuture.supplyAsync(
+            () -> {
+              assertThat(told).content().isNotEmpty();
+              return client.versions(model).seal("v2");
+            });
+    String command =
+        "cd %s; test $TENSORHOLD_VERSION = v2 || { rm -r out; echo > told; }".formatted(folder);
+    RanCommand ran =
+        run("watch", "cleaned", "--out", folder + "/out/", "--count", 2, "--run", command);
+    next.join();
+    assertThat(ran.status()).as(ran.err()).isZero();
+    assertThat(folder.resolve("out/model.safetensors")).exists();
   }
 }

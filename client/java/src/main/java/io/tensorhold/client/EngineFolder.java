@@ -21,6 +21,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import org.jspecify.annotations.Nullable;
@@ -82,9 +83,6 @@ public final class EngineFolder implements AutoCloseable {
   private EngineLedger ledger;
   private EngineLedger.@Nullable Entry last;
 
-  /** The state of the checkpoint, when it was last looked at. */
-  private String start;
-
   /** Whether the weights are as the last update leaves them. */
   private boolean exact;
 
@@ -105,23 +103,13 @@ public final class EngineFolder implements AutoCloseable {
     this.folder = folder;
     this.checkpoint = checkpoint;
     this.weights = weights;
-    this.names = names(model, checkpoint, weights);
+    this.names = names(model, checkpoint, weights.tensors());
     this.files =
         switch (engine) {
-          case VLLM -> new SparseDiskFiles(folder, weights);
+          case VLLM -> new SparseDiskFiles(folder, checkpoint, weights);
           case SGLANG -> new WeightVersionFiles(folder, checkpoint);
         };
-    this.start = EngineWeights.state(checkpoint);
-    EngineLedger initial =
-        new EngineLedger(engine.name(), model.id(), model.name(), start, List.of(), "");
-    this.ledger = EngineLedger.read(folder, initial);
-    if (!ledger.updates().isEmpty() && !ledger.continuedBy(initial)) {
-      throw new CheckpointException(
-          folder,
-          "has updates for %s of the model %s; value=%s, %s: name another folder"
-              .formatted(ledger.engine(), ledger.name(), engine, model.name()));
-    }
-    ledger = ledger.of(model.id(), model.name());
+    this.ledger = ledger(model, folder, checkpoint, engine);
     for (EngineLedger.Entry update : ledger.updates()) {
       last = files.exists(update.number()) ? update : last;
     }
@@ -159,13 +147,22 @@ public final class EngineFolder implements AutoCloseable {
       Path checkpoint,
       Engine engine)
       throws IOException {
-    Files.createDirectories(folder);
-    if (engine == Engine.VLLM && Files.exists(checkpoint) && Files.isSameFile(folder, checkpoint)) {
+    if (Files.exists(folder) && !Files.isDirectory(folder)) {
+      throw new CheckpointException(folder, "is a file: name a folder for the updates");
+    }
+    if (engine == Engine.VLLM
+        && Files.exists(folder)
+        && Files.exists(checkpoint)
+        && Files.isSameFile(folder, checkpoint)) {
       throw new CheckpointException(
           folder, "is the checkpoint, of which updates would seem a part: name another folder");
     }
     EngineWeights weights;
     try (Checkpoint source = Checkpoint.open(checkpoint)) {
+      // Refused before the weights are opened, which discards those of other tensors.
+      var _ = names(model, checkpoint, EngineWeights.tensorsOf(source));
+      var _ = ledger(model, folder, checkpoint, engine);
+      Files.createDirectories(folder);
       weights = EngineWeights.open(folder.resolve(".weights.safetensors"), source);
     }
     try {
@@ -176,12 +173,28 @@ public final class EngineFolder implements AutoCloseable {
     }
   }
 
+  /** The ledger that a model goes on with; refuses a folder of another model or engine. */
+  private static EngineLedger ledger(ModelHandle model, Path folder, Path checkpoint, Engine engine)
+      throws IOException {
+    String start = EngineWeights.state(checkpoint);
+    EngineLedger initial =
+        new EngineLedger(engine.name(), model.id(), model.name(), start, List.of(), "");
+    EngineLedger ledger = EngineLedger.read(folder, initial);
+    if (!ledger.updates().isEmpty() && !ledger.continuedBy(initial)) {
+      throw new CheckpointException(
+          folder,
+          "has updates for %s of the model %s; value=%s, %s: name another folder"
+              .formatted(ledger.engine(), ledger.name(), engine, model.name()));
+    }
+    return ledger.of(model.id(), model.name());
+  }
+
   private static Map<Long, List<String>> names(
-      ModelHandle model, Path checkpoint, EngineWeights weights) throws CheckpointException {
+      ModelHandle model, Path checkpoint, List<TensorSpec> tensors) throws CheckpointException {
     Map<String, Parameter> known = new HashMap<>(model.aliases());
     model.tensors().forEach(parameter -> known.put(parameter.name(), parameter));
     Map<Long, List<String>> names = new HashMap<>();
-    for (TensorSpec tensor : weights.tensors()) {
+    for (TensorSpec tensor : tensors) {
       Parameter parameter = known.get(tensor.name());
       if (parameter == null
           || parameter.isView()
@@ -220,12 +233,20 @@ public final class EngineFolder implements AutoCloseable {
    * checkpoint was replaced since: then an engine that starts with it needs another update.
    */
   public @Nullable Version version() {
-    return last == null || !start.equals(ledger.checkpoint()) ? null : leadsTo(last);
+    return last == null || checkpointReplaced() ? null : leadsTo(last);
   }
 
   /** The name of that version, also if it was deleted: the update still leads to its weights. */
   public @Nullable String versionName() {
-    return last == null || !start.equals(ledger.checkpoint()) ? null : last.version();
+    return last == null || checkpointReplaced() ? null : last.version();
+  }
+
+  private boolean checkpointReplaced() {
+    try {
+      return !EngineWeights.state(checkpoint).equals(ledger.checkpoint());
+    } catch (IOException gone) { // as it is for a moment while another one takes its place
+      return true;
+    }
   }
 
   /**
@@ -236,11 +257,13 @@ public final class EngineFolder implements AutoCloseable {
   public Update update(Version to) throws IOException {
     model.requireEditionOf(to);
     tidied.join();
-    start = EngineWeights.state(checkpoint);
-    if (!exact) {
+    String start = EngineWeights.state(checkpoint);
+    String unknown =
+        !start.equals(ledger.checkpoint()) ? "the checkpoint was replaced" : exact ? "" : restore();
+    boolean known = unknown.isEmpty();
+    if (!known) {
       alikeAgain();
     }
-    boolean known = start.equals(ledger.checkpoint()) && (exact || restore());
     exact = false;
     ledger =
         ledger.with(
@@ -260,13 +283,17 @@ public final class EngineFolder implements AutoCloseable {
                   / (files.byBytes() ? 1 : weights.width(tensor.name())));
         }
       }
-      String whole = files.write(number() + 1, changes, weights);
+      String longer = files.write(number() + 1, changes, weights, !known);
       last = ledger.updates().getLast();
       exact = true;
       ledger = ledger.written(start);
-      ledger.write(folder);
+      try {
+        ledger.write(folder);
+      } catch (IOException e) { // the update is there, and listed: failing would hide its version
+        log.warn("{}: the next process checks all weights, since {}", folder, e.toString());
+      }
       tidied = CompletableFuture.runAsync(() -> tidy(!known), TIDYING);
-      return new Update(last.number(), to, cost.received(), whole);
+      return new Update(last.number(), to, cost.received(), known ? longer : unknown);
     }
   }
 
@@ -291,22 +318,37 @@ public final class EngineFolder implements AutoCloseable {
   /**
    * Gives the weights the values that the last update leads to.
    *
-   * @return false if those can't be had any more
+   * @return why changes against those won't do; "" if they will
    */
-  private boolean restore() throws IOException {
+  private String restore() throws IOException {
     if (last == null) {
       try (Checkpoint source = Checkpoint.open(checkpoint)) {
         weights.reset(source);
       }
-      return true;
+      return untied().orElse(files.unchangeable(weights));
     }
     Version then = leadsTo(last);
     if (then != null) {
+      alikeAgain();
       ModelHandle edition = versions.model(then); // each upload has parameters of its own
-      Copy copy = new Copy(names(edition, checkpoint, weights), null);
+      Copy copy = new Copy(names(edition, checkpoint, weights.tensors()), null);
       new BlockUpdate(cluster, edition, copy, 0, then.getId(), bytes -> {}).run();
     }
-    return then != null;
+    return then == null ? "what engines have is unknown: %s is gone".formatted(last.version()) : "";
+  }
+
+  /** Names a tensor that the model ties to another, whose values it does not have here. */
+  private Optional<String> untied() {
+    for (List<String> tied : names.values()) {
+      for (String name : tied.subList(1, tied.size())) {
+        if (weights.bytes(tied.getFirst()).mismatch(weights.bytes(name)) >= 0) {
+          return Optional.of(
+              "the model ties %s and %s, which differ in the checkpoint"
+                  .formatted(quote(tied.getFirst()), quote(name)));
+        }
+      }
+    }
+    return Optional.empty();
   }
 
   private @Nullable Version leadsTo(EngineLedger.Entry update) {

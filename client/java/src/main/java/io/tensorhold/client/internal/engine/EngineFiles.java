@@ -12,6 +12,12 @@ public interface EngineFiles {
   /** Whether changes are told by bytes, not by elements. */
   boolean byBytes();
 
+  /**
+   * Why the engine may not take changes against the tensors that were read from its checkpoint; ""
+   * if it does.
+   */
+  String unchangeable(EngineWeights weights) throws IOException;
+
   /** Whether an update is there. */
   boolean exists(int number);
 
@@ -34,9 +40,11 @@ public interface EngineFiles {
    * Writes an update. It appears whole or not at all, in place of any with its number.
    *
    * @param weights as they are after it
-   * @return why it has the whole model; "" if it has the changes alone
+   * @param whole whether the changes are all units, since nobody knows what engines have
+   * @return why it has the whole model though it was not asked to; else ""
    */
-  String write(int number, ChangedUnits changes, EngineWeights weights) throws IOException;
+  String write(int number, ChangedUnits changes, EngineWeights weights, boolean whole)
+      throws IOException;
 
   /**
    * Makes room: whatever update an engine has, the newest one and those that stay lead to the same

@@ -13,9 +13,12 @@ import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
 import java.nio.channels.OverlappingFileLockException;
+import java.nio.file.DirectoryStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
+import java.nio.file.attribute.BasicFileAttributes;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -33,6 +36,9 @@ public final class EngineWeights implements Closeable {
 
   /** Files that stand for a checkpoint of several. */
   private static final Pattern PART = Pattern.compile(".*(?:\\.index\\.json|-\\d+-of-\\d+\\.\\w+)");
+
+  /** The locks of this process, by the identity of their files. */
+  private static final Map<Object, FileChannel> LOCKS = new HashMap<>();
 
   private final Path path;
   private final FileChannel lock;
@@ -67,11 +73,8 @@ public final class EngineWeights implements Closeable {
 
   private static EngineWeights open(Path path, FileChannel lock, Checkpoint checkpoint)
       throws IOException {
-    List<TensorSpec> tensors =
-        stored(checkpoint).stream()
-            .map(tensor -> new TensorSpec(tensor.name(), tensor.dtype(), tensor.shape()))
-            .toList();
-    SafetensorsLayout layout = SafetensorsLayout.of(path, tensors, Map.of("format", "pt"));
+    SafetensorsLayout layout =
+        SafetensorsLayout.of(path, tensorsOf(checkpoint), Map.of("format", "pt"));
     FileChannel file =
         FileChannel.open(
             path, StandardOpenOption.CREATE, StandardOpenOption.READ, StandardOpenOption.WRITE);
@@ -90,20 +93,52 @@ public final class EngineWeights implements Closeable {
 
   /**
    * Locks a file that nothing else opens: the system releases a lock when its process closes the
-   * file anywhere.
+   * file anywhere. So one that this process has locked is not opened again.
    */
-  private static FileChannel lock(Path path) throws IOException {
+  private static synchronized FileChannel lock(Path path) throws IOException {
+    LOCKS.values().removeIf(file -> !file.isOpen());
+    if (Files.exists(path) && LOCKS.containsKey(identity(path))) {
+      throw new IOException(
+          "this process writes to %s already: close it first, or name another folder"
+              .formatted(path.getParent()));
+    }
     FileChannel file = FileChannel.open(path, StandardOpenOption.CREATE, StandardOpenOption.WRITE);
     try {
       if (file.tryLock() != null) {
+        LOCKS.put(identity(path), file);
         return file;
       }
     } catch (OverlappingFileLockException e) {
-      // held in this process
+      // held by a copy of this class in another class loader
     }
     file.close();
     throw new IOException(
         "another process writes to %s: end it, or name another folder".formatted(path.getParent()));
+  }
+
+  private static Object identity(Path file) throws IOException {
+    Object key = Files.readAttributes(file, BasicFileAttributes.class).fileKey();
+    return key == null ? file.toRealPath() : key;
+  }
+
+  /** The tensors that an engine finds in a checkpoint. */
+  public static List<TensorSpec> tensorsOf(Checkpoint checkpoint) {
+    return stored(checkpoint).stream()
+        .map(tensor -> new TensorSpec(tensor.name(), tensor.dtype(), tensor.shape()))
+        .toList();
+  }
+
+  /** By the name of a tensor, how many .safetensors files of a folder have it. */
+  public static Map<String, Integer> copies(Path folder) throws IOException {
+    Map<String, Integer> copies = new HashMap<>();
+    try (DirectoryStream<Path> files = Files.newDirectoryStream(folder, "[!.]*.safetensors")) {
+      for (Path file : files) {
+        try (Checkpoint opened = Checkpoint.openFile(file)) {
+          stored(opened).forEach(one -> copies.merge(one.name(), 1, Integer::sum));
+        }
+      }
+    }
+    return copies;
   }
 
   /** The tensors that an engine finds there: safetensors has no second name of the same bytes. */

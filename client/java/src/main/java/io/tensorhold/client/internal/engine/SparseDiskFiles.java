@@ -45,14 +45,16 @@ public final class SparseDiskFiles implements EngineFiles {
   private static final int MOST_FILLED = 500;
 
   private final Path folder;
+  private final Path checkpoint;
 
   /**
    * The files of a folder that nobody else writes to.
    *
    * @throws CheckpointException if elements of a tensor share bytes, so that none can be told alone
    */
-  public SparseDiskFiles(Path folder, EngineWeights weights) throws IOException {
+  public SparseDiskFiles(Path folder, Path checkpoint, EngineWeights weights) throws IOException {
     this.folder = folder;
+    this.checkpoint = checkpoint;
     for (TensorSpec tensor : weights.tensors()) {
       if (tensor.dtype().bits() % Byte.SIZE != 0) {
         throw new CheckpointException(
@@ -73,6 +75,30 @@ public final class SparseDiskFiles implements EngineFiles {
     return false;
   }
 
+  /**
+   * Of model.safetensors and the parts that an index names, transformers loads the former and vLLM
+   * the latter; without an index, vLLM loads all files.
+   */
+  @Override
+  public String unchangeable(EngineWeights weights) throws IOException {
+    if (!Files.isDirectory(checkpoint)) {
+      return "";
+    }
+    Map<String, Integer> copies;
+    try {
+      copies = EngineWeights.copies(checkpoint);
+    } catch (CheckpointException e) {
+      return "vLLM may load any .safetensors file, and " + e.getMessage();
+    }
+    for (TensorSpec tensor : weights.tensors()) {
+      if (copies.getOrDefault(tensor.name(), 0) > 1) {
+        return "%s has \"%s\" in several files, of which vLLM may have loaded any"
+            .formatted(checkpoint, tensor.name());
+      }
+    }
+    return "";
+  }
+
   private Path file(int number) {
     return folder.resolve("patch-%012d.safetensors".formatted(number));
   }
@@ -88,7 +114,13 @@ public final class SparseDiskFiles implements EngineFiles {
   }
 
   @Override
-  public String write(int number, ChangedUnits changes, EngineWeights weights) throws IOException {
+  public String write(int number, ChangedUnits changes, EngineWeights weights, boolean whole)
+      throws IOException {
+    write(number, changes, weights);
+    return "";
+  }
+
+  private void write(int number, ChangedUnits changes, EngineWeights weights) throws IOException {
     Map<DType, List<TensorSpec>> groups = new EnumMap<>(DType.class);
     for (TensorSpec tensor : weights.tensors()) {
       if (changes.count(tensor.name()) > 0) {
@@ -123,7 +155,6 @@ public final class SparseDiskFiles implements EngineFiles {
       }
       file.finish();
     }
-    return "";
   }
 
   /** The changed tensors of one dtype. */

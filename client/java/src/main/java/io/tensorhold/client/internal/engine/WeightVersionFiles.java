@@ -1,7 +1,6 @@
 package io.tensorhold.client.internal.engine;
 
 import com.fasterxml.jackson.databind.ObjectMapper;
-import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
@@ -12,7 +11,6 @@ import java.io.InputStream;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
-import java.nio.file.DirectoryStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -43,9 +41,6 @@ public final class WeightVersionFiles implements EngineFiles {
 
   private final Path folder;
   private final Path checkpoint;
-
-  /** Whether the checkpoint was found to take changes; another one gets a whole model anyway. */
-  private boolean changeable;
 
   /**
    * The updates of a folder.
@@ -78,18 +73,19 @@ public final class WeightVersionFiles implements EngineFiles {
   }
 
   @Override
-  public String write(int number, ChangedUnits changes, EngineWeights weights) throws IOException {
+  public String write(int number, ChangedUnits changes, EngineWeights weights, boolean whole)
+      throws IOException {
     Path written = folder.resolve(".weight_version");
     Durable.delete(written);
     Files.createDirectory(written);
-    String whole = whole(number, changes, weights);
-    if (whole.isEmpty()) {
+    String why = whole ? "" : whole(number, changes, weights);
+    if (!whole && why.isEmpty()) {
       writeChanges(written, number, changes, weights);
     } else {
       copyAll(written, weights);
     }
     Durable.publish(written, version(number));
-    return whole;
+    return why;
   }
 
   /** Why the changes alone won't do. */
@@ -103,34 +99,23 @@ public final class WeightVersionFiles implements EngineFiles {
             .formatted(tensor.name());
       }
     }
-    int former = number - 1;
-    for (; former > 0 && isChanges(former); former--) {
+    for (int former = number - 1; former > 0 && isChanges(former); former--) {
       size += Files.size(version(former).resolve(SHARD));
-    }
-    if (former == 0 && !changeable) {
-      String why = unchangeable(weights);
-      if (!why.isEmpty()) {
-        return why;
-      }
-      changeable = true;
     }
     return size > weights.size() ? "that is shorter than all changes since the last whole one" : "";
   }
 
   /**
-   * Why SGLang can't change its copy of the checkpoint; "" if it can. It looks for a tensor in all
-   * .safetensors files, also in those that it does not load, and changes the last that it finds.
+   * SGLang changes a copy of the checkpoint. It looks for a tensor in all .safetensors files, also
+   * in those that it does not load, and changes the last that it finds.
    */
-  private String unchangeable(EngineWeights weights) throws IOException {
-    Map<String, Integer> copies = new HashMap<>();
-    try (DirectoryStream<Path> files = Files.newDirectoryStream(checkpoint, "[!.]*.safetensors")) {
-      for (Path file : files) {
-        try (Checkpoint opened = Checkpoint.openFile(file)) {
-          EngineWeights.stored(opened).forEach(one -> copies.merge(one.name(), 1, Integer::sum));
-        } catch (CheckpointException e) {
-          return "SGLang reads all .safetensors files, and " + e.getMessage();
-        }
-      }
+  @Override
+  public String unchangeable(EngineWeights weights) throws IOException {
+    Map<String, Integer> copies;
+    try {
+      copies = EngineWeights.copies(checkpoint);
+    } catch (CheckpointException e) {
+      return "SGLang reads all .safetensors files, and " + e.getMessage();
     }
     if (copies.isEmpty()) {
       return "SGLang changes .safetensors files alone, and %s has none".formatted(checkpoint);
