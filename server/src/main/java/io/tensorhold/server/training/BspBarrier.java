@@ -83,6 +83,9 @@ final class BspBarrier {
   /** Of steps, apart from the pushes that wait. */
   private final StepMemory memory;
 
+  /** Of its pushes; the replica can't be asked once it has moved to another server. */
+  private volatile int shard = -1;
+
   BspBarrier(
       GradientBuffer buffer,
       Kernels kernels,
@@ -123,6 +126,7 @@ final class BspBarrier {
       push.done().completeExceptionally(e);
       return push.done();
     }
+    shard = push.shard();
     push.push().retain();
     boolean held;
     try {
@@ -422,6 +426,9 @@ final class BspBarrier {
       Set<Integer> excluded = excluded(step);
       for (Arrival arrival : List.copyOf(some)) {
         for (List<Item> items : step.ready(arrival, excluded)) {
+          if (!step.complete(items.getFirst(), excluded)) {
+            continue; // a push that it had has just failed with other items
+          }
           try {
             StepBatch batch = next(step, items, brought, measured);
             if (batch != null) {
@@ -602,6 +609,9 @@ final class BspBarrier {
       memory.drop(now);
     }
     removeIf(step -> !now.leads() || step.key.term() != now.term(), refusal);
+    if (!now.leads()) {
+      buffer.forget(push -> push.shard() == shard); // they are sent to the next leader
+    }
   }
 
   /** Refuses the pushes of steps, except those that are under way. */
@@ -651,7 +661,7 @@ final class BspBarrier {
     }
     buffer.forget(
         push ->
-            push.shard() == sink.machine().shard()
+            push.shard() == shard
                 && (roster.ended(push.session())
                     || sink.closedStep(push.stepModel()) >= push.ofStep().number()));
     long now = nanos.getAsLong();
@@ -670,6 +680,7 @@ final class BspBarrier {
           overdue.add(new Overdue(step, missing));
           if (step.spec.getOnStraggler() == StragglerPolicy.PROCEED) {
             step.without.addAll(missing);
+            step.progressed(now); // others may be late with what follows, such as the factors
           }
         } else if (missing.isEmpty() && !step.late.isEmpty()) {
           // Nobody brings the factors: the ranks in it may be dead, those that are late are not.
@@ -736,7 +747,7 @@ final class BspBarrier {
       }
     }
     buffer
-        .dropped(model, sink.machine().shard())
+        .dropped(model, shard)
         .forEach(
             (number, ranks) ->
                 waits.add(

@@ -13,6 +13,7 @@ import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.StragglerPolicy;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.Reason;
@@ -64,6 +65,9 @@ class BspBarrierScenarioTest {
 
   /** Set by a test whose models clip the norm of their gradients. */
   private double clipNorm;
+
+  private ModelSpec spec =
+      ModelSpec.newBuilder().setName("m").setConsistency(Consistency.BSP).setWorkers(2).build();
 
   /** What the shard answers instead of the factors of a step; null: it answers. */
   private @Nullable Refusal replaced;
@@ -173,8 +177,6 @@ class BspBarrierScenarioTest {
             Operation.GRADIENT,
             List.of(new Part(model, 0, Codec.F32, BYTES, new int[0])),
             payload);
-    ModelSpec spec =
-        ModelSpec.newBuilder().setName("m").setConsistency(Consistency.BSP).setWorkers(2).build();
     try {
       return gate.contribute(
           new ClientPushes(spec, parameter(model), new StepNeeds(clipNorm > 0, false))
@@ -280,6 +282,43 @@ class BspBarrierScenarioTest {
     shard.live.clear();
     gate.sweep();
     assertThat(gate.waits(2)).isEmpty();
+  }
+
+  @Test
+  void formerLeaderForgetsTheGradientsThatItHasAskedFor() {
+    gate = gate(BYTES);
+    join(1, 0, 10);
+    join(2, 1, 20);
+    var _ = push(1, 0, 10, 1);
+    CompletableFuture<PushAck> dropped = push(2, 1, 20, 1);
+    gate.drop(new Leadership(false, null, 2, "follower"), SimulatedShard.lost());
+    assertThat(refused(dropped)).isEqualTo(Reason.UNAVAILABLE);
+    assertThat(buffer.dropped(2, 0)).isEmpty();
+  }
+
+  @Test
+  void stepWithTwoPhasesProceedsWithoutEachRankThatIsLate() {
+    clipNorm = 1;
+    spec = spec.toBuilder().setWorkers(3).setOnStraggler(StragglerPolicy.PROCEED).build();
+    for (int rank = 0; rank < 3; rank++) {
+      join(1, rank, 10 + rank);
+    }
+    CompletableFuture<PushAck> first = push(1, 0, 10, 1);
+    var _ = push(1, 1, 11, 1);
+    shard.nanos += BspBarrier.patience(spec);
+    gate.sweep();
+    assertThat(first).isCompletedWithValueMatching(done -> done.norms() != null);
+
+    join(1, 1, 21); // it was started again, and sends nothing
+    gate.sweep();
+    CompletableFuture<PushAck> second = push(1, 0, 10, 2, ScaleFactors.scale(0.5f), true);
+    assertThat(second).isNotDone();
+    shard.nanos += BspBarrier.patience(spec);
+    gate.sweep();
+    assertThat(second).isCompletedWithValueMatching(done -> done.norms() != null);
+    var _ = push(1, 0, 10, 3, ScaleFactors.scale(0.5f), true);
+    shard.commit(true);
+    assertThat(madeOf).containsExactly(1);
   }
 
   @Test
