@@ -3,6 +3,7 @@ package io.tensorhold.server.training;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.StepWait;
 import io.tensorhold.proto.v1.StragglerPolicy;
+import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.Leadership;
@@ -235,6 +236,26 @@ final class SspBarrier {
                 .anyMatch(
                     other -> clock(spec, other, ranks) > Math.max(waiting, made(spec, other)));
     return left ? beside : made(spec, rank);
+  }
+
+  /**
+   * The same among workers, of which only those count that have claimed their ranks here. The
+   * workers of a job join at once, and the clock of one that has yet to claim is the former job's.
+   */
+  static long base(
+      ModelSpec spec,
+      int rank,
+      Map<Integer, RankProgress> ranks,
+      Map<Integer, WorkerSession> live) {
+    Set<Integer> claimed = new TreeSet<>();
+    live.forEach(
+        (other, worker) -> {
+          RankProgress progress = ranks.get(other);
+          if (progress != null && progress.session() == worker.getSession()) {
+            claimed.add(other);
+          }
+        });
+    return base(spec, rank, ranks, claimed);
   }
 
   /**

@@ -22,6 +22,7 @@ import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.shard.state.RankProgress;
 import io.tensorhold.wire.StepNeeds;
 import java.nio.file.Path;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
@@ -255,6 +256,21 @@ class SspBarrierTest {
         Map.of(0, new RankProgress(1, 5, 5), 1, new RankProgress(2, 20, 20));
     assertThat(SspBarrier.base(TWO_WORKERS, 0, ranks, Set.of(0))).isEqualTo(20);
     assertThat(SspBarrier.base(TWO_WORKERS, 1, ranks, Set.of(1))).isZero();
+  }
+
+  @Test
+  void ranksOfTheNextJobThatJoinAtOnceBeginTogether() {
+    ModelSpec three = TWO_WORKERS.toBuilder().setWorkers(3).build();
+    Map<Integer, RankProgress> ranks = new HashMap<>();
+    Map<Integer, WorkerSession> live = new HashMap<>();
+    for (int rank = 0; rank < 3; rank++) {
+      long made = rank == 2 ? 20 : 5;
+      ranks.put(rank, new RankProgress(1 + rank, made, made));
+      live.put(rank, WorkerSession.newBuilder().setSession(11 + rank).build());
+    }
+    assertThat(SspBarrier.base(three, 0, ranks, live)).isEqualTo(20);
+    ranks.put(0, new RankProgress(11, 5, 20));
+    assertThat(SspBarrier.base(three, 1, ranks, live)).isEqualTo(20);
   }
 
   @Test
