@@ -62,14 +62,26 @@ final class PushCheck {
             "OPTIMIZER_INVALID",
             "%s has no optimizer: create it with one, or use ADD".formatted(table.name()));
       }
-      float[] values = gradients.values();
-      for (int i = 0; !model.model().getSpec().getAllowNonfinite() && i < values.length; i++) {
-        if (!Float.isFinite(values[i])) {
-          return new TensorholdException(
-              "NONFINITE",
-              "value %d of the row of key %d of %s is NaN or infinite; a model created with allow_nonfinite takes it"
-                  .formatted(i % table.dim(), gradients.keys()[i / table.dim()], table.name()));
-        }
+      RowBatch.requireValues(table, gradients.keys(), gradients.values());
+      TensorholdException wrong = nonFinite(table, gradients.keys(), gradients.values());
+      if (wrong != null) {
+        return wrong;
+      }
+    }
+    return null;
+  }
+
+  /** The refusal of rows with a NaN or an infinity; null if they have none, or may. */
+  static @Nullable TensorholdException nonFinite(Table table, long[] keys, float[] values) {
+    if (table.model().model().getSpec().getAllowNonfinite()) {
+      return null;
+    }
+    for (int i = 0; i < values.length; i++) {
+      if (!Float.isFinite(values[i])) {
+        return new TensorholdException(
+            "NONFINITE",
+            "value %d of the row of key %d of %s is NaN or infinite; a model created with allow_nonfinite takes it"
+                .formatted(i % table.dim(), keys[i / table.dim()], table.name()));
       }
     }
     return null;

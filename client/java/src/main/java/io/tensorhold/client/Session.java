@@ -226,7 +226,7 @@ public final class Session implements AutoCloseable {
     if (wrong != null) {
       return CompletableFuture.failedFuture(wrong);
     }
-    List<RowMessage> rows = RowMessage.ofStep(model, rowValues, step, shards);
+    List<RowMessage> rows = RowMessage.ofStep(model, RowGradients.byTable(rowValues), step, shards);
     List<BlockPart> blocks = gradients.encode(values, memory);
     SortedSet<Integer> empty = model.shards(shards);
     rows.forEach(message -> empty.remove(message.shard));
@@ -282,15 +282,27 @@ public final class Session implements AutoCloseable {
    */
   public CompletableFuture<PushResult> pushRows(
       Table table, Operation operation, long[] keys, float[] values) {
+    return pushRows(table, operation, keys, values, List.of());
+  }
+
+  /** Pushes rows, and behind them further messages: none of either if a value is refused. */
+  private CompletableFuture<PushResult> pushRows(
+      Table table, Operation operation, long[] keys, float[] values, List<RowMessage> further) {
+    requireOpen();
     List<RowMessage> rows = RowMessage.of(table, operation, keys, values, shards);
+    TensorholdException wrong =
+        rows.size() + further.size() > 1 ? PushCheck.nonFinite(table, keys, values) : null;
+    if (wrong != null) {
+      return sender.track(CompletableFuture.failedFuture(wrong), new CallerMemory());
+    }
     StepFactors factors =
         operation == Operation.GRADIENT
             ? TwoPhaseStep.ofOneWorker(table.model(), List.of(), rows)
             : null;
-    return pushRows(
-        factors == null
-            ? rows
-            : rows.stream().map(message -> message.with(factors, true)).toList());
+    List<RowMessage> messages = new ArrayList<>();
+    rows.forEach(message -> messages.add(factors == null ? message : message.with(factors, true)));
+    messages.addAll(further);
+    return pushRows(messages);
   }
 
   /**
@@ -300,17 +312,16 @@ public final class Session implements AutoCloseable {
   public CompletableFuture<PushResult> pushRows(
       Table table, Operation operation, List<String> texts, float[] values) {
     long[] keys = Table.keys(texts);
-    List<RowMessage> messages =
-        new ArrayList<>(RowMessage.of(table, operation, keys, values, shards));
+    List<RowMessage> ofTexts = List.of();
     Table kept = KeyTexts.of(table);
     if (kept != null) {
       float[] encoded = new float[Math.multiplyExact(keys.length, KeyTexts.DIM)];
       for (int i = 0; i < keys.length; i++) {
         KeyTexts.encode(texts.get(i), encoded, i * KeyTexts.DIM);
       }
-      messages.addAll(RowMessage.of(kept, Operation.ASSIGN, keys, encoded, shards));
+      ofTexts = RowMessage.of(kept, Operation.ASSIGN, keys, encoded, shards);
     }
-    return pushRows(messages);
+    return pushRows(table, operation, keys, values, ofTexts);
   }
 
   /**

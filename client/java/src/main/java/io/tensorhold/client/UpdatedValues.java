@@ -27,6 +27,10 @@ final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
     updated.forEach(
         (parameter, target) -> {
           GradientEncoder.requireTensor(parameter);
+          long bytes = 4 * parameter.elements();
+          if (parameter.trained() && target.byteSize() < bytes) {
+            Parameter.requireBytes(parameter.name(), bytes, target);
+          }
           targets.put(parameter.id(), target);
         });
   }
