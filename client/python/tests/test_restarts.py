@@ -176,6 +176,28 @@ def lost_overlays(address: str, name: str) -> Iterator[None]:
         assert (client.pull(saved)["w"] == 1).all()
 
 
+def overlays_of_several_models(address: str, name: str) -> Iterator[None]:
+    """A session learns of each model's loss, and of no loss where it has pushed nothing."""
+    ones = {"w": np.ones(4096, np.float32)}
+    spread = {"w": tensorhold.Tensor((4096,), block_elements=256)}
+    with tensorhold.connect(address, deadline=60) as client, client.session() as other:
+        logged = client.create_model(name, spread)
+        first, second, untouched = (
+            client.create_model(f"{name}-{n}", spread, durability="checkpointed") for n in range(3)
+        )
+        for model in (logged, first, second):
+            client.push(model, ones, "add")
+        other.push(logged, ones, "add").result()
+        yield
+        yield
+        yield
+        client.push(logged, ones, "add")
+        for model in (first, second):
+            with pytest.raises(tensorhold.StaleError, match="OVERLAY_LOST"):
+                client.push(model, ones, "add")
+        other.push(untouched, ones, "add").result()
+
+
 def served_tables(address: str, name: str) -> Iterator[None]:
     """A copy for serving answers meanwhile, from one version at a time."""
     keys, ones = np.arange(2000), np.ones((2000, 8), np.float32)
@@ -284,6 +306,7 @@ ALL = (
     retried_steps,
     parts_that_were_answered,
     lost_overlays,
+    overlays_of_several_models,
     served_tables,
     closing,
     watched_versions,

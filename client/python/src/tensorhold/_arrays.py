@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from tensorhold._blocks import BlockPart
 from tensorhold._layout import Bounds, Run, runs, whole
-from tensorhold._model import Parameter
+from tensorhold._model import Model, Parameter
 from tensorhold._pull import Key, Target
 from tensorhold.codecs import Codec, decode, encode
 from tensorhold.errors import error
@@ -28,6 +28,14 @@ NATIVE: dict[np.dtype[Any], Codec] = {
 def memory(array: Any) -> memoryview:
     """The bytes of a contiguous array, writable if it is."""
     return memoryview(array.reshape(-1).view(np.uint8)) if array.size else memoryview(b"")
+
+
+def fill_aliases(model: Model, arrays: Mapping[str, Array]) -> None:
+    """Copies a tensor's values from the last array under any of its names to the others."""
+    last = {model[name].id: array for name, array in arrays.items()}
+    for name, array in arrays.items():
+        if (filled := last[model[name].id]) is not array:
+            memory(array)[:] = memory(filled)
 
 
 def new_array(parameter: Parameter, shape: Sequence[int]) -> Array:

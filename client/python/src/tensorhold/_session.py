@@ -20,6 +20,7 @@ from tensorhold._layout import bounds_of, whole
 from tensorhold._loop import together, uninterrupted
 from tensorhold._model import Model, Table
 from tensorhold._push import METHODS, Push, PushStream, SequenceNumbers, Updated
+from tensorhold._push_check import check_blocks, check_rows
 from tensorhold._rows import RowPush, row_messages
 from tensorhold._texts import encoded
 from tensorhold._two_phase import clips_alone, own_factors
@@ -75,8 +76,8 @@ class SessionCore:
         """Whether it is a worker's, which has to join again after the loss of steps."""
         self.notice = WaitNotice()
         self.pushed_bytes = self.pushed_as_f32 = self.pulled_bytes = 0
-        self.terms: dict[int, int] = {}
-        """Latest known terms of the shards' leaders, whose memory holds CHECKPOINTED models."""
+        self.terms: dict[tuple[int, int], int] = {}
+        """By CHECKPOINTED model and shard: the term of the leader whose memory holds its pushes."""
         self.numbers = SequenceNumbers()
         self._streams: dict[tuple[int, str], PushStream] = {}
         self._window, self._in_flight = room, 0
@@ -145,6 +146,8 @@ class SessionCore:
         # A small window would hold too few large messages to keep all shards busy, or none.
         most = PUSH_BYTES if self._window >= 8 * PUSH_BYTES else PAYLOAD_BYTES
         cut = messages(parts, model.shard_count, most)
+        if len(cut) > 1 and not model.loading:  # nobody sees a part of a model that is loading
+            check_blocks(operation, (block for one in cut for block in one.blocks))
         pushes = [BlockPush(one, header, updated) for one in cut]
         await self.send(model, pushes)
 
@@ -158,6 +161,8 @@ class SessionCore:
         """
         number, shards = operation_of(operation), self.cluster.map.shard_count
         rows = row_messages(table, keys, values, number, shards)
+        if len(rows) > 1 or table.texts is not None:
+            check_rows(table, rows)
         for header, _ in rows:
             header.hyper.extend(hyper_groups(table.model, hyper))
         factors = None
@@ -220,7 +225,7 @@ class SessionCore:
             self.numbers.number(push)
             push.header.session = self.id
             if model.checkpointed:
-                push.header.expect_term = self.terms.get(push.shard, 0)
+                push.header.expect_term = self.terms.get((model.id, push.shard), 0)
             push.done = done
             under_way.add(push)
             self._stream(push).push(push)
@@ -294,14 +299,15 @@ class SessionCore:
         self.numbers.end(push)
         self._give_window(push.nbytes)
         if isinstance(answer, data_pb2.PushResponse):
-            self.terms[shard] = max(answer.term, self.terms.get(shard, 0))
             if model.checkpointed:
+                # Pushes that named no term may be answered in several: the first one counts.
+                self.terms.setdefault((model.id, shard), answer.term)
                 self.cluster.unsaved.acknowledged(model.id, shard, answer.term)
             self.pushed_bytes += push.nbytes
             self.pushed_as_f32 += push.f32_bytes
             self.pulled_bytes += push.pulled_bytes
         elif answer is not None and answer.reason == "OVERLAY_LOST" and not self.of_worker:
-            self.terms[shard] = int(answer.details.get("term", 0))
+            self.terms[model.id, shard] = int(answer.details.get("term", 0))
         for method in METHODS:
             stream = self._streams.get((shard, method))
             if stream is not None:
@@ -311,9 +317,10 @@ class SessionCore:
         """Accepts a lost overlay on all shards: the caller learns of it once."""
         with contextlib.suppress(TensorholdError):
             known = await self.cluster.refresh()
-            for shard, term in self.terms.items():
-                self.terms[shard] = max(term, known.shards[shard].term)
-                self.cluster.unsaved.lost(model.id, shard, self.terms[shard])
+            for (of, shard), term in self.terms.items():
+                if of == model.id:
+                    self.terms[of, shard] = max(term, known.shards[shard].term)
+                    self.cluster.unsaved.lost(of, shard, self.terms[of, shard])
 
     def _stream(self, push: Push) -> PushStream:
         key = (push.shard, push.method)

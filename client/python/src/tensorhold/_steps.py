@@ -12,12 +12,13 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from tensorhold._arrays import NATIVE, Array, memory
+from tensorhold._arrays import NATIVE, Array, fill_aliases, memory
 from tensorhold._blocks import BlockPart, BlockPush, Message
 from tensorhold._hyper import Hyper, hyper_groups
 from tensorhold._loop import first_ended, in_thread, together, uninterrupted
 from tensorhold._model import Model
 from tensorhold._push import Push, Updated
+from tensorhold._push_check import check_rows, require_optimizer
 from tensorhold._rows import RowMessage, RowPush, row_messages
 from tensorhold._session import SessionCore
 from tensorhold._two_phase import PartsAgain, SecondPhase, clips_alone, is_two_phase, own_factors
@@ -60,6 +61,22 @@ def _codec_of_all(model: Model, targets: Mapping[str, Array]) -> Codec:
                 f"all, {list(parameter.shape)}",
             )
     return NATIVE[dtypes.pop()]
+
+
+def _by_own_names(model: Model, gradients: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The same with those that are given under aliases under the names of their tensors."""
+    own: dict[str, Any] = {}
+    for alias, name in model.aliases.items():
+        gradient = gradients.get(alias)
+        if gradient is not None:
+            if name in own or gradients.get(name) is not None:
+                raise error(
+                    "REQUEST_INVALID",
+                    f"{alias} and {name} are one tensor, which has two gradients in the step: "
+                    f"give one, under any of its names",
+                )
+            own[name] = gradient
+    return {**gradients, **own} if own else gradients
 
 
 class StepCore:
@@ -120,6 +137,7 @@ class StepCore:
             work_samples=work[1],
         )
         self._waits = StepWaits(session.cluster, model.id, model.name, joined.rank)
+        self._targets = targets or {}
         self._updated: Updated | None = None
         if targets is not None:
             codec = _codec_of_all(model, targets)
@@ -140,14 +158,12 @@ class StepCore:
         """
         parts = dict(self._plan.parts)
         for name, (keys, values) in rows.items():
-            table, flat = self._model.table(name), np.asarray(values)
+            table = self._model.table(name)
+            require_optimizer(table)
             made = row_messages(
                 table, keys, values, types_pb2.GRADIENT, self._model.shard_count, True, self._ranks
             )
-            if not self._model.spec.allow_nonfinite and not np.isfinite(flat).all():
-                raise error(
-                    "NONFINITE", f"a gradient of {name} is NaN or infinite: nothing was sent"
-                )
+            check_rows(table, made)
             for header, _ in made:
                 header.step, header.rank = self.number, self._header.rank
                 header.open_step = self._header.open_step
@@ -171,11 +187,13 @@ class StepCore:
 
     def checked(self, bucket: int, gradients: Mapping[str, Any]) -> Gradients:
         """The gradients of a bucket that are there, flat; raises InvalidError for a bad one."""
-        return {
-            parameter.id: self._encoder.check(parameter, gradient)
-            for parameter in self._plan.buckets[bucket]
-            if (gradient := gradients.get(parameter.name)) is not None
-        }
+        named = _by_own_names(self._model, gradients)
+        flat = {}
+        for parameter in self._plan.buckets[bucket]:
+            if (gradient := named.get(parameter.name)) is not None:
+                flat[parameter.id] = self._encoder.check(parameter, gradient)
+            require_optimizer(parameter)
+        return flat
 
     def send_checked(self, bucket: int, flat: Gradients) -> None:
         """Does what `send` does, with what `checked` has returned."""
@@ -263,6 +281,7 @@ class StepCore:
                 await self._two_phases(messages)
             else:
                 await self._answers()
+        fill_aliases(self._model, self._targets)
 
     async def _two_phases(self, of_blocks: Sequence[Message]) -> None:
         messages = [*of_blocks, *(Message(one.shard, (), one.part) for one, _ in self._rows)]

@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from tensorhold import _texts
-from tensorhold._arrays import Array
+from tensorhold._arrays import Array, fill_aliases
 from tensorhold._arrays import memory as memory_of
 from tensorhold._catalog import Catalog
 from tensorhold._checkpoint import checkpoint
@@ -316,6 +316,7 @@ class AsyncClient:
         into = updated_arrays(known, values, out or {})
         places = {known[name].id: memory_of(array) for name, array in into.items()}
         await session.push(known, operation, parts, session.updated_into(known, places))
+        fill_aliases(known, into)
         return into
 
     # Rows of tables

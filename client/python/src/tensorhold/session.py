@@ -16,6 +16,7 @@ from tensorhold._cluster import Cluster
 from tensorhold._heartbeat import keep_alive
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, together
+from tensorhold._push_check import require_optimizer
 from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, this_process
 from tensorhold._steps import StepCore, StepRecord
@@ -126,8 +127,8 @@ class WorkerCore:
         except BaseException:
             await worker.close(leave=False)
             raise
-        worker.session.terms.update(terms)
         for shard, term in terms.items():
+            worker.session.terms[model.id, shard] = term
             cluster.unsaved.lost(model.id, shard, term)  # as `last_step` tells
         return worker
 
@@ -195,6 +196,7 @@ class WorkerCore:
 
     def keep_rows(self, table: Table, keys: object, values: Any) -> None:
         """Keeps gradients of rows for the next step; the values are not copied."""
+        require_optimizer(table)
         self._rows.setdefault(table.name, []).append(checked_rows(table, keys, values))
 
     def kept_rows(self, table: Table) -> tuple[Keys, Values]:
@@ -327,7 +329,7 @@ class WorkerCore:
         for name, (keys, _) in (rows or {}).items():
             if self.model.table(name)._new_texts(keys):
                 await (await self._session_aside())._keep_texts(self.model.table(name), keys)
-        parameters = in_order([self.model[name] for name in gradients])
+        parameters = in_order({self.model[name] for name in gradients})
         step = self.begin(self.plan([parameters]), targets, hyper)
         self._add_rows(step, rows or {})
         await step.send_all({0: gradients})
@@ -337,6 +339,10 @@ class WorkerCore:
         """Adds gradients of rows to a step; for BSP and SSP models, also the kept ones."""
         tables = self.model.stepped_tables
         if tables:
+            # All are checked before any is kept, or the next step would have it too.
+            for name in rows:
+                require_optimizer(self.model.table(name))
+            rows = {name: checked_rows(self.model.table(name), *one) for name, one in rows.items()}
             for name, (keys, values) in rows.items():
                 self.keep_rows(self.model.table(name), keys, values)
             rows = {table.name: self.kept_rows(table) for table in tables}

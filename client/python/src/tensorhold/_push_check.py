@@ -1,0 +1,78 @@
+"""Checks of a push that is sent in several messages.
+
+Each shard checks and applies its part by itself, so one could refuse what another has applied.
+These find the refusals before anything is sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import numpy as np
+from numpy.typing import NDArray
+
+from tensorhold._blocks import BlockPart
+from tensorhold._model import Parameter, Table
+from tensorhold._rows import RowMessage
+from tensorhold.codecs import Codec, decode
+from tensorhold.errors import TensorholdError, error
+
+EXPONENTS = {Codec.F16: 0x7C00, Codec.BF16: 0x7F80}
+"""The bits that are all set in a NaN or an infinity."""
+
+
+def require_optimizer(of: Parameter | Table) -> None:
+    """Raises InvalidError for a tensor or table that takes no gradients."""
+    if not of.optimizer:
+        raise error(
+            "OPTIMIZER_INVALID", f"{of.name} has no optimizer: create it with one, or use add"
+        )
+
+
+def check_blocks(operation: str, parts: Iterable[BlockPart]) -> None:
+    """Raises InvalidError for blocks that a shard would refuse."""
+    for part in parts:
+        parameter = part.parameter
+        if part.codec is Codec.RAW:
+            if operation != "assign":
+                raise error(
+                    "CODEC_INVALID",
+                    f"{parameter.name} holds {parameter.dtype}, which is stored but not computed "
+                    f"with: use assign instead of {operation}",
+                )
+            continue
+        if operation == "gradient":
+            require_optimizer(parameter)
+        if not parameter.model.spec.allow_nonfinite:
+            finite = _finite(part)
+            if not finite.all():
+                raise _not_finite(
+                    f"value {finite.argmin()} of the payload for block {part.block} of "
+                    f"{parameter.name}"
+                )
+
+
+def _finite(part: BlockPart) -> NDArray[np.bool_]:
+    sent = part.pieces[0] if len(part.pieces) == 1 else b"".join(part.pieces)
+    if part.codec is Codec.F32:
+        return np.isfinite(np.frombuffer(sent, "<f4"))
+    if bits := EXPONENTS.get(part.codec):
+        return np.not_equal(np.frombuffer(sent, "<u2") & bits, bits)
+    return np.isfinite(decode(part.codec, np.frombuffer(sent, np.uint8), part.elements))
+
+
+def check_rows(table: Table, messages: Iterable[RowMessage]) -> None:
+    """Raises InvalidError for rows with a NaN or an infinity, unless the model takes them."""
+    for header, values in () if table.model.spec.allow_nonfinite else messages:
+        finite = np.isfinite(values)
+        if not finite.all():
+            row, column = divmod(int(finite.argmin()), table.dim)
+            raise _not_finite(
+                f"value {column} of the row of key {header.keys[row]} of {table.name}"
+            )
+
+
+def _not_finite(what: str) -> TensorholdError:
+    return error(
+        "NONFINITE", f"{what} is NaN or infinite; a model created with allow_nonfinite takes it"
+    )

@@ -1,0 +1,116 @@
+"""What is given to a step or a push counts once, or is refused and changes nothing."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+from test_joining_midway import wait_until
+from test_training import together
+
+import tensorhold
+from tensorhold import Optimizer, TableSpec, Tensor
+
+SGD = Optimizer("sgd", {"lr": 1})
+FROZEN = Optimizer("none")
+ONES = np.ones(8192, np.float32)
+SPREAD = Tensor(ONES.shape, block_elements=256)
+KEYS, ROWS = np.arange(64), np.ones((64, 2), np.float32)
+ALONE = {
+    "asp": {},
+    "ssp": {"consistency": "ssp", "staleness": 1, "workers": 1},
+    "bsp": {"consistency": "bsp", "workers": 1},
+}
+
+
+def test_a_gradient_under_another_name_of_its_tensor_is_applied(client, name):
+    client.create_model(name, {"w": SPREAD}, optimizer=SGD, aliases={"head": "w"})
+    with client.join(name) as worker:
+        worker.step({"head": ONES})
+        assert (client.pull(name)["w"] == -1).all()
+        got = worker.step_and_pull({"head": ONES, "w": None}, out={"w": 0 * ONES})
+        assert (got["w"] == -2).all()
+        assert (got["head"] == -2).all()
+        step = worker.begin(worker.plan([[worker.model["head"]]]))
+        worker.finish(step, {"head": ONES})
+        with pytest.raises(tensorhold.InvalidError, match="head and w are one tensor"):
+            worker.step({"head": ONES, "w": ONES})
+    assert (client.pull(name)["w"] == -3).all()
+
+
+def test_push_pull_fills_each_name_of_a_tensor(client, name):
+    client.create_model(name, {"w": SPREAD}, aliases={"head": "w"})
+    got = client.push_pull(name, {"head": ONES, "w": ONES}, "assign", out={"head": 0 * ONES})
+    assert {key: float(values.min()) for key, values in got.items()} == {"w": 1, "head": 1}
+
+
+@pytest.mark.parametrize("consistency", ALONE)
+@pytest.mark.parametrize("fault", ["shape", "frozen table", "frozen tensor"])
+def test_a_step_with_a_bad_gradient_leaves_nothing(client, name, consistency, fault):
+    parameters = {
+        "w": SPREAD,
+        "fixed": Tensor((4,), optimizer=FROZEN),
+        "a": TableSpec(2),
+        "b": TableSpec(2),
+        "frozen": TableSpec(2, optimizer=FROZEN),
+    }
+    model = client.create_model(name, parameters, optimizer=SGD, **ALONE[consistency])
+    dense, rows = {
+        "shape": ({}, {"b": (KEYS, ROWS[1:])}),
+        "frozen table": ({}, {"frozen": (KEYS, ROWS)}),
+        "frozen tensor": ({"fixed": ONES[:4]}, {}),
+    }[fault]
+    with client.join(name) as worker:
+        with pytest.raises(tensorhold.InvalidError):
+            worker.step({"w": 5 * ONES, **dense}, {"a": (KEYS, 5 * ROWS), **rows})
+        worker.step({"w": ONES}, {"a": (KEYS, ROWS)})
+    assert (client.pull(model)["w"] == -1).all()
+    assert (client.pull_rows(model.table("a"), KEYS) == -1).all()
+
+
+@pytest.mark.parametrize("codec", [None, "f16", "q8_0"])
+def test_a_push_to_several_shards_with_a_nan_changes_nothing(client, name, codec):
+    client.create_model(name, {"w": SPREAD})
+    bad = ONES.copy()
+    bad[-1] = np.nan
+    with pytest.raises(tensorhold.InvalidError, match="NONFINITE"):
+        client.push(name, {"w": bad}, "add", codec=codec)
+    assert not client.pull(name)["w"].any()
+
+
+def test_gradients_to_several_shards_of_a_tensor_without_optimizer_change_nothing(client, name):
+    client.create_model(name, {"w": SPREAD, "fixed": Tensor((4,), optimizer=FROZEN)}, optimizer=SGD)
+    with pytest.raises(tensorhold.InvalidError, match="OPTIMIZER_INVALID"):
+        client.push(name, {"w": ONES, "fixed": ONES[:4]}, "gradient")
+    assert not client.pull(name)["w"].any()
+
+
+def test_rows_for_several_shards_with_a_nan_change_nothing(client, name):
+    table = client.create_model(name, {"a": TableSpec(2)}).table("a")
+    bad = ROWS.copy()
+    bad[-1] = np.inf
+    with pytest.raises(tensorhold.InvalidError, match="NONFINITE"):
+        client.push_rows(table, KEYS, bad, "add")
+    assert not client.pull_rows(table, KEYS).any()
+
+
+def test_ranks_with_other_buckets_and_other_rates_change_nothing(client, name):
+    names = "abcdefghijklmnop"
+    client.create_model(
+        name, dict.fromkeys(names, (4,)), optimizer=SGD, consistency="bsp", workers=2
+    )
+    workers = [client.join(name, rank, 2) for rank in range(2)]
+    gradients = dict.fromkeys(names, ONES[:4])
+
+    def refused(rank: int) -> None:
+        worker = workers[rank]
+        all_tensors = list(worker.model.values())
+        buckets = [[one] for one in all_tensors] if rank else [all_tensors]
+        if rank:
+            wait_until(lambda: any(one.waits for one in worker._loop.run(worker.core._steps())))
+        step = worker.begin(worker.plan(buckets), hyper={"": {"lr": 1 + rank}})
+        with pytest.raises(tensorhold.InvalidError, match="OPTIMIZER_INVALID"):
+            worker.complete(step, dict.fromkeys(range(len(buckets)), gradients))
+
+    together(refused, 2)
+    together(lambda rank: workers[rank].step(dict.fromkeys(names, 0 * ONES[:4])), 2)
+    assert not any(values.any() for values in client.pull(name).values())
