@@ -63,7 +63,8 @@ def test_distributed_checkpoints_go_from_torch_optim_to_the_store_and_back(
 
 def test_an_optimizer_is_copied_with_what_holds_it_but_not_pickled(client, name):
     pair = Pair(client, name)
-    agent = copy.deepcopy({"net": pair.ours, "optimizer": pair.remote})
+    with pytest.warns(UserWarning, match="is the same optimizer"):
+        agent = copy.deepcopy({"net": pair.ours, "optimizer": pair.remote})
     assert agent["optimizer"].state_dict().keys() == pair.remote.state_dict().keys()
     with pytest.raises(TypeError, match=r"save its state_dict\(\)"):
         torch.save(agent, io.BytesIO())

@@ -236,7 +236,9 @@ class LoopThread:
 
 def _failed() -> bool:
     """Whether the process exits by an exception."""
-    raised = sys.exc_info()[1] or getattr(sys, "last_value", None)
+    # In a notebook or at a prompt, the last exception is that of any earlier input.
+    last = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+    raised = sys.exc_info()[1] or last
     return raised is not None and not (isinstance(raised, SystemExit) and not raised.code)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -57,8 +58,9 @@ async def pull_slice(
     """
     bounds, kept = bounds_of(index, parameter.shape, parameter.name)
     shape = [stop - start for start, stop in bounds]
+    if out is not None:  # before it is reshaped, which copies one that is not contiguous
+        check_out(parameter, out, out.shape if out.size == math.prod(shape) else kept)
     array = new_array(parameter, shape) if out is None else out.reshape(shape)
-    check_out(parameter, array, shape)
     sent = wire_codec(parameter, None if codec is None else codec_of(codec), sliced=True)
     targets = pull_targets(parameter, bounds, sent, array)
     await BlockPull(cluster, parameter.model, targets, int(sent)).run()

@@ -33,10 +33,14 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
+def _of_checkpoint(name: str) -> Any:
     """Names of `checkpoint`: torch.distributed.checkpoint takes longer to import than the rest."""
     if name in ("StoreReader", "StoreWriter", "delete_checkpoint"):
         from tensorhold.torch import checkpoint
 
         return getattr(checkpoint, name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+if not TYPE_CHECKING:  # type checkers would take any name for one of this module
+    __getattr__ = _of_checkpoint

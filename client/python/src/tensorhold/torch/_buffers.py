@@ -10,6 +10,7 @@ import asyncio
 import threading
 import time
 import warnings
+import weakref
 from collections.abc import Awaitable, Container, Iterable, Mapping
 from typing import Any
 
@@ -21,8 +22,9 @@ from tensorhold._calls import crc32c
 from tensorhold._copy import differing
 from tensorhold._loop import Started
 from tensorhold.errors import SessionExpiredError, StaleError, UnknownError, error
+from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named
-from tensorhold.torch.state import Array, _Destination, _to_pushed
+from tensorhold.torch.state import Array, _Destination, _to_stored
 from tensorhold.v1 import training_pb2
 from tensorhold.worker import Worker
 
@@ -34,6 +36,9 @@ ANSWER_SECONDS = 2.0
 """Timeout for finding out whether a worker that is closed still holds its rank."""
 SAMPLES = 64
 """Elements of a frozen parameter that are compared."""
+
+_OUTER: weakref.WeakKeyDictionary[object, Container[str]] = weakref.WeakKeyDictionary()
+"""By worker, the names that it trains with DiLoCo."""
 
 
 class Buffers:
@@ -62,18 +67,27 @@ class Buffers:
     ) -> None:
         self._core, self._loop = worker.core, worker._loop
         self._trained, self._edits = trained, edits
+        self._end_round()
         self.send_now()  # what an earlier one has of this worker, before it is overwritten
         own: list[Named] = [] if module is None else [(module, names)]
         known = _state(own)
-        self._take_over({key: one for key, one in known.items() if key in worker.model})
+        self.overwritten = self._take_over(
+            {key: one for key, one in known.items() if key in worker.model}
+        )
+        """Names of the tensors that had other values than the model."""
         self._modules = own
         if edits is not None:
+            edits.pulled(known.values())  # also those that an earlier optimizer trains
             others = [one for one in edits.modules if not _state([one]).keys() <= known.keys()]
             self._modules = edits.modules = [*others, *own]
         self._marks: dict[tuple[str, torch.dtype], _Mark | None] = {}
+        self._dtypes: dict[str, torch.dtype] = {}
+        """The first that each tensor had."""
+        self._rounded: dict[str, torch.dtype] = {}
+        """Dtypes of tensors that were converted, as by `half()`, until they are sent."""
         self._sent: set[tuple[str, torch.dtype]] = set()
         self._first = frozenset(_state(self._modules))
-        self._left_out: set[str] = set()
+        self._left_out: set[str] = set() if edits is None else edits.told
         """Names of what the model has no place for, and the program was told of."""
         self._lock, self._turn = threading.Lock(), asyncio.Lock()
         self._next = 0.0
@@ -82,7 +96,21 @@ class Buffers:
             self._changed()
             worker.core.cluster.local_state[worker.core] = worker.model.id, self.send_all
 
-    def _take_over(self, present: Mapping[str, torch.Tensor]) -> None:
+    def _end_round(self) -> None:
+        """Sends the inner steps of an earlier DiLoCo, before the model's values replace them."""
+        core = self._core
+        if core.before_leaving is not None and not core.failed:
+            self._loop.run(_ended(core.before_leaving()))
+        if self._edits is None:
+            _OUTER[core] = self._trained
+
+    def trains(self, names: Iterable[str]) -> None:
+        """Ends an earlier DiLoCo of these tensors, which would send their steps a second time."""
+        if any(name in _OUTER.get(self._core, ()) for name in names):
+            self._core.before_leaving = None
+            del _OUTER[self._core]
+
+    def _take_over(self, present: Mapping[str, torch.Tensor]) -> list[str]:
         """Pulls what differs: most often the module was just stored or pulled."""
         model = self._core.model
         values = _Destination(model, present, strict=False, dtype=None)
@@ -91,6 +119,7 @@ class Buffers:
         client = aio.AsyncClient(self._core.cluster, aio.ROOM)
         self._loop.run(client.pull(model, wrong, out=values.arrays))
         values.fill(wrong)
+        return list(wrong)
 
     def send_now(self) -> None:
         """Sends what this worker has changed, whoever keeps it."""
@@ -141,7 +170,9 @@ class Buffers:
         try:
             async with self._turn:
                 if changed:
-                    await self._core.change(changed)
+                    await self._core.change(await self._unrounded(changed))
+                for name in changed:
+                    self._rounded.pop(name, None)
         except BaseException as failure:
             for key in self._marks:
                 lost = isinstance(failure, StaleError) and key in self._sent
@@ -152,6 +183,20 @@ class Buffers:
             now = time.monotonic()
             self._next = now + max(PERIOD_SECONDS, SHARE * (now - began))
 
+    async def _unrounded(self, changed: Mapping[str, Array]) -> dict[str, Array]:
+        """The changes without those of a conversion: it takes no digits from what is stored."""
+        model, values = self._core.model, dict(changed)
+        client = aio.AsyncClient(self._core.cluster, aio.ROOM)
+        for name in [one for one in changed if one in self._rounded]:
+            # Another Model, because the worker's remembers what its gradients are computed at.
+            stored = (await client.pull(Model(model.message, model.shard_count), [name]))[name]
+            there, now = torch.from_numpy(stored), torch.from_numpy(values.pop(name))
+            now = now.view(torch.bfloat16) if now.dtype == torch.uint16 else now
+            same = there.to(self._rounded[name]) == now.to(self._rounded[name])
+            if not same.all():
+                values[name] = torch.where(same, there, now.to(there.dtype)).numpy()
+        return values
+
     def _changed(self, exactly: bool = False) -> dict[str, Array]:
         """Copies of what has changed since the last call, by name in the model.
 
@@ -161,36 +206,61 @@ class Buffers:
         """
         model, changed = self._core.model, {}
         with self._lock:
-            for stored, tensor in _state(self._modules).items():
-                if stored in model and model[stored].name in self._trained:
-                    continue
-                if stored not in model or tuple(tensor.shape) != model[stored].shape:
-                    self._leave_out(stored, tensor)
+            state = _state(self._modules)
+            self._warn_of_left_out(state, exactly)
+            for stored, tensor in state.items():
+                if not _fits(model, stored, tensor) or model[stored].name in self._trained:
                     continue
                 key = model[stored].name, tensor.dtype
                 if key not in self._marks:
-                    self._marks[key] = _Mark(tensor)  # a conversion to another dtype is no change
-                    continue
-                mark = self._marks[key]
+                    if self._dtypes.setdefault(key[0], tensor.dtype) == tensor.dtype:
+                        self._marks[key] = _Mark(tensor)
+                        continue
+                    if tensor.is_floating_point():  # it may have changed before it was converted
+                        self._rounded[key[0]] = tensor.dtype
+                mark = self._marks.get(key)
                 if mark is None or mark.differs(tensor, exactly):
                     self._marks[key] = _Mark(tensor)
                     self._sent.add(key)
-                    changed[key[0]] = np.array(_to_pushed(model[stored], tensor))
+                    changed[key[0]] = np.array(_to_stored(model[stored], tensor))
         return changed
 
-    def _leave_out(self, name: str, tensor: torch.Tensor) -> None:
-        """Tells once of a buffer that has grown, or appeared, since the model was created."""
-        known = name not in self._core.model and name in self._first  # it never was in the model
-        if known or name in self._left_out or isinstance(tensor, torch.nn.Parameter):
-            return
-        self._left_out.add(name)
+    def _warn_of_left_out(self, state: Mapping[str, torch.Tensor], replaced: bool) -> None:
+        """Tells once of tensors that have grown, or appeared, since the model was created.
+
+        Args:
+            replaced: also of those that stand in the place of a trained one. A step tells of them
+                itself, but they may come after the last, as by `load_state_dict(assign=True)`.
+        """
         model = self._core.model
-        has = f"{list(model[name].shape)}, with its first values" if name in model else "none"
-        warnings.warn(
-            f'{name} has the shape {list(tensor.shape)} now, and model "{model.name}" has {has}: '
-            f"it is not stored; a buffer that keeps its shape is",
-            stacklevel=2,
-        )
+        tensors = {} if self._edits is None else self._edits.tensors
+        trained = {id(one) for one in tensors.values()}
+        present = {id(one) for module, _ in self._modules for one in module.parameters()}
+        reasons: dict[str, str] = {}
+        for name, tensor in state.items():
+            if name in self._left_out or not isinstance(tensor, torch.Tensor):
+                continue
+            shape = f'{name} has the shape {list(tensor.shape)} now, and model "{model.name}" has'
+            if name not in model:
+                if name not in self._first and id(tensor) not in trained:  # else it was renamed
+                    reasons[name] = f"{shape} none"
+            elif not _fits(model, name, tensor):
+                reasons[name] = f"{shape} {list(model[name].shape)}, with earlier values"
+            elif replaced and name in tensors and id(tensors[name]) not in present:
+                reasons[name] = f'{name} has replaced the tensor that "{model.name}" trains'
+        if reasons:
+            self._left_out.update(reasons)
+            first, *others = reasons
+            more = f", nor are {', '.join(others[:5])} ({len(others)} more)" if others else ""
+            warnings.warn(
+                f"{reasons[first]}: it is not stored{more}; a tensor that keeps its shape and is "
+                f"changed in place is",
+                stacklevel=2,
+            )
+
+
+def _fits(model: Model, name: str, tensor: torch.Tensor) -> bool:
+    return name in model and tuple(tensor.shape) == model[name].shape
 
 
 def _state(modules: Iterable[Named]) -> dict[str, torch.Tensor]:
@@ -222,13 +292,19 @@ class _Mark:
 
 def checksum(tensor: torch.Tensor) -> int:
     """CRC-32C of a tensor's elements."""
-    flat = tensor.detach().reshape(-1).cpu()
-    return crc32c(flat.view(torch.uint8).numpy())
+    return crc32c(_bytes(tensor))
+
+
+def _bytes(tensor: torch.Tensor) -> Array:
+    flat = tensor.detach().reshape(-1).cpu().resolve_conj().resolve_neg()
+    if flat.stride(0) != 1:  # `contiguous` leaves the stride of a single element
+        flat = flat.clone(memory_format=torch.contiguous_format)
+    return flat.view(torch.uint8).numpy()
 
 
 def _sample(tensor: torch.Tensor) -> Any:
     """Some elements, and autograd's counter of changes."""
     flat = tensor.detach().reshape(-1)
-    some = flat[:: max(1, len(flat) // SAMPLES)].contiguous().cpu()
+    some = flat[:: max(1, len(flat) // SAMPLES)]
     counter = None if tensor.is_inference() else tensor._version
-    return counter, some.view(torch.uint8).numpy().tobytes()
+    return counter, _bytes(some).tobytes()

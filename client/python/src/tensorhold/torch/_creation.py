@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -21,6 +21,17 @@ _NAMES = {"initial_accumulator_value": "initial_accumulator"}
 """The servers' names of options where they differ."""
 LOCAL = ("params", "param_names", "foreach", "fused", "capturable", "differentiable")
 """Options that say nothing of the result of a step."""
+
+
+def parameters_of(
+    module: torch.nn.Module, remove_duplicate: bool = True
+) -> Iterator[tuple[str, torch.nn.Parameter]]:
+    """A module's parameters by the names of its state dict, which are those of its model.
+
+    The wrappers of activation checkpointing show in `named_parameters()` alone.
+    """
+    for name, one in module.named_parameters(remove_duplicate=remove_duplicate):
+        yield name.replace("_checkpoint_wrapped_module.", ""), one
 
 
 def _hyper(options: Mapping[str, Any], kind: str) -> dict[str, float]:
@@ -60,14 +71,18 @@ def optimizers(
             {key: value for key, value in group.items() if key in own_options}
             for group in optimizer.param_groups
         ]
-        groups = [*kept, *groups]
+        # Parameters that it gets later begin with its defaults, not with those of its first group.
+        listed = {id(one) for group in kept for one in group["params"]}
+        others = [one for one in module.parameters() if one.requires_grad and id(one) not in listed]
+        later = [{**optimizer.defaults, "params": others}] if others else []
+        groups = [*kept, *later, *groups]
         whole = Optimizer(kind, _hyper(kept[0], kind))
     elif optimizer is None:
         whole = None
     else:
         whole = Optimizer(optimizer) if isinstance(optimizer, str) else optimizer
-    names = {id(one): name for name, one in module.named_parameters(remove_duplicate=False)}
-    names |= {id(one): name for name, one in module.named_parameters()}  # the first of tied ones
+    names = {id(one): name for name, one in parameters_of(module, remove_duplicate=False)}
+    names |= {id(one): name for name, one in parameters_of(module)}  # the first of tied ones
     own: dict[str, Optimizer] = {}
     for group in groups:
         if whole is None:

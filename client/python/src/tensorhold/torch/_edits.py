@@ -40,6 +40,8 @@ class Edits:
         """Those that are trained, by their names in the model."""
         self.modules: list[Named] = []
         """Those of the optimizers, the latest last, without such as a later one replaces."""
+        self.told: set[str] = set()
+        """Names of tensors that are not kept in the store, of which the program was warned."""
         self._latest: dict[str, torch.Tensor] = {}
         """What the store gave last, on the host."""
         self._lock, self._turn = threading.Lock(), asyncio.Lock()
@@ -81,7 +83,8 @@ class Edits:
         """Ends a step that was not made: the tensors are as they were before it."""
         with self._lock:
             for name, one in self._latest.items() if self._in_step else ():
-                one.copy_(self.tensors[name].detach())
+                if one.shape == self.tensors[name].shape:
+                    self.watch(name, self.tensors[name])
             self._in_step = False
 
     async def send_all(self) -> None:
@@ -102,7 +105,7 @@ class Edits:
             for name, latest in self._latest.items() if not self._in_step else ():
                 tensor = self.tensors[name]
                 now = tensor.detach().to("cpu")
-                if not _same(now, latest.to(now.dtype)):
+                if now.shape == latest.shape and not _same(now, latest.to(now.dtype)):
                     changes[name] = now.clone()
         return changes
 
@@ -122,16 +125,16 @@ class Edits:
                 values[name] = (wanted if together else wanted - there).numpy()
         if values:
             await self._core.change(values, "assign" if together else "add")
-        for name, now in changes.items():
-            self._latest[name].copy_(now)
+        with self._lock:
+            self._latest.update(changes)  # in their own dtype, which may have more digits
 
     def pulled(self, tensors: Iterable[torch.Tensor]) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
         given = {id(one) for one in tensors}
         with self._lock:
-            for name, latest in self._latest.items() if not self._in_step else ():
-                if id(self.tensors[name]) in given:
-                    latest.copy_(self.tensors[name].detach())
+            for name, tensor in self.tensors.items() if not self._in_step else ():
+                if id(tensor) in given:
+                    self.watch(name, tensor)
 
 
 def _same(one: torch.Tensor, other: torch.Tensor) -> bool:

@@ -41,6 +41,13 @@ class Exchange:
     def begin(self, hyper: Hyper) -> StepCore:
         """Begins a step of all tensors but the frozen ones."""
         self.worker.core.failed = True  # also if it does not come to begin
+        for name, one in self.tensors.items():
+            if tuple(one.shape) != (shape := self.worker.model[name].shape):
+                raise error(
+                    "SHAPE_INVALID",
+                    f"{name}: value={list(one.shape)} of the tensor, {list(shape)} of the model: "
+                    f"resize a layer before its model is created",
+                )
         self.edits.begin_step()
         names = [
             name for name, one in self.tensors.items() if one.requires_grad or one.grad is not None

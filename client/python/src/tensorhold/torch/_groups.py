@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import functools
 import json
+import warnings
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 import torch
 
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
 from tensorhold.tables import Table
-from tensorhold.torch._creation import KINDS
-from tensorhold.torch._identity import Group
+from tensorhold.torch._creation import KINDS, parameters_of
+from tensorhold.torch._identity import Group, module_of
+from tensorhold.torch.embedding import _Rows
 
 _NAMES = {"initial_accumulator": "initial_accumulator_value"}
 """PyTorch's names where they differ from the servers'."""
@@ -53,10 +56,16 @@ def changed(group: Group, hyper: Mapping[str, float]) -> dict[str, float]:
     return {name: value for name, value in values.items() if value != hyper[name]}
 
 
+def _initial_rate(model: Model) -> float:
+    """The model's rate, without what a schedule had made of it when the model was created."""
+    first = (_stored_layout(model) or [{}])[0]
+    return float(first.get("initial_lr", model.hyper.get("lr", 0.0)))
+
+
 def _schedule(model: Model, groups: Sequence[Group], common: int | None) -> float:
     """By how much the program has changed the rate that groups began with, as schedules do."""
     if common is not None and common < len(groups):
-        group, begin = groups[common], model.hyper.get("lr", 0.0)
+        group, begin = groups[common], _initial_rate(model)
     else:
         group = groups[0] if groups else {}
         begin = group.get("initial_lr", 0.0)  # which schedules write
@@ -90,9 +99,9 @@ def step_hyper(
     followed = () if common is None else groups[common : common + 1]
     rest = next((changed(one, model.hyper) for one in followed), {})
     schedule = _schedule(model, groups, common)
+    if not followed and "lr" in model.hyper:
+        rest = changed({"lr": _initial_rate(model) * schedule}, model.hyper)
     if schedule != 1:
-        if not followed and "lr" in model.hyper:
-            rest = {"lr": model.hyper["lr"] * schedule}
         for table in model.tables.values():
             if table.name in found and "lr" in table.hyper:
                 found[table.name] = {"lr": table.hyper["lr"] * schedule}
@@ -109,14 +118,23 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
     Args:
         members: names in the model, "" of those that have none, and tensors.
     """
-    kind = model.spec.optimizer.kind
+    if not members:
+        return [{**group, "params": []}]  # states and schedules count the groups
+    kind, created = model.spec.optimizer.kind, _stored_layout(model) or ()
+    # A schedule that had begun has changed the rate, a warm-up to 0: a new one needs the first.
+    begun = {
+        name: {"initial_lr": one["initial_lr"]}
+        for one in created
+        if "initial_lr" in one and "lr" not in group
+        for name in one["params"]
+    }
     own = {
-        name: torch_options(kind, model[name].hyper)
+        name: torch_options(kind, model[name].hyper) | begun.get(name, {})
         for name, _ in members
         if name in model and model[name].optimizer
     }
     first = next(iter(own.values()), {})
-    stored = [one["params"] for one in _stored_layout(model) or ()]
+    stored = [one["params"] for one in created]
     beside = {
         name: next((own[one] for one in names if one in own), first)
         for names in stored
@@ -148,23 +166,40 @@ def layout(optimizer: torch.optim.Optimizer, module: torch.nn.Module) -> dict[st
     With them go the options that are not the optimizer's own, such as those of schedules. One group
     of all parameters needs none.
     """
-    names = {id(one): name for name, one in module.named_parameters()}
+    names = {id(one): name for name, one in parameters_of(module)}
+
+    def kept(group: Group) -> Group:
+        # No parameter of the model has the options of an empty group.
+        own = optimizer.defaults if group["params"] else ()
+        values = {key: _plain(one) for key, one in group.items() if key not in (*own, "params")}
+        return {key: one for key, one in values.items() if one is not None}
+
     groups = [
-        {
-            key: value
-            for key, value in group.items()
-            if key not in optimizer.defaults and isinstance(value, (str, int, float))
-        }
-        | {"params": [names[id(one)] for one in group["params"]]}
+        kept(group) | {"params": [names[id(one)] for one in group["params"]]}
         for group in optimizer.param_groups
     ]
     whole = [{"params": [*names.values()]}]
     return {} if groups == whole else {LAYOUT: json.dumps(groups)}
 
 
+def _plain(option: object) -> object:
+    """An option of a group as JSON can have it; None if it can't."""
+    if isinstance(option, torch.Tensor) and option.numel() == 1:
+        return option.item()
+    return option if isinstance(option, (str, int, float)) else None
+
+
 def _stored_layout(model: Model) -> list[Group] | None:
-    """The groups that the model was created with, with names of parameters; None: in any."""
-    groups: list[Group] | None = json.loads(model.metadata.get(LAYOUT, "null"))
+    """The groups that the model was created with, with names of parameters; None: in any.
+
+    They are shared, and must not be changed.
+    """
+    return _parsed(model.metadata.get(LAYOUT, "null"))
+
+
+@functools.lru_cache(maxsize=16)
+def _parsed(text: str) -> list[Group] | None:
+    groups: list[Group] | None = json.loads(text)
     return groups
 
 
@@ -173,6 +208,34 @@ def laid_out(model: Model, module: torch.nn.Module, names: Mapping[str, str]) ->
     stored = _stored_layout(model)
     if stored is None:
         return None
-    known = {names.get(name, name): one for name, one in module.named_parameters()}
+    known = {names.get(name, name): one for name, one in parameters_of(module)}
     members = [[known[name] for name in group["params"] if name in known] for group in stored]
-    return [{**group, "params": some} for group, some in zip(stored, members, strict=True) if some]
+    return [
+        {**group, "params": some}
+        for group, some in zip(stored, members, strict=True)
+        if some or not group["params"]
+    ]
+
+
+def aligned(saved: Sequence[Group], groups: Sequence[Group]) -> list[Group]:
+    """Saved groups in the places of an optimizer's, if they only lack the empty ones."""
+    if len(saved) != sum(bool(one["params"]) for one in groups):
+        return list(saved)
+    filled = iter(saved)
+    return [next(filled) if one["params"] else {**one, "params": []} for one in groups]
+
+
+def warn_of_rows(groups: Sequence[Any]) -> None:
+    """Warns of options in a group of a RemoteEmbedding's `parameters()`, of which it has none."""
+    for group in groups:
+        module = module_of(group.get("params")) if isinstance(group, dict) else None
+        if not isinstance(module, torch.nn.Module) or next(module.parameters(), None) is not None:
+            continue
+        for table in (one.table for one in module.modules() if isinstance(one, _Rows)):
+            if other := changed(group, table.hyper):
+                warnings.warn(
+                    f"a group of the parameters() of an embedding over {table.name} is empty, and "
+                    f"its {other} is not for the rows: give the table an optimizer of its own, "
+                    f"with TableSpec(…, optimizer=)",
+                    stacklevel=3,
+                )

@@ -19,6 +19,7 @@ import torch
 
 from tensorhold.errors import error
 from tensorhold.model import Model
+from tensorhold.torch._creation import parameters_of
 from tensorhold.torch._parts import require_place
 from tensorhold.torch.state import require_values
 
@@ -87,7 +88,7 @@ def _live_modules(given: Any) -> Iterator[tuple[torch.nn.Module, dict[int, str]]
     for module in live if any(one is given for one in live) else [*live, given]:
         if issubclass(type(module), torch.nn.Module):
             try:
-                yield module, {id(one): name for name, one in module.named_parameters()}
+                yield module, {id(one): name for name, one in parameters_of(module)}
             except Exception:  # its constructor has failed, or it has none to show
                 continue
 
@@ -233,7 +234,7 @@ def named(
         UnknownNameError: PARAMETER_UNKNOWN, it can't be told which they are.
     """
     tensors = tensors_of(members)
-    known = {} if module is None else {id(one): key for key, one in module.named_parameters()}
+    known = {} if module is None else {id(one): key for key, one in parameters_of(module)}
     if members and all(isinstance(one, tuple) for one in members):
         # Those of a part of the module are relative to it, or have its own numbers of the layers;
         # those of a wrapper around it, such as DistributedDataParallel, begin with another one.

@@ -15,7 +15,7 @@ from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
 from tensorhold.torch._buffers import checksum
-from tensorhold.torch.state import Array, _to_pushed
+from tensorhold.torch.state import Array, _to_stored
 from tensorhold.worker import Worker
 
 States = dict[torch.Tensor, dict[str, Any]]
@@ -75,6 +75,49 @@ class StoredState(defaultdict[torch.Tensor, Any]):
 
     def get(self, key: Any, default: Any = None) -> Any:
         return dict.get(self._look(), key, default)
+
+    def pop(self, *arguments: Any) -> Any:
+        return dict.pop(self._look(), *arguments)
+
+    def popitem(self) -> tuple[Any, Any]:
+        return dict.popitem(self._look())
+
+    def setdefault(self, key: Any, default: Any = None) -> Any:
+        return dict.setdefault(self._look(), key, default)
+
+    def update(self, *others: Any, **named: Any) -> None:
+        dict.update(self._look(), *others, **named)
+
+    def copy(self) -> Any:
+        """What the store has now, without a tie to it."""
+        return defaultdict(dict, self.items())
+
+    __copy__ = copy
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return defaultdict, (dict,), None, None, iter(self.items())
+
+    def __or__(self, other: Any) -> Any:
+        return self.copy() | other
+
+    def __ror__(self, other: Any) -> Any:
+        return other | self.copy()
+
+    def __ior__(self, other: Any) -> Any:
+        self.update(other)
+        return self
+
+    def __eq__(self, other: object) -> bool:
+        return self.copy() == (other.copy() if isinstance(other, StoredState) else other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __reversed__(self) -> Iterator[Any]:
+        return dict.__reversed__(self._look())
+
+    def __repr__(self) -> str:
+        return repr(self.copy())
 
     def keys(self) -> Any:
         return dict.keys(self._look())
@@ -146,7 +189,7 @@ def store_states(worker: Worker, tensors: Mapping[str, torch.Tensor], states: St
         # Another Model, because the worker's remembers what its gradients are computed at.
         values = await client.pull(Model(model.message, model.shard_count), tensors)
         changed = {
-            name: _to_pushed(model[name], one)
+            name: _to_stored(model[name], one)
             for name, one in tensors.items()
             if not _same(one, values[name])
         }

@@ -15,6 +15,7 @@ import torch
 
 from tensorhold.errors import error
 from tensorhold.model import Model
+from tensorhold.torch._creation import parameters_of
 
 _COUNTED = torch.nn.Sequential, torch.nn.ModuleList, torch.nn.ParameterList
 _NUMBER = re.compile(r"(?<![^.])(\d+)(?![^.])")
@@ -37,7 +38,7 @@ def unwrapped(module: torch.nn.Module, model: Model, names: Mapping[str, str]) -
 def _is_whole(
     module: torch.nn.Module, model: Model, names: Mapping[str, str], prefix: str = ""
 ) -> bool:
-    return set(model) <= {names.get(key, prefix + key) for key in module.state_dict()}
+    return set(model) <= {names.get(key, prefix + key) for key in module.state_dict(keep_vars=True)}
 
 
 def require_place(
@@ -122,7 +123,7 @@ def as_said(
         members: tensors, or (name, tensor).
         names: what single ones are called in the model.
     """
-    known: dict[int, str] = {id(one): key for key, one in module.named_parameters()}
+    known: dict[int, str] = {id(one): key for key, one in parameters_of(module)}
     said: dict[str, str] = {}
     layers: dict[str, set[str]] = defaultdict(set)
     pairs: list[tuple[str, torch.Tensor]] = [one for one in members if isinstance(one, tuple)]

@@ -69,6 +69,7 @@ class StoreWriter(StorageWriter):
         name: of the model; it must not exist.
         overwrite: a model of that name is deleted first, and is gone if the save fails.
         codec: as for `create_from_module`.
+        allow_nonfinite: tensors may have NaN and infinities, such as masks and a best loss so far.
     """
 
     def __init__(
@@ -78,11 +79,13 @@ class StoreWriter(StorageWriter):
         *,
         overwrite: bool = False,
         codec: str | Sequence[str] = "",
+        allow_nonfinite: bool = False,
     ) -> None:
         self._client = client
         self._name = name
         self._overwrite = overwrite
         self._codec = codec
+        self._allow_nonfinite = allow_nonfinite
         self._model: Model | None = None
 
     def reset(self, checkpoint_id: str | os.PathLike[str] | None = None) -> None:
@@ -105,7 +108,9 @@ class StoreWriter(StorageWriter):
             delete_checkpoint(self._client, self._name)
         # A model has a parameter at least; a checkpoint may have objects only.
         tensors = with_codecs(self._codec, tensors) or {"no tensors": Tensor((0,))}
-        self._model = self._client.create_model(self._name, tensors, loading=True)
+        self._model = self._client.create_model(
+            self._name, tensors, loading=True, allow_nonfinite=self._allow_nonfinite
+        )
         return [dataclasses.replace(plan, storage_data=self._model.id) for plan in plans]
 
     def _tensor(self, item: WriteItem) -> Tensor:

@@ -15,7 +15,14 @@ from tensorhold.torch._allocator import keep_freed_memory
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._creation import LOCAL
 from tensorhold.torch._exchange import Exchange
-from tensorhold.torch._groups import laid_out, split, step_hyper, torch_options
+from tensorhold.torch._groups import (
+    aligned,
+    laid_out,
+    split,
+    step_hyper,
+    torch_options,
+    warn_of_rows,
+)
 from tensorhold.torch._identity import (
     FROZEN,
     groups_of,
@@ -92,8 +99,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
     def __init__(
         self,
         named_parameters: torch.nn.Module
-        | Iterable[tuple[str, torch.nn.Parameter]]
-        | Iterable[torch.nn.Parameter]
+        | Iterable[tuple[str, torch.Tensor]]
+        | Iterable[torch.Tensor]
         | Iterable[dict[str, Any]],
         worker: Worker,
         *,
@@ -114,6 +121,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if isinstance(given, torch.nn.Module):
             groups = [{"params": list(given.parameters())}]
         else:
+            warn_of_rows(given if isinstance(given, (list, tuple)) else ())
             groups = groups_of(given)
         members = [one for group in groups for one in group["params"]]
         tensors = tensors_of(members)
@@ -139,17 +147,19 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._exchange = Exchange(worker, bucket_bytes, weights_dtype)
         self._stored: dict[torch.Tensor, str] = {}
         """Names in the model of the tensors that are trained."""
+        self._known: set[torch.Tensor] = set()
+        """Those of the groups, trained or not, as they were when they were last looked at."""
         self._keep = keep_gradients
+        self._freed: list[torch.Tensor] = []
+        """Those whose gradients the last step has freed, which torch.optim would have kept."""
         self._overlap: Overlap | None = None
         if overlap:
             self._overlap = Overlap(self._exchange, weakref.WeakMethod(self._hyper), self._keep)
             weakref.finalize(self, self._overlap.close)
-        self._read: Origin | None = None
-        """What `state_dict` gave since the last step."""
+        self._read: tuple[int, Origin] | None = None
+        """What `state_dict` gave last, and after which step of the worker."""
         trained_here = self._exchange.tensors  # a cycle would keep the hooks of an old optimizer
         self._stored_state = StoredState(lambda: states_of(worker, trained_here))
-        self._gone: list[str] = []
-        """Names of trained tensors that the module has replaced."""
         self._common: int | None = None
         """Place of the first group that began with the model's own options."""
         self._buffers: Buffers | None = None
@@ -159,6 +169,13 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._buffers = Buffers(self._module, worker, self._names, edits.tensors, edits)
         for name, tensor in self._exchange.tensors.items():
             self._exchange.edits.watch(name, tensor)
+        self._buffers.trains(trained_here)
+        self._overwritten = {
+            name: trained_here[name]._version
+            for name in self._buffers.overwritten
+            if name in trained_here
+        }
+        """Until the first step: autograd's counters of tensors that took the model's values."""
         keep_freed_memory(self._exchange.tensors.values())
         offer(worker, self)
 
@@ -169,17 +186,30 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """
         model = self.worker.model
         options = {key: value for key, value in param_group.items() if key != "params"}
-        listed = groups_of([param_group])[0]["params"]
-        if self._buffers is not None:  # until now, the program trained or set them itself
-            self._buffers.send_now()
-        given = named(listed, model, self._module, self._names, self._exchange.tensors)
+        warn_of_rows([param_group])
+        self._follow_groups()
+        given = self._named(groups_of([param_group])[0]["params"])
         members = [(trained(model, name, tensor), tensor) for name, tensor in given]
+        called = {tensor: name for name, tensor in given}
         shared = torch_options(model.spec.optimizer.kind, model.hyper)
         for group in split(options, given, model):
-            if self._common is None and {**group, **shared} == group:
-                self._common = len(self.param_groups)
+            if self.param_groups and "param_names" in self.param_groups[0]:  # of a loaded state
+                group.setdefault("param_names", [called[one] for one in group["params"]])
             super().add_param_group(group)
+            if self._common is None and {**group, **shared} == group:
+                self._common = len(self.param_groups) - 1
+        self._train(members)
+
+    def _named(self, members: list[Any]) -> list[tuple[str, torch.Tensor]]:
+        """Tensors that are about to be trained, with their names in the model."""
+        if self._buffers is not None:  # until now, the program trained or set them itself
+            self._buffers.send_now()
+        return named(members, self.worker.model, self._module, self._names, self._exchange.tensors)
+
+    def _train(self, members: list[tuple[str, torch.Tensor]]) -> None:
+        """Trains tensors from now on; not those whose name is empty."""
         for name, tensor in members:
+            self._known.add(tensor)
             if name:
                 self._stored[tensor] = name
                 self._exchange.tensors[name] = tensor
@@ -188,16 +218,26 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 if self._overlap is not None:
                     self._overlap.watch(name)
 
+    def _follow_groups(self) -> None:
+        """Trains what is in `param_groups`, whose lists the program may have changed."""
+        listed = dict.fromkeys(one for group in self.param_groups for one in group["params"])
+        if listed.keys() == self._known:
+            return
+        trained_here = self._exchange.tensors
+        for name in [name for name, one in trained_here.items() if one not in listed]:
+            del trained_here[name]
+        self._known.intersection_update(listed)
+        if new := [one for one in listed if one not in self._known]:
+            given = self._named([one for one in new if one not in self._stored])
+            given += [(self._stored[one], one) for one in new if one in self._stored]
+            self._train([(trained(self.worker.model, name, one), one) for name, one in given])
+
     def _hyper(self) -> dict[str, dict[str, float]]:
         """What the next step is made with; it begins with what the program has changed.
 
-        That is the optimizer's state, and tensors whose group was taken away.
+        That is the optimizer's state, and its groups.
         """
         self._store_edited()
-        listed = {id(one) for group in self.param_groups for one in group["params"]}
-        trained_here = self._exchange.tensors
-        for name in [name for name, one in trained_here.items() if id(one) not in listed]:
-            del trained_here[name]
         return step_hyper(self.worker.model, self.param_groups, self._stored, self._common)
 
     def _hyper_of(self, table: str) -> Mapping[str, float]:
@@ -247,14 +287,15 @@ class RemoteOptimizer(torch.optim.Optimizer):
             return
         present = {id(one) for one in self._module.parameters()}
         gone = [name for name, one in self._exchange.tensors.items() if id(one) not in present]
-        if gone and gone != self._gone:
+        told = self._exchange.edits.told
+        if not told.issuperset(gone):
+            told.update(gone)
             warnings.warn(
                 f"the module has no longer the tensors that this optimizer trains as "
                 f"{', '.join(gone[:5])} ({len(gone)} in all): those that have replaced them are "
                 f"not trained; make a new RemoteOptimizer, of a model that has their shapes",
                 stacklevel=3,
             )
-        self._gone = gone
 
     @torch.no_grad()
     def step(self, closure: Callable[[], Any] | None = None) -> Any:
@@ -270,6 +311,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 loss = closure()
         self._warn_of_replaced()
         self._unscale()
+        had = [one for one in self._exchange.tensors.values() if one.grad is not None]
         try:
             if self.worker.unfinished is not None:
                 self.worker.retry()
@@ -283,6 +325,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._exchange.take_over()
         if not self._keep:
             super().zero_grad()
+        self._freed = [one for one in had if one.grad is None]
+        self._overwritten = {}
         self._read = None
         self._stored_state.forget()
         if self._buffers is not None:
@@ -315,6 +359,10 @@ class RemoteOptimizer(torch.optim.Optimizer):
         # Gradients of zeros make steps, also those of parameters that the next batch doesn't use.
         self._keep = self._keep or not set_to_none
         super().zero_grad(set_to_none)
+        for one in () if set_to_none else self._freed:
+            if one.grad is None:
+                one.grad = torch.zeros_like(one)
+        self._freed = []
 
     def state_dict(self) -> dict[str, Any]:
         """As torch.optim's optimizer of the model's kind has it, with the state in the store."""
@@ -324,7 +372,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             state = super().state_dict()
         finally:
             self._stored_state.forget()
-        self._read = Origin(state["state"])
+        self._read = self.worker.last_step, Origin(state["state"])
         return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
@@ -336,9 +384,10 @@ class RemoteOptimizer(torch.optim.Optimizer):
         loaded: dict[str, Any] = {}
 
         def take_state(_: object, hooked: dict[str, Any]) -> dict[str, Any]:
-            loaded.update(hooked)
-            return {**hooked, "state": {}}
+            loaded.update(hooked, param_groups=aligned(hooked["param_groups"], self.param_groups))
+            return {**loaded, "state": {}}
 
+        self._follow_groups()
         before = self.param_groups
         last_hook = self.register_load_state_dict_pre_hook(take_state)
         try:
@@ -346,19 +395,40 @@ class RemoteOptimizer(torch.optim.Optimizer):
         finally:
             last_hook.remove()
         # Accelerate loads what it has just read. Other workers may have made steps meanwhile.
-        stored = self._read is not None and self._read.is_of(loaded["state"])
+        step, read = self._read or (-1, Origin({}))
+        stored = step == self.worker.last_step and read.is_of(loaded["state"])
         ids = (one for group in loaded["param_groups"] for one in group["params"])
         tensors = (one for group in self.param_groups for one in group["params"])
         given = {one: loaded["state"].get(i, {}) for i, one in zip(ids, tensors, strict=True)}
         try:
-            if not stored:
+            if stored:
+                self._stored_state.forget()  # with what was changed there since
+            else:
+                self._warn_of_overwritten()
                 self._store(given)
         except BaseException:
             self.param_groups = before
             raise
 
+    def _warn_of_overwritten(self) -> None:
+        """Tells of a state that is loaded without the weights that were loaded for it before."""
+        tensors, counters = self._exchange.edits.tensors, self._overwritten
+        if (
+            counters
+            and self.worker.rank == 0
+            and all(tensors[name]._version == one for name, one in counters.items())
+        ):
+            warnings.warn(
+                f"a state is loaded, and the module has the weights of model "
+                f'"{self.worker.model.name}": they replaced its own when the RemoteOptimizer was '
+                f"made. To go on from files, load the module's after that, or create the model of "
+                f"the loaded module",
+                stacklevel=4,
+            )
+
     def _store_edited(self) -> None:
         """Stores what the program has changed of the state."""
+        self._follow_groups()
         if self._stored_state.edited():
             self._store(dict(self._stored_state))
 
@@ -372,7 +442,13 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._stored_state.forget()
 
     def __deepcopy__(self, _: object) -> RemoteOptimizer:
-        return self  # a copy of what holds it has the same worker, too
+        # Not an error: libraries copy what holds an optimizer, such as a module with its trainer.
+        warnings.warn(
+            "the copy of a RemoteOptimizer is the same optimizer, since its state is in the store: "
+            "it goes on training the original tensors; state_dict() gives a copy of its state",
+            stacklevel=3,
+        )
+        return self
 
     def __getstate__(self) -> dict[str, Any]:
         raise TypeError(

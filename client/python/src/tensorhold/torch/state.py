@@ -22,7 +22,7 @@ from tensorhold.errors import ExistsError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Tensor
 from tensorhold.tables import TableSpec
 from tensorhold.torch import _table_rows
-from tensorhold.torch._creation import existing, optimizers
+from tensorhold.torch._creation import existing, optimizers, parameters_of
 from tensorhold.torch._progress import in_portions
 
 Array = NDArray[Any]
@@ -71,7 +71,7 @@ def to_numpy(name: str, tensor: torch.Tensor) -> Array:
         allowed = ", ".join(str(known) for known in DTYPES)
         raise error("DTYPE_INVALID", f"{name}: value={tensor.dtype} allowed={allowed}")
     require_values(name, tensor)
-    plain = tensor.detach().cpu().contiguous()
+    plain = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous()
     bits = _AS_BITS.get(plain.dtype)
     return plain.view(bits).numpy() if bits is not None else plain.numpy()
 
@@ -81,6 +81,26 @@ def _to_pushed(parameter: Parameter, tensor: torch.Tensor) -> Array:
     if tensor.dtype == torch.bfloat16 and parameter.dtype != "BF16":
         tensor = tensor.detach().float()
     return to_numpy(parameter.name, tensor)
+
+
+def _to_stored(parameter: Parameter, tensor: torch.Tensor) -> Array:
+    """As `_to_pushed`, of a module that may have been converted, as by `double()`."""
+    if parameter.computable and tensor.dtype == torch.float64:
+        tensor = tensor.detach().float()
+    elif parameter.dtype == "F64":
+        tensor = tensor.detach().double()
+    return _to_pushed(parameter, tensor)
+
+
+def _require_tensors(state: Mapping[str, Any]) -> None:
+    """Raises InvalidError for other entries of a state dict, such as of `get_extra_state`."""
+    for name, one in state.items():
+        if not isinstance(one, torch.Tensor):
+            raise error(
+                "DTYPE_INVALID",
+                f"{name} of the state dict: value={type(one).__name__} allowed=a tensor; "
+                f"torch.distributed.checkpoint with a StoreWriter stores plain values, too",
+            )
 
 
 def torch_dtype(parameter: Parameter) -> torch.dtype:
@@ -113,7 +133,7 @@ def _tied_parameters(module: torch.nn.Module) -> dict[str, str]:
         InvalidError: ALIAS_INVALID, two parameters that are trained share memory. The steps of one
             would change the other.
     """
-    parameters = dict(module.named_parameters(remove_duplicate=False))
+    parameters = dict(parameters_of(module, remove_duplicate=False))
     tied = tied_names(parameters)
     for name, first in tied.items():
         if parameters[name] is not parameters[first] and parameters[name].requires_grad:
@@ -170,8 +190,9 @@ def create_from_module(
 
     known, own = optimizers(module, optimizer, groups)
     state = module.state_dict(keep_vars=True)
+    _require_tensors(state)
     tied = _tied_parameters(module)
-    trained = {key for key, one in module.named_parameters(remove_duplicate=False)
+    trained = {key for key, one in parameters_of(module, remove_duplicate=False)
                if one.requires_grad}  # fmt: skip
     if known is not None:
         own |= {key: Optimizer("none") for key in state if key not in trained}
@@ -179,7 +200,7 @@ def create_from_module(
     if isinstance(optimizer, torch.optim.Optimizer):
         made = optimizer.state
         options["metadata"] = layout(optimizer, module) | dict(options.get("metadata") or {})
-    steps = {key: made[one] for key, one in module.named_parameters() if made.get(one)}
+    steps = {key: made[one] for key, one in parameters_of(module) if made.get(one)}
 
     def add_state(model: Model) -> None:
         if steps:
@@ -241,6 +262,7 @@ def push_state_dict(
     codec: str | Sequence[str] = "",
     create: bool = True,
     progress: bool | None = None,
+    allow_nonfinite: bool = False,
 ) -> Model:
     """Stores a state dict; a model of that name that is not there is created.
 
@@ -251,11 +273,13 @@ def push_state_dict(
             have are pushed.
         codec: of a model that is created, as for `create_from_module`.
         progress: show a bar; None: of long transfers, in a terminal or notebook with tqdm.
+        allow_nonfinite: a model that is created takes NaN and infinities, such as those of masks.
 
     Raises:
         UnknownError: PARAMETER_UNKNOWN, listing what is missing and what is too much.
         InvalidError: DTYPE_INVALID, SHAPE_INVALID; nothing was pushed.
     """
+    _require_tensors(state)
     if isinstance(model, str):
         try:
             model = client.model(model)
@@ -263,7 +287,10 @@ def push_state_dict(
             if not create:
                 raise
             tied = tied_names(state)
-            return _create(client, str(model), state, tied, codec, {}, {}, progress, lambda _: None)
+            return _create(
+                client, str(model), state, tied, codec, {}, {}, progress, lambda _: None,
+                allow_nonfinite=allow_nonfinite,
+            )  # fmt: skip
     rows = _table_rows.rows_of(model, state)
     state = {key: one for key, one in state.items() if key not in rows}
     own = set(model)  # a model may have two parameters that are tied in the module
@@ -331,7 +358,7 @@ def pull_state_dict(
         client.pull(known, some, codec=codec, out=values.arrays, version=version)
     values.fill(values.arrays)
     if version is None:
-        for worker in client.core.cluster.local_state:
+        for worker in list(client.core.cluster.local_state):
             edits = getattr(worker, "edits", None)
             if edits is not None and edits.model_id == known.id:
                 edits.pulled(values.tensors())
@@ -427,6 +454,7 @@ def _place(
         and target.device.type == "cpu"
         and target.layout == torch.strided
         and target.is_contiguous()
+        and not (target.is_conj() or target.is_neg())
         and target.dtype in allowed
     )
     if direct:

@@ -1,0 +1,410 @@
+"""Habits with groups, states and modules: the same as with torch.optim, or the program is told."""
+
+from __future__ import annotations
+
+import copy
+import pickle
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+from torch.distributed import checkpoint as dcp
+from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
+from torch.optim import SGD, lr_scheduler
+
+import tensorhold
+from tensorhold import Optimizer, TableSpec
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteEmbedding,
+    RemoteOptimizer,
+    StoreWriter,
+    create_from_module,
+    pull_state_dict,
+    push_state_dict,
+)
+
+BSP = {"consistency": "bsp", "workers": 1}
+PLAIN = Optimizer("sgd", {"lr": 1.0})
+
+
+def network() -> nn.Sequential:
+    torch.manual_seed(0)
+    return nn.Sequential(nn.Linear(4, 4), nn.BatchNorm1d(4), nn.Tanh(), nn.Linear(4, 2))
+
+
+def momentum(net: nn.Module) -> SGD:
+    return SGD(net.parameters(), lr=0.1, momentum=0.9)
+
+
+def train(net: nn.Module, optimizer: Any, schedule: Any = None) -> None:
+    for step in range(3):
+        optimizer.zero_grad()
+        x = torch.randn(6, 4, generator=torch.Generator().manual_seed(step))
+        net(x.to(next(net.parameters()).dtype)).square().mean().backward()
+        optimizer.step()
+        if schedule is not None:
+            schedule.step()
+
+
+def assert_stored(client, name, expected: nn.Module, tolerance: float = 1e-6) -> None:
+    torch.testing.assert_close(
+        pull_state_dict(client, name),
+        dict(expected.state_dict()),
+        atol=tolerance,
+        rtol=0,
+        check_dtype=False,
+    )
+
+
+@pytest.fixture
+def beside(client, name) -> Callable[..., None]:
+    """Runs a loop with torch.optim and with the store, which has the same weights then."""
+
+    def run(loop, make=momentum, net=None, given=lambda net: net, tolerance=1e-6) -> None:
+        ours = network() if net is None else net
+        theirs = copy.deepcopy(ours)
+        loop(theirs, make(theirs))
+        create_from_module(client, name, ours, optimizer=make(ours), **BSP)
+        with client.join(name, 0, 1) as worker:
+            loop(ours, RemoteOptimizer(given(ours), worker))
+        assert_stored(client, name, theirs, tolerance)
+
+    return run
+
+
+def with_an_empty_group(net: nn.Module) -> list[dict[str, Any]]:
+    """As those with and without weight decay are of a LoRA adapter."""
+    return [{"params": [], "lr": 0.5}, {"params": list(net.parameters())}]
+
+
+@pytest.mark.parametrize("given", [with_an_empty_group, lambda net: net], ids=["groups", "module"])
+def test_an_empty_group_keeps_its_place(beside, given):
+    def make(net: nn.Module) -> SGD:
+        return SGD(with_an_empty_group(net), lr=0.1, momentum=0.9)
+
+    def loop(net: nn.Module, optimizer: Any) -> None:
+        assert [group["lr"] for group in optimizer.param_groups] == [0.5, 0.1]
+        train(net, optimizer, lr_scheduler.LambdaLR(optimizer, [lambda _: 1, lambda i: 0.5**i]))
+        other = make(net)
+        other.load_state_dict(optimizer.state_dict())
+        optimizer.load_state_dict(other.state_dict())
+        train(net, optimizer)
+
+    beside(loop, make, given=given)
+
+
+def test_a_state_that_was_saved_without_the_empty_groups_is_loaded(client, name):
+    net = network()
+    local = momentum(net)
+    train(net, local)
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(with_an_empty_group(net), worker)
+        remote.load_state_dict(local.state_dict())
+        torch.testing.assert_close(remote.state_dict()["state"], local.state_dict()["state"])
+
+
+def test_a_group_that_is_added_has_the_defaults_and_not_the_first_groups_options(beside):
+    def loop(net: nn.Module, optimizer: Any) -> None:
+        optimizer.add_param_group({"params": net[0].parameters()})
+        train(net, optimizer)
+
+    beside(loop, lambda net: SGD([{"params": net[3].parameters(), "lr": 0.5}], lr=0.1))
+
+
+def test_a_group_is_added_after_a_state_with_names(beside):
+    def make(net: nn.Module) -> SGD:
+        return SGD(net[3].named_parameters(), lr=0.1)
+
+    def loop(net: nn.Module, optimizer: Any) -> None:
+        optimizer.load_state_dict(make(net).state_dict())
+        optimizer.add_param_group({"params": net[0].named_parameters()})
+        train(net, optimizer)
+
+    beside(loop, make)
+
+
+@pytest.mark.parametrize("rate", [float, torch.tensor])
+def test_a_warm_up_that_had_begun_does_not_leave_the_rate_at_zero(beside, rate):
+    def make(net: nn.Module) -> SGD:
+        made = SGD(net.parameters(), lr=rate(0.1))
+        lr_scheduler.LambdaLR(made, lambda step: step / 3)
+        return made
+
+    def loop(net: nn.Module, optimizer: Any) -> None:
+        train(net, optimizer, lr_scheduler.LambdaLR(optimizer, lambda step: step / 3))
+
+    beside(loop, make, given=lambda net: net.parameters())
+
+
+def test_the_lists_of_the_groups_say_what_is_trained(beside):
+    def loop(net: nn.Module, optimizer: Any) -> None:
+        last = optimizer.param_groups.pop()
+        train(net, optimizer)
+        net.zero_grad()
+        optimizer.param_groups.append(last)
+        optimizer.param_groups[0]["params"].extend(net[1].parameters())
+        train(net, optimizer)
+
+    beside(loop, lambda net: SGD([{"params": net[i].parameters()} for i in (0, 3)], 0.1, 0.9))
+
+
+def test_gradients_are_zeros_from_the_first_step_on_if_they_are_kept(beside):
+    def loop(net: nn.Module, optimizer: Any) -> None:
+        for part in (net, net[0], net[0]):
+            part(torch.eye(4)).square().mean().backward()
+            optimizer.step()
+            optimizer.zero_grad(set_to_none=False)
+
+    beside(loop)
+
+
+def undo(state: Any, optimizer: Any) -> None:
+    saved = copy.deepcopy(optimizer.state_dict())
+    state.clear()
+    optimizer.load_state_dict(saved)
+
+
+def copies(state: Any, weight: torch.Tensor) -> None:
+    assert state.copy()[weight]["momentum_buffer"].any()
+    assert len(pickle.loads(pickle.dumps(state))) == len(state | {}) == 6
+
+
+STATES: dict[str, Callable[[Any, torch.Tensor], Any]] = {
+    "pop": lambda it, weight: it.state.pop(weight, None),
+    "update": lambda it, weight: it.state.update({weight: {"momentum_buffer": torch.eye(4)}}),
+    "setdefault": lambda it, weight: it.state.setdefault(weight, {})["momentum_buffer"].zero_(),
+    "undo": lambda it, _: undo(it.state, it),
+    "copies": lambda it, weight: copies(it.state, weight),
+}
+
+
+@pytest.mark.parametrize("way", STATES)
+def test_the_state_is_a_dict_in_all_its_methods(beside, way):
+    def loop(net: nn.Module, optimizer: Any) -> None:
+        train(net, optimizer)
+        STATES[way](optimizer, net[0].weight)
+        train(net, optimizer)
+
+    beside(loop)
+
+
+def test_a_state_that_is_loaded_after_its_weights_were_overwritten_is_told(client, name, recwarn):
+    """Lightning, and a Trainer that makes the optimizer, load the module before they make it."""
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    local = momentum(net)
+    train(net, local)
+    saved = copy.deepcopy(net)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        with pytest.warns(UserWarning, match="replaced its own when the RemoteOptimizer was made"):
+            remote.load_state_dict(local.state_dict())
+        net.load_state_dict(saved.state_dict())
+        remote.load_state_dict(local.state_dict())
+    assert not recwarn
+    assert_stored(client, name, saved)
+
+
+def test_layers_in_wrappers_of_activation_checkpointing_are_trained(beside):
+    net = network()
+    net[3] = checkpoint_wrapper(net[3])
+    beside(train, net=net)
+
+
+@pytest.mark.parametrize(
+    "buffer",
+    [torch.arange(8.0)[::2], torch.ones(1).expand(3), torch.tensor([1j, 2j]).conj()],
+    ids=["strided", "expanded", "conjugate"],
+)
+def test_buffers_may_be_views(beside, buffer):
+    net = network()
+    net.register_buffer("view", buffer)
+    beside(train, net=net)
+
+
+def test_extra_state_that_is_no_tensor_is_named(client, name):
+    class Extra(nn.Linear):
+        def get_extra_state(self) -> Any:
+            return {"recipe": 1}
+
+    with pytest.raises(tensorhold.InvalidError, match=r"_extra_state .* value=dict"):
+        create_from_module(client, name, Extra(2, 2))
+    with pytest.raises(tensorhold.InvalidError, match=r"_extra_state .* value=dict"):
+        push_state_dict(client, name, Extra(2, 2).state_dict())
+
+
+@pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16])
+def test_a_conversion_after_training_loses_no_statistics_and_no_digits(client, name, dtype):
+    net = network()
+    net[0].requires_grad_(False)
+    frozen = net[0].weight.clone()
+    create_from_module(client, name, net, optimizer="sgd", **BSP)
+    with client.join(name, 0, 1) as worker:
+        RemoteOptimizer(net, worker)
+        net(torch.eye(4))
+        net.to(dtype)
+    stored = pull_state_dict(client, name)
+    assert stored["1.running_mean"].to(dtype).equal(net[1].running_mean)
+    assert stored["0.weight"].equal(frozen)
+
+
+def test_a_module_is_trained_in_double_precision(beside):
+    def loop(net: nn.Module, optimizer: Any) -> None:
+        train(net.double(), optimizer)
+        saved = copy.deepcopy(optimizer.state_dict())
+        train(net, optimizer)
+        net[3].bias.data.add_(1)
+        optimizer.load_state_dict(saved)
+
+    beside(loop, tolerance=1e-5)
+
+
+CHANGES: dict[str, Callable[[nn.Sequential], Any]] = {
+    "0.weight has replaced": lambda net: net.load_state_dict(network().state_dict(), assign=True),
+    "4.weight has the shape": lambda net: net.append(nn.Linear(2, 2)),
+    "3.bias has the shape": lambda net: setattr(net[3].bias, "data", torch.ones(3)),
+}
+
+
+@pytest.mark.parametrize("told", CHANGES)
+def test_parameters_that_the_model_does_not_get_at_the_end_are_told(client, name, told):
+    net = network()
+    create_from_module(client, name, net, optimizer="sgd", **BSP)
+    worker = client.join(name, 0, 1)
+    train(net, RemoteOptimizer(net, worker))
+    CHANGES[told](net)
+    with pytest.warns(UserWarning, match=told):
+        worker.close()
+
+
+def test_a_step_of_a_resized_layer_is_refused(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer="sgd", **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer, bias = RemoteOptimizer(net, worker), net[3].bias.data
+        net[3].bias.data = torch.ones(3)
+        with pytest.raises(tensorhold.InvalidError, match=r"3\.bias: value=\[3\].*\[2\]"):
+            optimizer.step()
+        net[3].bias.data = bias
+
+
+@pytest.mark.parametrize("way", ["optimizer", "pull", "edit"])
+def test_what_an_asp_worker_has_in_common_with_the_store_undoes_no_later_step(client, name, way):
+    net = network()
+    create_from_module(client, name, net, optimizer="sgd")
+    step = {"3.bias": np.ones(2, np.float32)}
+    with client.join(name, 0) as worker:
+        first = RemoteOptimizer(net[3], worker, weights_dtype=torch.bfloat16)
+        train(net, first)
+        client.push(name, step, "add")
+        if way == "optimizer":
+            RemoteOptimizer(net[0], worker)
+        elif way == "pull":
+            pull_state_dict(client, name, net)
+        else:
+            nn.init.constant_(net[3].bias, 0.1)
+        before = pull_state_dict(client, name)["3.bias"]
+        client.push(name, step, "add")
+    assert pull_state_dict(client, name)["3.bias"].equal(before + 1)
+
+
+def test_a_module_of_embeddings_alone_follows_a_schedule(client, name):
+    model = client.create_model(name, {"rows": TableSpec(1)}, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, model.table("rows"), worker=worker)
+        optimizer = RemoteOptimizer(words, worker)
+        schedule = lr_scheduler.ExponentialLR(optimizer, 0.5)
+        for _ in range(3):
+            words([1]).sum().backward()
+            optimizer.step()
+            schedule.step()
+        with pytest.warns(UserWarning, match="is not for the rows"):
+            RemoteOptimizer([{"params": words.parameters(), "lr": 0.01}], worker)
+    assert client.pull_rows(model.table("rows"), [1]).item() == -1.75
+
+
+def test_a_table_follows_a_warm_up_that_had_begun(client, name):
+    net = nn.Linear(2, 1)
+    local = SGD(net.parameters(), lr=0.1)
+    lr_scheduler.LambdaLR(local, [0.25, 1].__getitem__)
+    tables = {"rows": TableSpec(1, optimizer=PLAIN)}
+    model = create_from_module(client, name, net, optimizer=local, tables=tables, **BSP)
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, model.table("rows"), worker=worker)
+        optimizer = RemoteOptimizer(net, worker)
+        schedule = lr_scheduler.LambdaLR(optimizer, [0.25, 1, 1].__getitem__)
+        for _ in range(2):
+            words([1]).sum().backward()
+            optimizer.step()
+            schedule.step()
+    assert client.pull_rows(model.table("rows"), [1]).item() == pytest.approx(-1.25)
+
+
+@pytest.mark.parametrize("then", ["diloco", "optimizer"])
+def test_inner_steps_count_once_when_another_optimizer_follows(client, name, then):
+    net, expected = network(), network()
+    for _ in range(2):
+        train(expected, SGD(expected.parameters(), lr=1.0))
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        inner = SGD(net.parameters(), lr=1.0)
+        train(net, DiLoCo(net, inner, worker, 2))
+        train(
+            net, DiLoCo(net, inner, worker, 2) if then == "diloco" else RemoteOptimizer(net, worker)
+        )
+    assert_stored(client, name, expected, 1e-5)
+
+
+def test_masks_are_stored_if_that_is_allowed(client, name):
+    state = {"mask": torch.tensor([0, -torch.inf])}
+    push_state_dict(client, name, state, allow_nonfinite=True)
+    dcp.save(state, storage_writer=StoreWriter(client, f"{name}.dcp", allow_nonfinite=True))
+    for one in (name, f"{name}.dcp"):
+        assert pull_state_dict(client, one)["mask"].equal(state["mask"])
+
+
+def test_a_slice_is_not_pulled_into_a_copy_of_its_array(client, name):
+    model = client.create_model(name, {"w": (2, 3)})
+    with pytest.raises(tensorhold.InvalidError, match="contiguous"):
+        client.pull_slice(model["w"], np.s_[:], out=np.ones((3, 2), np.float32, order="F"))
+
+
+ENDING = """
+import sys, torch, tensorhold
+from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
+client = tensorhold.connect(sys.argv[1])
+for name in sys.argv[2:]:
+    net = torch.nn.Linear(1, 1)
+    rule = tensorhold.Optimizer("sgd", {"lr": 1})
+    create_from_module(client, name, net, optimizer=rule, consistency="bsp", workers=1)
+    worker = client.join(name, 0, 1)
+    if name.endswith("outer"):
+        DiLoCo(net, torch.optim.SGD(net.parameters()), worker, 5)
+    else:
+        RemoteOptimizer(net, worker)
+    net.bias.data.fill_(3)
+
+an_earlier_typo
+"""
+
+
+def test_a_prompt_that_ends_without_closing_loses_nothing(client, server, name):
+    names = [name, f"{name}.outer"]
+    ended = subprocess.run(
+        [sys.executable, "-i", "-", server.address, *names],
+        input=ENDING,
+        cwd=Path(tensorhold.__file__).parents[1],
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert "NameError" in ended.stderr
+    assert [client.pull(one)["bias"].item() for one in names] == pytest.approx([3, 3]), ended.stderr
