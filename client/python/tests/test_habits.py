@@ -316,6 +316,33 @@ def test_what_an_asp_worker_has_in_common_with_the_store_undoes_no_later_step(cl
     assert pull_state_dict(client, name)["3.bias"].equal(before + 1)
 
 
+def test_a_state_that_an_asp_worker_resets_undoes_no_step_of_others(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net))
+    with client.join(name, 0) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        train(net, optimizer)
+        expected = net[3].bias + 1
+        client.push(name, {"3.bias": np.ones(2, np.float32)}, "add")
+        optimizer.state.clear()
+        assert not optimizer.state_dict()["state"][0]["momentum_buffer"].any()
+    assert pull_state_dict(client, name)["3.bias"].equal(expected)
+
+
+def test_a_table_keeps_its_rate_when_the_group_that_it_followed_is_taken_away(client, name):
+    net = nn.Linear(2, 1)
+    tables = {"rows": TableSpec(1)}
+    model = create_from_module(client, name, net, optimizer=PLAIN, tables=tables, **BSP)
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, model.table("rows"), worker=worker)
+        groups = [{"params": [net.weight]}, {"params": [net.bias], "lr": 0.5}]
+        optimizer = RemoteOptimizer(groups, worker)
+        del optimizer.param_groups[0]
+        words([1]).sum().backward()
+        optimizer.step()
+    assert client.pull_rows(model.table("rows"), [1]).item() == -1
+
+
 def test_a_module_of_embeddings_alone_follows_a_schedule(client, name):
     model = client.create_model(name, {"rows": TableSpec(1)}, optimizer=PLAIN, **BSP)
     with client.join(name, 0, 1) as worker:

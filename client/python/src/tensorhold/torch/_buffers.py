@@ -12,6 +12,7 @@ import time
 import warnings
 import weakref
 from collections.abc import Awaitable, Container, Iterable, Mapping
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -20,7 +21,7 @@ import torch
 from tensorhold import aio
 from tensorhold._calls import crc32c
 from tensorhold._copy import differing
-from tensorhold._loop import Started
+from tensorhold._loop import Started, in_thread
 from tensorhold.errors import SessionExpiredError, StaleError, UnknownError, error
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named
@@ -36,6 +37,9 @@ ANSWER_SECONDS = 2.0
 """Timeout for finding out whether a worker that is closed still holds its rank."""
 SAMPLES = 64
 """Elements of a frozen parameter that are compared."""
+
+Changes = dict[str, Array | torch.Tensor]
+"""By name in the model a copy of the values, or the tensor itself if its dtype was converted."""
 
 _OUTER: weakref.WeakKeyDictionary[object, Container[str]] = weakref.WeakKeyDictionary()
 """By worker, the names that it trains with DiLoCo."""
@@ -83,8 +87,6 @@ class Buffers:
         self._marks: dict[tuple[str, torch.dtype], _Mark | None] = {}
         self._dtypes: dict[str, torch.dtype] = {}
         """The first that each tensor had."""
-        self._rounded: dict[str, torch.dtype] = {}
-        """Dtypes of tensors that were converted, as by `half()`, until they are sent."""
         self._sent: set[tuple[str, torch.dtype]] = set()
         self._first = frozenset(_state(self._modules))
         self._left_out: set[str] = set() if edits is None else edits.told
@@ -166,13 +168,11 @@ class Buffers:
         except StaleError:  # a checkpointed model went back: all that was sent since is new again
             await self._push(self._changed(), time.monotonic())
 
-    async def _push(self, changed: Mapping[str, Array], began: float) -> None:
+    async def _push(self, changed: Changes, began: float) -> None:
         try:
             async with self._turn:
                 if changed:
                     await self._core.change(await self._unrounded(changed))
-                for name in changed:
-                    self._rounded.pop(name, None)
         except BaseException as failure:
             for key in self._marks:
                 lost = isinstance(failure, StaleError) and key in self._sent
@@ -183,28 +183,30 @@ class Buffers:
             now = time.monotonic()
             self._next = now + max(PERIOD_SECONDS, SHARE * (now - began))
 
-    async def _unrounded(self, changed: Mapping[str, Array]) -> dict[str, Array]:
+    async def _unrounded(self, changed: Changes) -> dict[str, Array]:
         """The changes without those of a conversion: it takes no digits from what is stored."""
-        model, values = self._core.model, dict(changed)
-        client = aio.AsyncClient(self._core.cluster, aio.ROOM)
-        for name in [one for one in changed if one in self._rounded]:
+        model, client = self._core.model, aio.AsyncClient(self._core.cluster, aio.ROOM)
+        values: dict[str, Array] = {}
+        for name, one in changed.items():
+            if not isinstance(one, torch.Tensor):
+                values[name] = one
+                continue
             # Another Model, because the worker's remembers what its gradients are computed at.
-            stored = (await client.pull(Model(model.message, model.shard_count), [name]))[name]
-            there, now = torch.from_numpy(stored), torch.from_numpy(values.pop(name))
-            now = now.view(torch.bfloat16) if now.dtype == torch.uint16 else now
-            same = there.to(self._rounded[name]) == now.to(self._rounded[name])
-            if not same.all():
-                values[name] = torch.where(same, there, now.to(there.dtype)).numpy()
+            stored = await client.pull(Model(model.message, model.shard_count), [name])
+            merged = await in_thread(partial(_merged, stored[name], one))
+            if merged is not None:
+                values[name] = merged
         return values
 
-    def _changed(self, exactly: bool = False) -> dict[str, Array]:
-        """Copies of what has changed since the last call, by name in the model.
+    def _changed(self, exactly: bool = False) -> Changes:
+        """What has changed since the last call.
 
         Args:
             exactly: look at every element; otherwise parameters, which may be most of a large
                 model, are sampled.
         """
-        model, changed = self._core.model, {}
+        model = self._core.model
+        changed: Changes = {}
         with self._lock:
             state = _state(self._modules)
             self._warn_of_left_out(state, exactly)
@@ -212,17 +214,17 @@ class Buffers:
                 if not _fits(model, stored, tensor) or model[stored].name in self._trained:
                     continue
                 key = model[stored].name, tensor.dtype
-                if key not in self._marks:
-                    if self._dtypes.setdefault(key[0], tensor.dtype) == tensor.dtype:
-                        self._marks[key] = _Mark(tensor)
-                        continue
-                    if tensor.is_floating_point():  # it may have changed before it was converted
-                        self._rounded[key[0]] = tensor.dtype
-                mark = self._marks.get(key)
+                converted = self._dtypes.setdefault(key[0], tensor.dtype) != tensor.dtype
+                if key not in self._marks and not converted:
+                    self._marks[key] = _Mark(tensor)
+                    continue
+                mark = self._marks.get(key)  # it may have changed before it was converted
                 if mark is None or mark.differs(tensor, exactly):
                     self._marks[key] = _Mark(tensor)
                     self._sent.add(key)
-                    changed[key[0]] = np.array(_to_stored(model[stored], tensor))
+                    changed[key[0]] = (
+                        tensor if converted else np.array(_to_stored(model[stored], tensor))
+                    )
         return changed
 
     def _warn_of_left_out(self, state: Mapping[str, torch.Tensor], replaced: bool) -> None:
@@ -257,6 +259,13 @@ class Buffers:
                 f"changed in place is",
                 stacklevel=2,
             )
+
+
+def _merged(stored: Array, tensor: torch.Tensor) -> Array | None:
+    """Stored values, with those of a tensor that are not these rounded; None if there are none."""
+    there, now = torch.from_numpy(stored), tensor.detach().cpu()
+    same = there.to(now.dtype) == now
+    return None if same.all() else torch.where(same, there, now.to(there.dtype)).numpy()
 
 
 def _fits(model: Model, name: str, tensor: torch.Tensor) -> bool:

@@ -175,8 +175,10 @@ def states_of(worker: Worker, tensors: Mapping[str, torch.Tensor]) -> States:
     return states
 
 
-def store_states(worker: Worker, tensors: Mapping[str, torch.Tensor], states: States) -> None:
-    """Gives tensors in the store a state, and the values that they have here.
+def store_states(
+    worker: Worker, tensors: Mapping[str, torch.Tensor], states: States, with_values: bool
+) -> None:
+    """Gives tensors in the store a state, and if asked the values that they have here.
 
     Raises:
         InvalidError: OPTIMIZER_INVALID, SHAPE_INVALID; nothing was changed.
@@ -187,10 +189,11 @@ def store_states(worker: Worker, tensors: Mapping[str, torch.Tensor], states: St
     async def store() -> None:
         client = aio.AsyncClient(worker.core.cluster, aio.ROOM)
         # Another Model, because the worker's remembers what its gradients are computed at.
-        values = await client.pull(Model(model.message, model.shard_count), tensors)
+        some = tensors if with_values else {}
+        values = await client.pull(Model(model.message, model.shard_count), some) if some else {}
         changed = {
             name: _to_stored(model[name], one)
-            for name, one in tensors.items()
+            for name, one in some.items()
             if not _same(one, values[name])
         }
         await _push(client, model, changed, made)

@@ -160,8 +160,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """What `state_dict` gave last, and after which step of the worker."""
         trained_here = self._exchange.tensors  # a cycle would keep the hooks of an old optimizer
         self._stored_state = StoredState(lambda: states_of(worker, trained_here))
-        self._common: int | None = None
-        """Place of the first group that began with the model's own options."""
+        self._plain: list[torch.Tensor] | None = None
+        """The first tensor, if any, of a group that began with the model's own options."""
         self._buffers: Buffers | None = None
         kind, hyper = worker.model.spec.optimizer.kind, worker.model.hyper
         super().__init__(groups, torch_options(kind, hyper))
@@ -196,9 +196,18 @@ class RemoteOptimizer(torch.optim.Optimizer):
             if self.param_groups and "param_names" in self.param_groups[0]:  # of a loaded state
                 group.setdefault("param_names", [called[one] for one in group["params"]])
             super().add_param_group(group)
-            if self._common is None and {**group, **shared} == group:
-                self._common = len(self.param_groups) - 1
+            if not self._plain and {**group, **shared} == group:
+                self._plain = group["params"][:1]
         self._train(members)
+
+    @property
+    def _common(self) -> int | None:
+        """Place of the group that began with the model's own options; groups come and go."""
+        if self._plain is not None:
+            for place, group in enumerate(self.param_groups):
+                if [*map(id, group["params"][:1])] == [*map(id, self._plain)]:
+                    return place
+        return None
 
     def _named(self, members: list[Any]) -> list[tuple[str, torch.Tensor]]:
         """Tensors that are about to be trained, with their names in the model."""
@@ -405,7 +414,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 self._stored_state.forget()  # with what was changed there since
             else:
                 self._warn_of_overwritten()
-                self._store(given)
+                self._store(given, with_values=True)
         except BaseException:
             self.param_groups = before
             raise
@@ -430,13 +439,13 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Stores what the program has changed of the state."""
         self._follow_groups()
         if self._stored_state.edited():
-            self._store(dict(self._stored_state))
+            self._store(dict(self._stored_state), with_values=False)  # others may have stepped
 
-    def _store(self, states: States) -> None:
-        """Has the store take over rank 0's state and values of the tensors."""
+    def _store(self, states: States, with_values: bool) -> None:
+        """Has the store take over rank 0's state of the tensors, and if asked their values."""
         if self.worker.rank == 0:
-            store_states(self.worker, self._exchange.tensors, states)
-            for name, tensor in self._exchange.tensors.items():
+            store_states(self.worker, self._exchange.tensors, states, with_values)
+            for name, tensor in self._exchange.tensors.items() if with_values else ():
                 self._exchange.edits.watch(name, tensor)
         self._read = None
         self._stored_state.forget()
