@@ -1,18 +1,24 @@
 package io.tensorhold.server.raft.ratis;
 
 import java.io.IOException;
+import java.lang.reflect.Field;
 import java.lang.reflect.Method;
 import java.time.Duration;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.ratis.conf.Parameters;
 import org.apache.ratis.grpc.GrpcFactory;
 import org.apache.ratis.grpc.server.GrpcLogAppender;
+import org.apache.ratis.proto.RaftProtos.AppendEntriesRequestProto;
+import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
 import org.apache.ratis.rpc.RpcType;
 import org.apache.ratis.server.RaftServer;
 import org.apache.ratis.server.leader.FollowerInfo;
 import org.apache.ratis.server.leader.LeaderState;
 import org.apache.ratis.server.leader.LogAppender;
+import org.apache.ratis.server.leader.LogAppenderBase;
 import org.apache.ratis.server.protocol.TermIndex;
+import org.apache.ratis.server.raftlog.RaftLogIOException;
+import org.apache.ratis.util.DataQueue;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -26,6 +32,10 @@ import org.slf4j.LoggerFactory;
  * told again, without end: it gets no entry until another server leads or more of the log is
  * purged. With another server down the group commits nothing in that time. The follower's flush
  * vouches for the entry that is missing, so the next one can be sent without it.
+ *
+ * <p>A leader that can't read its log for a follower goes on with heartbeats, and tries again. If
+ * that lasts, the follower fetches the database instead. Ratis would make one sender after another,
+ * without a pause, each of which fails at the same entry.
  *
  * <p>A leader sends nothing before its vote for itself is durable ({@link VoteSync}). While its
  * disk refuses that, each sender tries again: Ratis would not replace one that could not be made.
@@ -53,6 +63,21 @@ public final class GrpcReplication implements RpcType {
   private static final class Appender extends GrpcLogAppender {
     private static final Logger log = LoggerFactory.getLogger(GrpcReplication.class);
     private static final long RETRY_NANOS = Duration.ofMillis(100).toNanos();
+    private static final long REREAD_NANOS = Duration.ofMillis(500).toNanos();
+
+    /** A disk that is away for some seconds is not worth a copy of the database. */
+    private static final long LASTING_NANOS = Duration.ofSeconds(15).toNanos();
+
+    /**
+     * Failures to read the entries from an index on.
+     *
+     * @param first time of the first, in {@link System#nanoTime}
+     * @param last time of the last one
+     */
+    private record Unreadable(long index, long first, long last) {}
+
+    /** Null if the last read has succeeded. Only the sender's thread uses it. */
+    private @Nullable Unreadable unreadable;
 
     Appender(RaftServer.Division server, LeaderState leader, FollowerInfo follower) {
       super(server, leader, follower);
@@ -79,28 +104,106 @@ public final class GrpcReplication implements RpcType {
     }
 
     /**
-     * Ratis 3.3.0 ignores a later term of a follower that it does not count as caught up, even if
-     * that is a voter. Such a follower refuses all entries and wins no pre-vote, so it would be cut
-     * off until another server leads.
+     * Has Ratis count a member as caught up, as a new leader does with all. Ratis 3.3.0 omits that
+     * for a listener that it adds, also once it votes, and for a member whose sender it replaces.
+     * It ignores a later term of such a follower. It waits for it in each change of members, and
+     * sends it nothing more if the change is given up. Either cuts the follower off until the next
+     * election.
      */
-    @Override
-    public boolean onFollowerTerm(long term) {
+    private void admitMember() {
       FollowerInfo follower = getFollower();
-      if (term > getServer().getInfo().getCurrentTerm()
-          && getServer().getRaftConf().getPeer(follower.getId()) != null) { // a voter
-        try {
-          Method catchUp = follower.getClass().getDeclaredMethod("catchUp");
-          catchUp.setAccessible(true);
-          catchUp.invoke(follower);
-        } catch (ReflectiveOperationException e) {
-          throw new LinkageError("Ratis is not of the release that this is written for", e);
+      if (isMember() && getLeaderState().isFollowerBootstrapping(follower)) {
+        synchronized (getServer()) { // Ratis checks the progress of new members under this lock
+          try {
+            Method catchUp = follower.getClass().getDeclaredMethod("catchUp");
+            catchUp.setAccessible(true);
+            catchUp.invoke(follower);
+          } catch (ReflectiveOperationException e) {
+            throw otherRelease(e);
+          }
         }
       }
-      return super.onFollowerTerm(term);
+    }
+
+    private boolean isMember() {
+      return getServer()
+              .getRaftConf()
+              .getPeer(getFollowerId(), RaftPeerRole.FOLLOWER, RaftPeerRole.LISTENER)
+          != null;
+    }
+
+    private static LinkageError otherRelease(ReflectiveOperationException e) {
+      return new LinkageError("Ratis is not of the release that this is written for", e);
+    }
+
+    @Override
+    public @Nullable AppendEntriesRequestProto newAppendEntriesRequest(
+        long callId, boolean heartbeat) throws RaftLogIOException {
+      long next = getFollower().getNextIndex();
+      if (!heartbeat && !pausesAt(next)) {
+        try {
+          AppendEntriesRequestProto request = super.newAppendEntriesRequest(callId, false);
+          if (request != null && request.getEntriesCount() > 0) {
+            unreadable = null;
+          }
+          return request;
+        } catch (RaftLogIOException e) {
+          failedAt(next, e);
+        }
+      }
+      return heartbeat || getHeartbeatWaitTimeMs() <= 0
+          ? super.newAppendEntriesRequest(callId, true)
+          : null;
+    }
+
+    @Override
+    public long getWaitTimeMs() {
+      return pausesAt(getFollower().getNextIndex())
+          ? getHeartbeatWaitTimeMs()
+          : super.getWaitTimeMs();
+    }
+
+    private @Nullable Unreadable failuresAt(long index) {
+      return unreadable != null && unreadable.index == index ? unreadable : null;
+    }
+
+    private boolean pausesAt(long index) {
+      Unreadable failures = failuresAt(index);
+      return failures != null && System.nanoTime() - failures.last < REREAD_NANOS;
+    }
+
+    private void failedAt(long index, RaftLogIOException failure) {
+      try { // Ratis expects that it is empty, and leaves the entries in it that were read
+        Field buffer = LogAppenderBase.class.getDeclaredField("buffer");
+        buffer.setAccessible(true);
+        ((DataQueue<?>) buffer.get(this)).clear();
+      } catch (ReflectiveOperationException e) {
+        throw otherRelease(e);
+      }
+      long now = System.nanoTime();
+      Unreadable before = failuresAt(index);
+      unreadable = new Unreadable(index, before == null ? now : before.first, now);
+      if (before == null && isRunning()) {
+        log.warn(
+            "{} can't read the log from index {} on; if that lasts, the follower fetches the database: {}",
+            this,
+            index,
+            failure.toString());
+      }
+    }
+
+    /** Whether reads from an index on have failed for long, and the database can stand in. */
+    private boolean needsCopy(long index) {
+      Unreadable failures = failuresAt(index);
+      return failures != null
+          && failures.last - failures.first >= LASTING_NANOS
+          && System.nanoTime() - failures.last < LASTING_NANOS // then it is tried again
+          && index <= getServer().getInfo().getLastAppliedIndex();
     }
 
     @Override
     public @Nullable TermIndex shouldNotifyToInstallSnapshot() {
+      admitMember();
       TermIndex first = super.shouldNotifyToInstallSnapshot();
       FollowerInfo follower = getFollower();
       long next = follower.getNextIndex();
@@ -111,7 +214,13 @@ public final class GrpcReplication implements RpcType {
               && next == first.getIndex()
               && next == getRaftLog().getStartIndex()
               && next == follower.getSnapshotIndex() + 1;
-      return continues ? null : first;
+      if (first != null && !continues) {
+        return first;
+      }
+      // A new copy has all applied entries, so also later ones that can't be read.
+      return needsCopy(next)
+          ? TermIndex.valueOf(getServer().getInfo().getCurrentTerm(), next + 1)
+          : null;
     }
   }
 }

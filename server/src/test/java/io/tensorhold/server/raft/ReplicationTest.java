@@ -1,0 +1,140 @@
+package io.tensorhold.server.raft;
+
+import static io.tensorhold.server.raft.SingleServerNode.until;
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.log.CatalogCommand;
+import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.command.EntryFormat;
+import io.tensorhold.server.shard.command.LogEntry;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
+import org.apache.ratis.protocol.RaftPeerId;
+import org.apache.ratis.server.RaftServer;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
+
+/** A leader and its followers. Each test needs the first term of a new cluster. */
+@Timeout(240)
+@Tag("long")
+class ReplicationTest {
+  private static final Duration PATIENCE = Duration.ofMinutes(1);
+
+  private LocalNodes nodes;
+
+  @BeforeEach
+  void start(@TempDir Path directory) throws IOException {
+    nodes = new LocalNodes(directory);
+  }
+
+  @AfterEach
+  void stop() throws IOException {
+    nodes.close();
+  }
+
+  /** Appends an entry that has an external payload; its index. */
+  private CompletableFuture<Long> append() {
+    byte[] entry = EntryFormat.of(Collections.nCopies(300, EntryFormat.drop(7, 7)));
+    return nodes.node("a").shard(0).append(LogEntry.of(entry)).thenApply(AppendResult::index);
+  }
+
+  private void untilApplied(String id, long index) {
+    until(
+        "index %d on server %s".formatted(index, id),
+        () -> {
+          try {
+            ShardMachine machine = nodes.node(id).shard(0).machine();
+            return machine.appliedIndex() >= index;
+          } catch (Refusal replaced) {
+            return false;
+          }
+        });
+  }
+
+  @Test
+  void followerThatNeedsADamagedPayloadFetchesTheDatabase() throws IOException {
+    nodes.stop("b");
+    long index = append().join();
+    Path payloads = nodes.shardLog("a").payloadSegment(1);
+    byte[] bytes = Files.readAllBytes(payloads);
+    bytes[100] ^= 1;
+    Files.write(payloads, bytes);
+
+    nodes.start("b");
+
+    untilApplied("b", index);
+    nodes.stop("c");
+    assertThat(append()).succeedsWithin(PATIENCE);
+  }
+
+  /** The first voters of the catalog were listeners before, which Ratis never counts as members. */
+  @Test
+  void leaderStepsDownForTheLaterTermOfAFormerListener() throws IOException {
+    RaftServer.Division leader = nodes.node("a").catalogMember();
+    nodes.stop("b");
+    Files.write(nodes.catalogLog("b").vote(), new byte[0]);
+
+    nodes.start("b");
+
+    until("a later term", () -> leader.getInfo().getCurrentTerm() > 1_000_000_000);
+  }
+
+  /** Ratis would wait for it, give the change up, and send it nothing from then on. */
+  @Test
+  void listenerThatIsDownWhileAnotherServerJoinsGetsTheCatalogLater() throws IOException {
+    handCatalogOver("a", "b"); // a leader of a later term counts the other voters as members
+    handCatalogOver("b", "a");
+    ClusterNode leader = nodes.node("a");
+    nodes.join("d");
+    untilListens("d");
+    nodes.stop("d");
+    RaftServer.Division catalog = leader.catalogMember();
+    until("the silence of d", () -> isSilent(catalog, "d"));
+    nodes.join("e");
+    untilListens("e");
+
+    nodes.start("d");
+
+    leader.catalog().append(CatalogCommand.newBuilder().setJoin(leader.me()).build()).join();
+    long index = leader.catalog().state().appliedIndex();
+    until("the catalog", () -> nodes.node("d").catalog().state().appliedIndex() >= index);
+  }
+
+  private static boolean isSilent(RaftServer.Division leader, String follower) {
+    return leader.getInfo().getRoleInfoProto().getLeaderInfo().getFollowerInfoList().stream()
+        .filter(one -> one.getId().getId().toStringUtf8().equals(follower))
+        .allMatch(one -> one.getLastRpcElapsedTimeMs() > leader.properties().maxRpcTimeoutMs());
+  }
+
+  private void handCatalogOver(String from, String to) {
+    until(
+        "the catalog on server " + to,
+        () -> {
+          nodes.node(from).moveLeaders(List.of(-1), to::equals);
+          return nodes.node(to).catalog().leadership().leads();
+        });
+  }
+
+  private void untilListens(String id) throws IOException {
+    ClusterNode leader = nodes.node("a");
+    RaftServer.Division catalog = leader.catalogMember();
+    until(
+        "listener " + id,
+        () ->
+            leader.align(server -> nodes.node(server.getId()) != null, any -> true).isEmpty()
+                && catalog.getRaftConf().getPreviousPeers().isEmpty()
+                && catalog.getRaftConf().getPeer(RaftPeerId.valueOf(id), RaftPeerRole.LISTENER)
+                    != null);
+  }
+}
