@@ -215,7 +215,7 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
     }
   }
 
-  // truncate: records are found by term and index, so that truncated ones are not found.
+  // truncate: records are found by term and index, so that truncated ones are not asked for.
 
   @Override
   public void close() {

@@ -17,12 +17,14 @@ import org.apache.ratis.thirdparty.com.google.protobuf.UnsafeByteOperations;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The index of a payload log: the location of each log index's record, built by a scan of the
+ * The index of a payload log: the location of each log entry's record, built by a scan of the
  * segments.
  *
- * <p>Of two records of one index the later one is valid: the earlier one was truncated with its log
- * entry, or is the same. Records that the log does not refer to are never read, so that neither a
- * torn last record nor truncated ones need a mark on disk. Thread-safe for reads.
+ * <p>A record is found by its entry's term and index. One of another term does not replace it: a
+ * new leader's payload may be on disk before Ratis has truncated the entries in its place. Of two
+ * records of one entry the later one is valid. Records that the log does not refer to are never
+ * read, so that neither a torn last record nor truncated ones need a mark on disk. Thread-safe for
+ * reads.
  */
 final class PayloadIndex {
   /** Where a record is. */
@@ -41,8 +43,22 @@ final class PayloadIndex {
     }
   }
 
+  /** A log entry, in the order of indexes. */
+  private record Key(long index, long term) implements Comparable<Key> {
+    static Key lowest(long index) {
+      return new Key(index, Long.MIN_VALUE);
+    }
+
+    @Override
+    public int compareTo(Key other) {
+      return index != other.index
+          ? Long.compare(index, other.index)
+          : Long.compare(term, other.term);
+    }
+  }
+
   private final GroupLog log;
-  private final ConcurrentSkipListMap<Long, Location> records = new ConcurrentSkipListMap<>();
+  private final ConcurrentSkipListMap<Key, Location> records = new ConcurrentSkipListMap<>();
 
   /** Segments by epoch, with their highest log index; −1 if they are empty. */
   private final ConcurrentSkipListMap<Long, Long> segments = new ConcurrentSkipListMap<>();
@@ -95,7 +111,7 @@ final class PayloadIndex {
 
   /** The last log index with a record; 0 if there is none. */
   long last() {
-    return records.isEmpty() ? 0 : records.lastKey();
+    return records.isEmpty() ? 0 : records.lastKey().index;
   }
 
   /** An epoch that no segment has had. */
@@ -107,10 +123,10 @@ final class PayloadIndex {
     segments.put(epoch, -1L);
   }
 
-  /** Adds a record, which replaces an earlier one of its log index. */
+  /** Adds a record, which replaces an earlier one of its log entry. */
   void add(Location location) {
     PayloadRecord record = location.record();
-    records.put(record.index(), location);
+    records.put(new Key(record.index(), record.term()), location);
     segments.merge(record.epoch(), record.index(), Math::max);
   }
 
@@ -121,7 +137,7 @@ final class PayloadIndex {
    *     used twice
    */
   List<Long> removeBefore(long index) {
-    records.headMap(index).clear();
+    records.headMap(Key.lowest(index)).clear();
     List<Long> removed =
         segments.headMap(nextEpoch() - 1).entrySet().stream()
             .filter(segment -> segment.getValue() < index)
@@ -132,8 +148,7 @@ final class PayloadIndex {
   }
 
   private @Nullable Location find(long term, long index) {
-    Location found = records.get(index);
-    return found == null || found.record().term() != term ? null : found;
+    return records.get(new Key(index, term));
   }
 
   /** The {@link PayloadRecord#completeIndex} of a log entry's record; −1 without one. */
@@ -152,7 +167,7 @@ final class PayloadIndex {
   ByteString read(long term, long index, PayloadReference reference) throws IOException {
     Location at = find(term, index);
     if (at == null || !at.record().payload().equals(reference)) {
-      Map.Entry<Long, Location> before = records.lowerEntry(index);
+      Map.Entry<Key, Location> before = records.lowerEntry(Key.lowest(index));
       throw new LostPayloadException(
           "the payload of log index %d is not %s"
               .formatted(

@@ -3,6 +3,7 @@ package io.tensorhold.server.raft.log;
 import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.raft.log.RatisSegment.Entry;
 import java.io.IOException;
+import java.nio.file.Files;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -50,14 +51,14 @@ public final class PayloadRecovery {
         } else if (missing != null
             && here == null
             && payloads.completeIndex(entry.term(), entry.index()) >= missing.index()) {
-          throw new IOException(
-              fault
-                  + ": restore the data directory from a backup, or remove this server from the"
-                  + " cluster and let it join again with an empty one");
+          throw lost(fault);
         }
       }
     }
     if (missing != null) {
+      if (Files.notExists(log.payloads())) { // it is durable before the first entry
+        throw lost(log.payloads() + " is gone");
+      }
       logger.warn(
           "{}: truncated from index {} to {}, which were not acknowledged, or not yet fsynced under"
               + " raft.fsync ({})",
@@ -67,6 +68,13 @@ public final class PayloadRecovery {
           fault);
       RatisSegment.truncate(log, missing);
     }
+  }
+
+  private static IOException lost(@Nullable String fault) {
+    return new IOException(
+        fault
+            + ": restore the data directory from a backup, or remove this server from the"
+            + " cluster and let it join again with an empty one");
   }
 
   private static @Nullable String fault(

@@ -164,7 +164,7 @@ class PayloadLogTest {
   }
 
   @Test
-  void theLaterOfTwoRecordsOfAnIndexHolds() throws IOException {
+  void recordsOfAnIndexAreToldApartByTheirTerms() throws IOException {
     ByteString former = payload(1, 5000);
     ByteString later = payload(2, 6000);
     try (PayloadLog log = open()) {
@@ -172,10 +172,11 @@ class PayloadLogTest {
       write(log, 1, 8, former).join();
       write(log, 2, 7, later).join();
       assertThat(read(log, 2, 7, later)).isEqualTo(later);
-      assertThatThrownBy(() -> read(log, 1, 7, former)).hasMessageContaining("log index 7");
+      assertThatThrownBy(() -> read(log, 3, 7, later)).hasMessageContaining("log index 7");
     }
     try (PayloadLog log = open()) {
       assertThat(read(log, 2, 7, later)).isEqualTo(later);
+      assertThat(read(log, 1, 7, former)).isEqualTo(former);
       assertThat(read(log, 1, 8, former)).isEqualTo(former);
     }
   }

@@ -118,6 +118,27 @@ class PayloadRecoveryTest {
     }
   }
 
+  /** Ratis has the payload of a new leader's entry written before it truncates its own log. */
+  @Test
+  void killBeforeATruncationLeavesTheFormerEntriesWhole() throws IOException {
+    log(FsyncPolicy.ALWAYS);
+    try (PayloadLog payloads =
+        PayloadLog.open(
+            group(), FsyncPolicy.ALWAYS, Duration.ofHours(1), PayloadLog.Forcer.DISK, () -> 0)) {
+      payloads.write(3, 7, PayloadReference.to(PAYLOAD), PAYLOAD, List.of()).join();
+    }
+    check(-1);
+    assertThat(left()).containsExactly(5L, 6L, 7L, 8L, 9L);
+  }
+
+  @Test
+  void deletedDirectoryOfPayloadsIsNotTakenForALossOfPower() throws IOException {
+    log(FsyncPolicy.ALWAYS);
+    FileUtil.delete(group().payloads());
+    assertThatThrownBy(() -> check(6)).hasMessageContaining("restore the data directory");
+    assertThat(left()).hasSize(5);
+  }
+
   @Test
   void whatTheDatabaseHoldsNeedsNoPayload() throws IOException {
     log(FsyncPolicy.ALWAYS);
