@@ -20,6 +20,7 @@ import java.util.stream.Stream;
  * shards/NNN/          its replica of a shard
  * raft/UUID/           the log of a Raft group: see {@link GroupLog}
  * raft/UUID.damaged/   the same, hidden from Ratis while the group's database is repaired
+ * raft/UUID.left/      the log of a replica that has left, until all its files are deleted
  * raft/removed/        logs of groups that Ratis has removed
  * </pre>
  */
@@ -120,6 +121,11 @@ public record DataFiles(Path directory) {
     return new GroupLog(logs().resolve(group + QUARANTINED));
   }
 
+  /** The log of a replica that has left this server, while its files are deleted. */
+  public GroupLog leftLog(Object group) {
+    return new GroupLog(logs().resolve(group + ".left"));
+  }
+
   /**
    * The files of a replica.
    *
@@ -191,6 +197,7 @@ public record DataFiles(Path directory) {
    * current/log_inprogress_FIRST    the open one
    * current/raft-meta               the member's term, and its vote in that term
    * current/raft-meta.conf          the group's members as of the last such entry applied
+   * EMPTIED                         empty; there if the log may lack all its segments
    * payloads/payload-EPOCH          a segment of payloads
    * payloads/spare-EPOCH            a file that the next segments reuse
    * </pre>
@@ -228,6 +235,11 @@ public record DataFiles(Path directory) {
 
     public Path members() {
       return segments().resolve(MEMBERS);
+    }
+
+    /** There if the server or its operator has deleted all segments on purpose. */
+    public Path emptied() {
+      return directory.resolve("EMPTIED");
     }
 
     public Path payloads() {

@@ -9,6 +9,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
 import org.apache.ratis.protocol.RaftGroupId;
+import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.util.LifeCycle;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -75,9 +76,18 @@ final class CatalogReopener implements AutoCloseable {
   /**
    * Makes the log fit the snapshot, before the group starts. The log may end earlier if a fetched
    * snapshot was not in use yet, or after a loss of power.
+   *
+   * @throws IOException if entries between the two are gone
    */
   void inspect() throws IOException {
-    logs.fitTo(group, machine.inspect());
+    TermIndex saved = machine.inspect();
+    long logStart = logs.firstIndex(group);
+    if (logStart > saved.getIndex() + 1) {
+      throw new IOException(
+          "the catalog in %s ends at index %d, and its log begins at %d: restore the data directory from a backup, or remove this server from the cluster and let it join again with an empty one"
+              .formatted(machine.files().snapshot(), saved.getIndex(), logStart));
+    }
+    logs.fitTo(group, saved);
   }
 
   void start() {

@@ -201,9 +201,16 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
 
   /** Starts the replicas that are on disk. */
   public void start() throws IOException {
+    for (ShardReplica shard : shards) {
+      left.recover(shard.group(), logs.files().shard(shard.shard()).directory());
+    }
     logs.recover();
     logs.deleteWithoutMembers();
     new MembershipRecovery(logs, catalog.group(), me).run(reopener.stateMachine());
+    logs.requireSegments(catalog.group(), "the catalog", me.getId());
+    for (ShardReplica shard : shards) {
+      logs.requireSegments(shard.group(), "shard " + shard.shard(), me.getId());
+    }
     repair.inspect();
     reopener.inspect();
     raft.start();
@@ -452,7 +459,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
           replica.group(),
           closing.files().directory(),
           () -> {
-            raft.groups().leave(replica.group());
+            raft.groups().stop(replica.group());
             replica.replace(replica.newStateMachine());
             closing.close();
           });

@@ -40,8 +40,23 @@ final class LeftReplicas {
   /** Deletes what is left of all. */
   synchronized void delete() throws IOException {
     for (Map.Entry<RaftGroupId, Path> one : databases.entrySet()) {
-      logs.delete(one.getKey());
-      FileUtil.delete(one.getValue());
+      delete(one.getKey(), one.getValue());
+    }
+  }
+
+  /** The discarded log goes last, since it tells the next process that the database is to go. */
+  private void delete(RaftGroupId group, Path database) throws IOException {
+    logs.discard(group);
+    FileUtil.delete(database);
+    logs.deleteDiscarded(group);
+  }
+
+  /** Completes the deletion of a replica that a kill has interrupted, before the server starts. */
+  synchronized void recover(RaftGroupId group, Path database) throws IOException {
+    if (logs.exists(group) || logs.isQuarantined(group)) { // an earlier release got it again
+      logs.deleteDiscarded(group);
+    } else if (logs.isDiscarded(group)) {
+      delete(group, database);
     }
   }
 
@@ -49,8 +64,7 @@ final class LeftReplicas {
   synchronized void replace(RaftGroupId group) throws IOException {
     Path database = databases.get(group);
     if (database != null) {
-      logs.delete(group);
-      FileUtil.delete(database);
+      delete(group, database);
       databases.remove(group);
     }
   }

@@ -301,19 +301,10 @@ final class RaftGroups {
 
   /** Stops this server's part in a group, if it has one; it stays a member, with its log. */
   void stop(RaftGroupId group) throws IOException {
-    remove(group, false);
-  }
-
-  /** Ends this server's part in a group that goes on without it, and deletes its log. */
-  void leave(RaftGroupId group) throws IOException {
-    remove(group, true);
-  }
-
-  private void remove(RaftGroupId group, boolean deleteLog) throws IOException {
     if (raft.holds(group)) {
       GroupManagementRequest remove =
           GroupManagementRequest.newRemove(
-              raft.client(), raft.self(), raft.nextCall(), group, deleteLog, false);
+              raft.client(), raft.self(), raft.nextCall(), group, false, false);
       RaftNode.check(CloseDeadlockBreaker.run(() -> raft.server().groupManagement(remove)));
     }
   }

@@ -13,6 +13,8 @@ import java.util.Objects;
 import java.util.stream.Stream;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.protocol.TermIndex;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * The logs of this server's Raft groups on disk, for work on them while a group is not running.
@@ -22,6 +24,8 @@ import org.apache.ratis.server.protocol.TermIndex;
  * repaired. The name also tells the next process, if this one is killed before.
  */
 public record GroupLogs(DataFiles files) {
+  private static final Logger logger = LoggerFactory.getLogger(GroupLogs.class);
+
   /** Whether the group has a log here that is not quarantined. */
   public boolean exists(RaftGroupId group) {
     return Files.isDirectory(files.log(group.getUuid()).directory());
@@ -173,9 +177,52 @@ public record GroupLogs(DataFiles files) {
     }
   }
 
-  /** Deletes the log of a group that has left this server, if there is one. */
-  public void delete(RaftGroupId group) throws IOException {
-    FileUtil.delete(files.log(group.getUuid()).directory());
+  /**
+   * Gives up the log of a group that has left this server, if there is one. It is renamed first: a
+   * part of it, which a kill would leave, looks like a damaged log, and the server would not start.
+   */
+  public void discard(RaftGroupId group) throws IOException {
+    if (exists(group)) {
+      deleteDiscarded(group);
+      FileUtil.move(
+          files.log(group.getUuid()).directory(), files.leftLog(group.getUuid()).directory());
+    }
+  }
+
+  public boolean isDiscarded(RaftGroupId group) {
+    return Files.exists(files.leftLog(group.getUuid()).directory());
+  }
+
+  public void deleteDiscarded(RaftGroupId group) throws IOException {
+    FileUtil.delete(files.leftLog(group.getUuid()).directory());
+  }
+
+  /**
+   * Checks before a start that a log which has had entries has not lost all of them. Ratis never
+   * purges its last segment, and only a follower empties its log for a snapshot.
+   *
+   * @param name of the group, for people
+   * @throws IOException if they are gone, and no other server has to have them
+   */
+  public void requireSegments(RaftGroupId group, String name, String server) throws IOException {
+    GroupLog log = files.log(group.getUuid());
+    if (!RatisSegment.list(log).isEmpty()) {
+      Files.deleteIfExists(log.emptied());
+      return;
+    }
+    MembershipFile members = MembershipFile.last(log);
+    if (members == null || Files.exists(log.emptied())) {
+      return;
+    }
+    if (members.hasOnlyVoter(server)) {
+      throw new IOException(
+          "the log files of %s are gone from %s, and with them what was written since its last flush: restore the data directory from a backup. To go on from that flush, create the empty file %s"
+              .formatted(name, log.segments(), log.emptied()));
+    }
+    logger.warn(
+        "{} has no log files in {}. Unless it has just been copied to this server, they were deleted: keep the other servers running until it has caught up",
+        name,
+        log.segments());
   }
 
   /**
@@ -219,6 +266,10 @@ public record GroupLogs(DataFiles files) {
     List<RatisSegment> obsolete =
         differs || covered ? segments : segments.subList(0, purged(segments));
     if (!obsolete.isEmpty()) {
+      if (obsolete.size() == segments.size()) {
+        Files.write(log.emptied(), new byte[0]);
+        FileUtil.force(log.directory());
+      }
       for (RatisSegment segment : obsolete) {
         MembershipFile members = differs ? null : segment.members();
         if (members != null) {

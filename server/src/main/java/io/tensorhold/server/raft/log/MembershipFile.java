@@ -73,11 +73,17 @@ public final class MembershipFile {
   /** Whether a server is the only member, and no change of members is under way. */
   public boolean hasOnly(String server) throws IOException {
     RaftConfigurationProto members = LogEntryProto.parseFrom(bytes).getConfigurationEntry();
+    return hasOnlyVoter(server)
+        && members.getListenersCount() == 0
+        && members.getOldListenersCount() == 0;
+  }
+
+  /** Whether no other server votes, so that none need have what this one has acknowledged. */
+  boolean hasOnlyVoter(String server) throws IOException {
+    RaftConfigurationProto members = LogEntryProto.parseFrom(bytes).getConfigurationEntry();
     return members.getPeersCount() == 1
         && members.getPeers(0).getId().toStringUtf8().equals(server)
-        && members.getListenersCount() == 0
-        && members.getOldPeersCount() == 0
-        && members.getOldListenersCount() == 0;
+        && members.getOldPeersCount() == 0;
   }
 
   private static byte[] read(GroupLog log) throws IOException {

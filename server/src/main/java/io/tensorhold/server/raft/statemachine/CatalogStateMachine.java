@@ -129,8 +129,9 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
     }
   }
 
+  /** Not during a {@link #save}, which would put the former state over the received snapshot. */
   @Override
-  void reload() throws IOException {
+  synchronized void reload() throws IOException {
     adoptReceived();
     load();
   }
