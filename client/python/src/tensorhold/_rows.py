@@ -38,30 +38,39 @@ def rows_of_message(table: Table) -> int:
     return max(1, min(MESSAGE_ROWS, MESSAGE_BYTES // (4 * table.dim)))
 
 
-def pieces_of_step(ranks: int) -> int:
-    """Number of pieces that the rows of a table on a shard are cut into in a step of all ranks.
+def step_grid(ranks: int) -> tuple[int, int]:
+    """Number of pieces of a table's rows on a shard in a step of all ranks, and of slices of each.
 
-    A row's piece depends on its key alone, so ranks need not coordinate, and a limit on the piece
-    of one rank makes those of all ranks fit one log entry.
+    A row's slice depends on its key alone, so ranks need not coordinate, and a limit on the slice
+    of one rank makes those of all ranks fit one log entry. Part of the protocol.
     """
-    return max(1, -(-ranks // 2))
+    pieces = max(1, -(-ranks // 2))
+    return pieces, max(1, min(8, 32 // pieces))
 
 
-def _check_pieces(table: Table, asked: Keys, shards: int, ranks: int) -> int:
-    """Checks that the pieces of one rank are small enough; returns how many a shard has."""
-    pieces = pieces_of_step(ranks)
+def _step_messages(table: Table, asked: Keys, shards: int, ranks: int, one: bool) -> int:
+    """How many messages a shard gets of one rank's rows: one, or as many as a piece has slices.
+
+    Args:
+        one: the step has told the shards already that it is one.
+    """
+    pieces, slices = step_grid(ranks)
     most = min(MEAN_ROWS, MEAN_BYTES // (8 + 4 * table.dim)) // max(2, ranks)
-    if len(asked) > most:
-        places = shards_of_rows(table.placed_as, table.shards, np.unique(asked), shards, pieces)
+    if len(asked) <= most:
+        return 1
+    distinct = np.unique(asked)
+    for cut in (1,) if one else (1, slices):
+        places = shards_of_rows(table.placed_as, table.shards, distinct, shards, pieces * cut)
         largest = int(np.bincount(places).max())
-        if largest > most:
-            raise error(
-                "LIMIT",
-                f"rows of {table.name} that one of {ranks} ranks sends together, of "
-                f"{shards * pieces} pieces of a step: value={largest} limit={most}; take smaller "
-                f"batches, or more shards",
-            )
-    return pieces
+        if largest <= most:
+            return cut
+    early = ", or begin to send the step when its rows are there (no overlap)" if one else ""
+    raise error(
+        "LIMIT",
+        f"rows of {table.name} that one of {ranks} ranks sends together, of "
+        f"{shards * pieces * cut} slices of a step: value={largest} limit={most}; take smaller "
+        f"batches, or more shards{early}",
+    )
 
 
 def _fitting_pieces(table: Table, asked: Keys, shards: int, most: int) -> int:
@@ -274,6 +283,7 @@ class RowPush(Push):
     Args:
         factors: of its step, if it has any.
         payload: False: the values were sent before.
+        pieces: of the `step_grid` of its step.
     """
 
     def __init__(
@@ -282,12 +292,15 @@ class RowPush(Push):
         values: Values,
         factors: data_pb2.StepFactors | None = None,
         payload: bool = True,
+        pieces: int = 1,
     ) -> None:
         own = rows_pb2.PushRowsHeader(factors=factors, without_payload=not payload)
         own.MergeFrom(header)
         sent = values.nbytes if payload else 0
         super().__init__(own, PUSH_ROWS, sent, sent)
-        self.contents = own.pieces.count
+        first, count, of = own.pieces.first, own.pieces.count, own.pieces.of or 1
+        # The pieces that end in it, also if it names their slices
+        self.contents = (first + count) * pieces // of - first * pieces // of
         self._values = values
 
     def payload(self) -> Sequence[memoryview]:
@@ -340,13 +353,15 @@ def row_of(table: Table, default: Any) -> Values:
 
 def row_messages(
     table: Table, keys: object, values: Any, operation: int, shards: int,
-    every_shard: bool = False, ranks: int = 0,
+    every_shard: bool = False, ranks: int = 0, begun: bool = False,
 ) -> list[RowMessage]:  # fmt: skip
     """The messages of a push of rows. Repeated keys are summed; of an assignment the last counts.
 
     Args:
         every_shard: of a worker's step: each shard gets a message, even if it is empty.
-        ranks: of a BSP or SSP step, in which each shard gets one message; 0: of none.
+        ranks: of a BSP or SSP step, in which a shard gets one message unless the rows are too
+            many; 0: of none.
+        begun: other messages of that step have said that a shard gets one.
 
     Raises:
         InvalidError: as of `checked_rows`.
@@ -355,8 +370,9 @@ def row_messages(
     asked, flat = checked_rows(table, keys, values)
     most = rows_of_message(table)
     pieces, cut = 1, 1
-    if ranks:  # all pieces travel together
-        pieces, most = _check_pieces(table, asked, shards, ranks), max(1, len(asked))
+    if ranks:
+        cut = _step_messages(table, asked, shards, ranks, begun)
+        pieces, most = step_grid(ranks)[0] * cut, max(1, len(asked))
     elif every_shard:
         pieces = cut = _fitting_pieces(table, asked, shards, most)
     batch = RowBatch(table, asked, shards, cut)
@@ -381,7 +397,7 @@ def row_messages(
                 loading=table.model.loading,
             )
             if every_shard:
-                header.pieces.first, header.pieces.count = piece % cut, pieces // cut
-                header.pieces.of = pieces
+                header.pieces.of, header.pieces.count = pieces, pieces // cut
+                header.pieces.first = piece % cut * header.pieces.count
             made.append((header, rows[first:end]))
     return made

@@ -19,7 +19,7 @@ from tensorhold._loop import first_ended, in_thread, together, uninterrupted
 from tensorhold._model import Model
 from tensorhold._push import Push, Updated
 from tensorhold._push_check import check_rows, require_optimizer
-from tensorhold._rows import RowMessage, RowPush, row_messages
+from tensorhold._rows import RowMessage, RowPush, row_messages, step_grid
 from tensorhold._session import SessionCore
 from tensorhold._two_phase import PartsAgain, SecondPhase, clips_alone, is_two_phase, own_factors
 from tensorhold._waits import StepWaits
@@ -122,6 +122,7 @@ class StepCore:
         self._rows: list[RowMessage] = []
         tables = len(model.stepped_tables)
         self._ranks = max(1, model.spec.workers) if tables else 0
+        self._pieces, _ = step_grid(self._ranks)
         self._parts = {shard: parts + tables for shard, parts in plan.parts.items()}
         """Number of messages for each shard; those of rows follow those of blocks."""
         self._clips = clips_alone(model)
@@ -153,16 +154,17 @@ class StepCore:
     def add_rows(self, rows: Mapping[str, tuple[Any, Any]]) -> None:
         """Adds (keys, gradients) of rows to the step, by the name of their table.
 
-        For BSP and SSP models, call it once, with all tables that have optimizers. For ASP models,
-        with any tables, before the first bucket is sent.
+        For BSP and SSP models, call it once, with all tables that have optimizers; before the first
+        bucket is sent, they can have more rows. For ASP models, with any tables, and before that.
         """
         parts = dict(self._plan.parts)
         for name, (keys, values) in rows.items():
             table = self._model.table(name)
             require_optimizer(table)
             made = row_messages(
-                table, keys, values, types_pb2.GRADIENT, self._model.shard_count, True, self._ranks
-            )
+                table, keys, values, types_pb2.GRADIENT, self._model.shard_count, True, self._ranks,
+                begun=bool(self._encodes or self._buckets),
+            )  # fmt: skip
             check_rows(table, made)
             for header, _ in made:
                 header.step, header.rank = self.number, self._header.rank
@@ -275,7 +277,7 @@ class StepCore:
             self._header.factors.CopyFrom(own)
             self._start(self._pushes_of(messages))
         if self._rows:  # last, in the same order on all ranks
-            self._start([RowPush(*one, own) for one in self._rows])
+            self._start([RowPush(*one, own, pieces=self._pieces) for one in self._rows])
         with self._session.notice.during(self._waits, self._session.cluster.deadline):
             if is_two_phase(self._model):
                 await self._two_phases(messages)

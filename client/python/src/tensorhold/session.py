@@ -348,11 +348,14 @@ class WorkerCore:
             rows = {table.name: self.kept_rows(table) for table in tables}
         step.add_rows(rows)
 
+    def _add_kept_rows(self, step: StepCore) -> None:
+        if step.lacks_rows:
+            self._add_rows(step, {})
+
     async def finish(self, step: StepCore) -> None:
         """Waits until every shard has made a step; `retry` sends one again that got no answer."""
         try:
-            if step.lacks_rows:
-                self._add_rows(step, {})
+            self._add_kept_rows(step)
             await step.run()
         except ConnectionError as failure:
             if step.complete and step is not self.unfinished:

@@ -227,6 +227,7 @@ class Worker(Closing):
 
         async def finish() -> None:
             if gradients is not None:
+                self.core._add_kept_rows(step)
                 await step.send_all({0: gradients})
             await self.core.finish(step)
 
@@ -241,6 +242,7 @@ class Worker(Closing):
 
         async def complete() -> None:
             try:
+                self.core._add_kept_rows(step)
                 await step.send_all(buckets)
             except BaseException:
                 await step.stop()

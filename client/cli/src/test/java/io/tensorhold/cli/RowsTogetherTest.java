@@ -34,6 +34,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /**
  * Rows of steps that several ranks make: what they come to is held against one session's pushes.
@@ -149,6 +150,37 @@ class RowsTogetherTest {
     workers.forEach(Worker::close);
   }
 
+  /** Rank 0 cuts its rows into slices, rank 1 has few, and rank 2 as many as fit one message. */
+  @ParameterizedTest
+  @ValueSource(doubles = {0, 1e9})
+  void largeBatchesAreOneStepWithSmallOnes(double clipNorm) {
+    ModelSpec.Builder spec = spec("large " + clipNorm, Consistency.BSP, 3);
+    spec.getOptimizerBuilder().setKind("sgd").putHyper("lr", 3).setClipNorm(clipNorm);
+    spec.getParametersBuilder(1).getTableBuilder().setShards(1).clearInitializer();
+    ModelHandle model = client.create(spec.build());
+    List<Worker> workers = join(client, model);
+    int[] rows = {200_000, 10, 40_000};
+    for (long step = 1; step <= 2; step++) {
+      List<CompletableFuture<PushResult>> pushed = new ArrayList<>();
+      for (Worker worker : workers) {
+        long[] keys = LongStream.range(0, rows[worker.rank()]).toArray();
+        float[] ones = new float[DIM * keys.length];
+        Arrays.fill(ones, 1);
+        RowGradients own = new RowGradients(model.table("rows"), keys, ones);
+        pushed.add(worker.step(step, Map.of(), List.of(own)));
+      }
+      pushed.forEach(CompletableFuture::join);
+    }
+    float[] expected = new float[DIM * rows[0]];
+    Arrays.fill(expected, -2);
+    Arrays.fill(expected, 0, DIM * rows[2], -4);
+    Arrays.fill(expected, 0, DIM * rows[1], -6);
+    long[] keys = LongStream.range(0, rows[0]).toArray();
+    assertThat(Arrays.mismatch(RowsTest.pull(client, model.table("rows"), keys), expected))
+        .isEqualTo(-1);
+    workers.forEach(Worker::close);
+  }
+
   @Test
   void gradientsOfRowsAreHeldToTheStaleness() {
     ModelHandle model = client.create(spec("stale", Consistency.SSP, 2).setStaleness(1).build());
@@ -190,7 +222,7 @@ class RowsTogetherTest {
         .hasMessageContaining("which is BSP, are parts of its workers' steps");
     assertThatThrownBy(() -> worker.step(1, Map.of(), List.of(rows, rows)).join())
         .hasMessageContaining("rows comes twice in a step");
-    long[] many = LongStream.range(0, 200_000).toArray();
+    long[] many = LongStream.range(0, 1_500_000).toArray();
     RowGradients large = new RowGradients(table, many, new float[DIM * many.length]);
     assertThatThrownBy(() -> worker.step(1, Map.of(), List.of(large)))
         .isInstanceOf(TensorholdException.class)

@@ -13,12 +13,14 @@ import io.tensorhold.proto.v1.Room;
 import io.tensorhold.proto.v1.RowPieces;
 import io.tensorhold.proto.v1.StepFactors;
 import io.tensorhold.wire.Crc32c;
+import io.tensorhold.wire.StepGrid;
 import io.tensorhold.wire.WireLimits;
 import io.tensorhold.wire.frame.DataMethods;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.function.IntFunction;
 import org.jspecify.annotations.Nullable;
 
 /** Rows of a table that a push sends to one shard. Their values are a copy of the caller's. */
@@ -117,32 +119,33 @@ final class RowMessage extends PushMessage {
   }
 
   /**
-   * The messages of a BSP step, one for each shard. A shard's rows are cut by their hashes into
-   * half as many pieces as there are ranks, so that a piece from all ranks fits in a log entry; a
-   * message has all of them.
+   * The messages of a BSP step, cut by its {@link StepGrid}: one for each shard, or, if a piece has
+   * more rows than a rank may send together, as many as a piece has slices.
    *
-   * @throws TensorholdException LIMIT if a piece has more rows than a rank may send
+   * @throws TensorholdException LIMIT if a slice has more
    */
   private static List<RowMessage> ofAllRanks(RowGradients gradients, Step step, int shards) {
     Table table = gradients.table();
     RowBatch.requireValues(table, gradients.keys(), gradients.values());
     int ranks = table.model().model().getSpec().getWorkers();
-    int pieces = Math.ceilDiv(ranks, 2);
+    StepGrid grid = StepGrid.of(ranks);
     int most =
         Math.min(WireLimits.MESSAGE_ROWS, WireLimits.STEP_PART_ROWS_BYTES / (8 + 4 * table.dim()))
             / Math.max(2, ranks);
-    RowBatch batch = new RowBatch(table, gradients.keys(), shards, 1);
-    int largest = batch.largestPiece();
-    if (largest > most) {
-      largest = new RowBatch(table, gradients.keys(), shards, pieces).largestPiece();
+    IntFunction<RowBatch> cut = pieces -> new RowBatch(table, gradients.keys(), shards, pieces);
+    RowPieces.Builder pieces = RowPieces.newBuilder().setCount(grid.pieces());
+    RowBatch whole = cut.apply(1);
+    if (whole.largestPiece() <= most || cut.apply(grid.pieces()).largestPiece() <= most) {
+      return ofPieces(gradients, step, whole, pieces.setOf(grid.pieces()));
     }
+    int largest = cut.apply(grid.allSlices()).largestPiece();
     if (largest > most) {
       throw new TensorholdException(
           "LIMIT",
-          "rows of %s that one of %d ranks sends together, of %d pieces of a step: value=%d limit=%d; take smaller batches, or more shards"
-              .formatted(table.name(), ranks, shards * pieces, largest, most));
+          "rows of %s that one of %d ranks sends together, of %d slices of a step: value=%d limit=%d; take smaller batches, or more shards"
+              .formatted(table.name(), ranks, shards * grid.allSlices(), largest, most));
     }
-    return ofPieces(gradients, step, batch, RowPieces.newBuilder().setCount(pieces).setOf(pieces));
+    return ofPieces(gradients, step, cut.apply(grid.slices()), pieces.setOf(grid.allSlices()));
   }
 
   /** A message for each piece of a batch, which may be empty. */
@@ -154,7 +157,7 @@ final class RowMessage extends PushMessage {
       int from = batch.pieceStarts[piece];
       int to = batch.pieceStarts[piece + 1];
       PushRowsHeader.Builder header = header(Operation.GRADIENT, Codec.F32).toBuilder();
-      header.setPieces(pieces.setFirst(piece % (pieces.getOf() / pieces.getCount())));
+      header.setPieces(pieces.setFirst(piece * pieces.getCount() % pieces.getOf()));
       for (int i = from; i < to; i++) {
         header.addKeys(batch.keys[i]);
       }
@@ -221,7 +224,11 @@ final class RowMessage extends PushMessage {
 
   @Override
   int contents() {
-    return header.getPieces().getCount();
+    RowPieces own = header.getPieces();
+    int pieces = StepGrid.of(model.model().getSpec().getWorkers()).pieces();
+    int of = Math.max(1, own.getOf());
+    // The pieces of the grid that end in it, whether it names those or their slices.
+    return (own.getFirst() + own.getCount()) * pieces / of - own.getFirst() * pieces / of;
   }
 
   @Override

@@ -14,6 +14,7 @@ import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.command.StepPart.Member;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.wire.RowRange;
+import io.tensorhold.wire.StepGrid;
 import io.tensorhold.wire.StepNeeds;
 import java.util.List;
 import java.util.Objects;
@@ -86,7 +87,8 @@ public record ClientPush(
   }
 
   /**
-   * Consecutive pieces of the rows that a table has on a shard. All ranks cut them alike.
+   * Consecutive pieces of the rows that a table has on a shard. In a BSP step these are the slices
+   * of its {@link StepGrid}.
    *
    * @param ranges of the pieces
    */
@@ -156,6 +158,12 @@ public record ClientPush(
   /** The pieces of a push of rows to a step that ranks make together. */
   RowPieces pieces() {
     return Objects.requireNonNull(ofStep().pieces(), "pieces of a push of rows");
+  }
+
+  /** Of a push of rows to such a step, how many slices of its first piece come before it. */
+  int sliceInPiece() {
+    RowPieces pieces = ofStep().pieces();
+    return pieces == null ? 0 : pieces.first() % StepGrid.of(spec().getWorkers()).slices();
   }
 
   /** The step as it is logged if the push is applied by itself. */

@@ -136,6 +136,7 @@ final class GradientBuffer {
             of.number(),
             of.position(),
             push.shard(),
+            push.sliceInPiece(),
             of.message().part(),
             ++lastId,
             push.rank(),

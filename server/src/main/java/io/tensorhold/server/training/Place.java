@@ -9,6 +9,7 @@ import java.util.Set;
  *
  * @param position how much of its step is sent before; clients that don't say it send one shard
  *     after another
+ * @param slice orders pushes of rows that begin within one piece
  * @param id tells the pushes of several ranks apart
  * @param content what it has gradients of
  */
@@ -17,6 +18,7 @@ record Place(
     long step,
     int position,
     int shard,
+    int slice,
     int part,
     long id,
     int rank,
@@ -24,7 +26,7 @@ record Place(
     implements Comparable<Place> {
   /** Before all places of a model. */
   static Place first(long model) {
-    return new Place(model, 0, 0, 0, 0, 0, 0, Set.of());
+    return new Place(model, 0, 0, 0, 0, 0, 0, 0, Set.of());
   }
 
   @Override
@@ -38,6 +40,7 @@ record Place(
     order = order != 0 ? order : Long.compare(step, other.step);
     order = order != 0 ? order : Integer.compare(position, other.position);
     order = order != 0 ? order : Integer.compare(shard, other.shard);
+    order = order != 0 ? order : Integer.compare(slice, other.slice);
     return order != 0 ? order : Integer.compare(part, other.part);
   }
 

@@ -20,6 +20,7 @@ import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
+import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -47,26 +48,26 @@ record StepBatch(
     if (!(BspStep.arrivals(items).getFirst().push.push() instanceof RowPush)) {
       return items;
     }
-    long sent = 0;
-    long bytes = 0;
-    for (Arrival arrival : BspStep.arrivals(items)) {
-      RowPush rows = (RowPush) arrival.push.push();
-      int dim = arrival.push.parameters().iterator().next().form().dim();
-      int pieces = arrival.push.pieces().ranges().size();
-      long ofItems = (long) rows.keys().length * items.size() / pieces;
-      sent += ofItems;
-      bytes += ofItems * (8L + 4L * dim);
-    }
-    // Pieces have about as many rows each; half of the limits leaves space for the difference.
-    long full = Math.max(bytes / WireLimits.STEP_PART_ROWS_BYTES, sent / WireLimits.MESSAGE_ROWS);
-    long entries = items.size() == 1 ? 1 : 1 + 2 * full;
-    int count = (int) Math.max(1, items.size() / entries);
     int end = 1;
-    while (end < count
+    while (end < items.size()
         && items.get(end).key.block() == items.get(end - 1).key.block() + 1) { // one range
       end++;
     }
+    while (end > 1 && !fit(items.subList(0, end))) {
+      end = Math.ceilDiv(end, 2);
+    }
     return items.subList(0, end);
+  }
+
+  /** Whether the rows that all ranks have of consecutive slices fit an entry. */
+  private static boolean fit(List<Item> slices) {
+    List<Arrival> arrivals = BspStep.arrivals(slices);
+    int dim = arrivals.getFirst().push.parameters().iterator().next().form().dim();
+    long most = Math.min(WireLimits.MESSAGE_ROWS, WireLimits.STEP_PART_ROWS_BYTES / (8 + 4L * dim));
+    List<long[]> keys = arrivals.stream().map(one -> ((RowPush) one.push.push()).keys()).toList();
+    return keys.stream().mapToLong(some -> some.length).sum() <= most
+        || keys.stream().flatMapToLong(LongStream::of).filter(range(slices)::contains).count()
+            <= most;
   }
 
   private static @Nullable List<Arrival> endedBy(List<Item> items) {
@@ -131,14 +132,14 @@ record StepBatch(
         members,
         ended.stream().map(arrival -> arrival.push.ofStep().logged(numbered)).toList(),
         absent,
-        rows && !numbered ? range() : null,
+        rows && !numbered ? range(items) : null,
         factors,
         numbered);
   }
 
-  /** The range of rows that consecutive pieces have together. */
-  private RowRange range() {
-    ClientPush push = arrivals().getFirst().push;
+  /** The range of rows that consecutive slices have together. */
+  private static RowRange range(List<Item> items) {
+    ClientPush push = BspStep.arrivals(items).getFirst().push;
     int first = items.getFirst().key.block() - push.pieces().first();
     return new ClientPush.RowPieces(0, push.pieces().ranges().subList(first, first + items.size()))
         .range();
@@ -156,7 +157,7 @@ record StepBatch(
         kernels,
         tags,
         arrivals().stream().map(arrival -> (RowPush) arrival.push.push()).toList(),
-        range(),
+        range(items),
         parameters.iterator().next(),
         factors == null ? 1 : factors.gradientScale());
   }

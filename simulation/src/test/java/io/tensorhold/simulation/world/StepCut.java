@@ -13,6 +13,7 @@ import io.tensorhold.simulation.reference.Contribution;
 import io.tensorhold.simulation.reference.Rules.Consistency;
 import io.tensorhold.wire.RowShards;
 import io.tensorhold.wire.ShardHash;
+import io.tensorhold.wire.StepGrid;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.util.ArrayList;
@@ -68,8 +69,9 @@ final class StepCut {
     switch (plan.workers()) {
       case ANY -> {
         cutAnyhow(tensors, inOrder, random);
-        this.pieces = plan.bsp() ? ranges : 1 + random.nextInt(MOST_BLOCKS);
-        this.together = 1 + random.nextInt(pieces);
+        int slices = plan.bsp() && random.nextBoolean() ? StepGrid.of(plan.ranks()).slices() : 1;
+        this.pieces = plan.bsp() ? ranges * slices : 1 + random.nextInt(MOST_BLOCKS);
+        this.together = random.nextInt(slices / 4, pieces) + 1;
       }
       case PYTHON -> {
         cutBuckets(tensors, new SplittableRandom(plan.buckets()));
@@ -272,7 +274,9 @@ final class StepCut {
         Arrays.stream(some).forEach(header::addKeys);
         ByteString values =
             encoded(plan.shape().rowGradients(own, some, plan.ranks()), Codec.CODEC_F32);
-        messages.add(new StepMessage(shard, header, values));
+        int whole = StepGrid.of(plan.ranks()).pieces();
+        int ending = (first + count) * whole / pieces - first * whole / pieces;
+        messages.add(new StepMessage(shard, header, values, ending));
       }
     }
   }

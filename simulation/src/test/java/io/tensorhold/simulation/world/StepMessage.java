@@ -12,18 +12,24 @@ final class StepMessage {
   final PushHeader.@Nullable Builder blocks;
   final PushRowsHeader.@Nullable Builder rows;
   final ByteString payload;
+
+  /** Its blocks, or the pieces of a table that end in it. */
+  private final int contents;
+
   long seq;
   boolean answered;
   @Nullable TensorholdException refusal;
 
   StepMessage(int shard, PushHeader.Builder blocks, ByteString payload) {
+    this.contents = blocks.getBlocksCount();
     this.shard = shard;
     this.blocks = blocks;
     this.rows = null;
     this.payload = payload;
   }
 
-  StepMessage(int shard, PushRowsHeader.Builder rows, ByteString payload) {
+  StepMessage(int shard, PushRowsHeader.Builder rows, ByteString payload, int pieces) {
+    this.contents = pieces;
     this.shard = shard;
     this.blocks = null;
     this.rows = rows;
@@ -49,13 +55,10 @@ final class StepMessage {
   int place(int position, long step) {
     if (blocks != null) {
       blocks.setPosition(position).setOpenStep(step);
-      return position + blocks.getBlocksCount();
-    }
-    if (rows != null) {
+    } else if (rows != null) {
       rows.setPosition(position).setOpenStep(step);
-      return position + rows.getPieces().getCount();
     }
-    return position;
+    return position + contents;
   }
 
   void expect(long term) {

@@ -12,6 +12,7 @@ import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.training.ClientPush;
 import io.tensorhold.wire.RowRange;
 import io.tensorhold.wire.RowShards;
+import io.tensorhold.wire.StepGrid;
 import java.util.ArrayList;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
@@ -30,17 +31,19 @@ final class RowSteps {
       CachedModel model, RowShards places, PushRowsHeader header) {
     ModelSpec spec = model.model().getSpec();
     boolean together = spec.getConsistency() == Consistency.BSP;
-    int ofModel = Math.max(1, Math.ceilDiv(spec.getWorkers(), 2));
+    StepGrid grid = StepGrid.of(spec.getWorkers());
     if (!header.hasPieces()) {
-      return together
-          ? split(places, header.getShard(), numbered(spec, places, header, ofModel), 1, ofModel)
-          : null;
+      if (!together) {
+        return null;
+      }
+      int piece = numbered(spec, places, header, grid.pieces());
+      return slices(places, header.getShard(), piece, 1, grid.pieces(), grid);
     }
     RowPieces said = header.getPieces();
     long end = Integer.toUnsignedLong(said.getFirst()) + Integer.toUnsignedLong(said.getCount());
     if (said.getOf() < 1
         || said.getOf() > Limits.STEP_PARTS
-        || (together && said.getOf() != ofModel)
+        || (together && said.getOf() != grid.pieces() && said.getOf() != grid.allSlices())
         || said.getCount() < 1
         || end > said.getOf()) {
       throw new Refusal(
@@ -50,7 +53,9 @@ final class RowSteps {
                       Integer.toUnsignedLong(said.getFirst()),
                       Integer.toUnsignedLong(said.getCount()),
                       Integer.toUnsignedLong(said.getOf()),
-                      together ? ofModel : "1 to " + Limits.STEP_PARTS))
+                      together
+                          ? grid.pieces() + " or " + grid.allSlices()
+                          : "1 to " + Limits.STEP_PARTS))
           .with("value", said.getOf());
     }
     for (long key : header.getKeysList()) {
@@ -64,20 +69,22 @@ final class RowSteps {
       }
     }
     return together
-        ? split(places, header.getShard(), said.getFirst(), said.getCount(), ofModel)
+        ? slices(places, header.getShard(), said.getFirst(), said.getCount(), said.getOf(), grid)
         : new ClientPush.RowPieces(
             0,
             List.of(
                 places.range(header.getShard(), said.getFirst(), said.getCount(), said.getOf())));
   }
 
-  private static ClientPush.RowPieces split(
-      RowShards places, int shard, int first, int count, int of) {
-    List<RowRange> ranges = new ArrayList<>(count);
-    for (int piece = first; piece < first + count; piece++) {
-      ranges.add(places.range(shard, piece, 1, of));
+  /** The slices that some pieces of a BSP step consist of, where a shard has so many pieces. */
+  private static ClientPush.RowPieces slices(
+      RowShards places, int shard, int first, int count, int of, StepGrid grid) {
+    int each = grid.allSlices() / of;
+    List<RowRange> ranges = new ArrayList<>(count * each);
+    for (int slice = first * each; slice < (first + count) * each; slice++) {
+      ranges.add(places.range(shard, slice, 1, grid.allSlices()));
     }
-    return new ClientPush.RowPieces(first, ranges);
+    return new ClientPush.RowPieces(first * each, ranges);
   }
 
   /** The piece of a push of an earlier release: of each table in turn, behind all blocks. */
