@@ -57,6 +57,21 @@ def test_the_textbooks_loop_runs_under_torchrun(address):
     learned(done.stdout)
 
 
+def test_four_days_of_a_recommender():
+    command = [sys.executable, HERE / "examples" / "days.py", "40"]
+    environment = {**BRIEF, **os.environ, "PYTHONPATH": str(HERE / "src")}
+    environment["TENSORHOLD_DISK_RESERVE"] = "1MiB"
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=240)
+    assert done.returncode == 0, done.stderr[-3000:]
+    served = re.findall(r"serving (day-\d)", done.stdout)
+    assert served == ["day-1", "day-2", "day-3", "day-2", "day-4"]
+    losses = [float(one) for one in re.findall(r"clicks: loss (\d+\.\d+)", done.stdout)]
+    assert max(losses[0], losses[1], losses[3]) < 0.5 < losses[2]
+    assert "day 2, experiment" in done.stdout
+    assert int(re.findall(r"after eviction (\d+)", done.stdout)[0]) <= 2000
+    assert re.search(r"served \d{2,} requests, 0 of them from two versions", done.stdout)
+
+
 def test_launched_processes_import_what_they_run(capfd):
     tensorhold.torch.launch(print, 1, "is launched")
     assert capfd.readouterr().out == "0 1 is launched\n"

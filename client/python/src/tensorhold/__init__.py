@@ -36,6 +36,7 @@ from tensorhold.errors import (
 )
 from tensorhold.gradients import GradientCodec
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor
+from tensorhold.serving import ModelSnapshot, ServingCopy
 from tensorhold.tables import Table, TableSpec
 from tensorhold.tls import TlsFiles
 from tensorhold.versions import BlockChange, ModelCopy, TableCopy, Version, Versions
@@ -59,11 +60,13 @@ __all__ = [
     "LimitError",
     "Model",
     "ModelCopy",
+    "ModelSnapshot",
     "Optimizer",
     "Parameter",
     "Quorum",
     "Reason",
     "Server",
+    "ServingCopy",
     "Session",
     "SessionExpiredError",
     "StaleError",

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping
 from contextlib import aclosing
 from functools import partial
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -125,6 +126,14 @@ class CopiedRows:
         np.minimum(at, max(0, len(self.keys) - 1), out=at)
         found = self.keys[at] == keys if len(self.keys) else np.zeros(keys.shape, bool)
         return at, found
+
+    def lookup(self, keys: NDArray[np.int64], default: Any) -> NDArray[np.float32]:
+        """The rows of keys of any shape; `default`, a number or a row, for those without one."""
+        values = np.empty((*keys.shape, self.values.shape[1]), np.float32)
+        at, found = self.find(keys)
+        values[found] = self.values[at[found]]
+        values[~found] = default
+        return values
 
     def updated(
         self,

@@ -28,10 +28,12 @@ from tensorhold._rows import RowStream, pull_rows, row_of
 from tensorhold._scan import RowScan, export
 from tensorhold._sharing import stored_bytes
 from tensorhold._specs import enum_of, parameter_specs
+from tensorhold._successor import Successor
 from tensorhold._tensors import pull_slice, pull_tensors, updated_arrays
 from tensorhold._token import Token
 from tensorhold.errors import ExistsError, TensorholdError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor, codec_of
+from tensorhold.serving import ModelSnapshot, ServingCopy
 from tensorhold.session import SessionCore, WorkerCore, this_process
 from tensorhold.tables import Table, TableSpec
 from tensorhold.tls import TlsFiles
@@ -232,6 +234,26 @@ class AsyncClient:
     async def rename_model(self, model: ModelOrName, name: str, aside: str = "") -> Model:
         """Renames a model; see `tensorhold.Client.rename_model`."""
         return await self._catalog.rename_model((await self._known(model)).id, name, aside)
+
+    async def roll_back(self, model: ModelOrName, version: str, aside: str) -> Model:
+        """Takes a model back to a version; see `tensorhold.Client.roll_back`."""
+        return await self.change_model(model, version, aside, {})
+
+    async def change_model(
+        self, model: ModelOrName, version: str, aside: str, parameters: Mapping[str, Any]
+    ) -> Model:
+        """Gives a model other parameters; see `tensorhold.Client.change_model`."""
+        successor = Successor(await self.versions(model), await self.own_session(), aside)
+        return await successor.take_over(version, parameters)
+
+    async def snapshot(self, model: ModelOrName, version: str) -> ModelSnapshot:
+        """A version in this process's memory; see `tensorhold.Client.snapshot`."""
+        versions = await self.versions(model)
+        return await ModelSnapshot._read(versions, await versions.get(version))
+
+    async def serve(self, name: str, tag: str = "") -> ServingCopy:
+        """A whole model that follows its name; see `tensorhold.Client.serve`."""
+        return await ServingCopy._open(self.cluster, await self._known(name), tag)
 
     async def versions(self, model: ModelOrName) -> AsyncVersions:
         """The versions of a model; see `tensorhold.Client.versions`."""

@@ -15,6 +15,7 @@ from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread
 from tensorhold.gradients import GradientCodec
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor
+from tensorhold.serving import ModelSnapshot, ServingCopy
 from tensorhold.tables import Table, TableSpec
 from tensorhold.tls import TlsFiles
 from tensorhold.v1 import catalog_pb2, cluster_pb2, rows_pb2
@@ -241,6 +242,49 @@ class Client(Closing):
             ExistsError: MODEL_EXISTS: a model has the new name, and `aside` is empty.
         """
         return self._loop.run(self.core.rename_model(model, name, aside))
+
+    def roll_back(self, model: Model | str, version: str, aside: str) -> Model:
+        """Takes a model back to a version: weights, rows, optimizer state and steps.
+
+        A fork of the version gets the model's name, with that version and the tags that point to it
+        or to later ones. Nothing is copied. What `serve` gave follows; workers go on with the
+        former model until they join again.
+
+        Args:
+            aside: new name of the former model, which keeps its versions.
+        """
+        return self._loop.run(self.core.roll_back(model, version, aside))
+
+    def change_model(
+        self, model: Model | str, version: str, aside: str, parameters: Mapping[str, Any]
+    ) -> Model:
+        """Does what `roll_back` does, and the model has other parameters too.
+
+        To go on from the present state, seal it first; steps that are made after that stay with the
+        former model.
+
+        Args:
+            parameters: new tensors and tables, as `create_model` takes them. A table that the model
+                has is replaced: its rows are copied, cut to the new dim or filled by the new
+                initializer, and their optimizer state begins anew.
+        """
+        return self._loop.run(self.core.change_model(model, version, aside, parameters))
+
+    def snapshot(self, model: Model | str, version: str) -> ModelSnapshot:
+        """A version's tensors and tables in this process's memory, for serving."""
+        return self._loop.run(self.core.snapshot(model, version))
+
+    def serve(self, name: str, tag: str = "") -> ServingCopy:
+        """A whole model in this process's memory: the latest version of whichever has the name.
+
+        Each later one is fetched in the background, tensors whole and tables by the rows that have
+        changed, and then takes the place of the former at one moment. While the servers are away,
+        the former stays. Waits for the first version if there is none.
+
+        Args:
+            tag: follow this tag instead: the version that it points to, and each it is moved to.
+        """
+        return self._loop.run(self.core.serve(name, tag))
 
     def versions(self, model: Model | str) -> Versions:
         """The versions of a model: sealing, listing, watching, comparing, forking, deleting."""

@@ -231,7 +231,15 @@ class AsyncVersions:
         """Creates a model that starts as a version; see `Versions.fork`."""
         if workers is not None and workers < 0:
             raise error("REQUEST_INVALID", f"workers: value={workers} allowed=0 to 4096")
-        sealed = await self.get(version)
+        request = await self._fork_request(await self.get(version), workers)
+        request.spec.name = name
+        made = await self._cluster.catalog("Catalog/CreateModel", request, types_pb2.Model)
+        return Model(made, self._cluster.map.shard_count)
+
+    async def _fork_request(
+        self, sealed: Version, workers: int | None = None
+    ) -> catalog_pb2.CreateModelRequest:
+        """What creates a fork, but for its name."""
         present = await Catalog(self._cluster).edition(self.model.name, sealed.model_id)
         if present.id != sealed.model_id:
             raise error(
@@ -241,7 +249,6 @@ class AsyncVersions:
             )
         spec = types_pb2.ModelSpec()
         spec.CopyFrom(present.spec)
-        spec.name = name
         steps = await made_steps(self._cluster, present, sealed.id, sealed.step)
         if workers is not None:
             spec.workers = workers
@@ -249,9 +256,7 @@ class AsyncVersions:
                 steps = steps[: workers or None] + [min(steps)] * (workers - len(steps))
         spec.made_steps[:] = steps
         base = types_pb2.Base(model_id=present.id, version=sealed.id)
-        request = catalog_pb2.CreateModelRequest(spec=spec, base=base, nonce=nonce())
-        made = await self._cluster.catalog("Catalog/CreateModel", request, types_pb2.Model)
-        return Model(made, self._cluster.map.shard_count)
+        return catalog_pb2.CreateModelRequest(spec=spec, base=base, nonce=nonce())
 
     async def copy(self, version: Version | str, out: Mapping[str, Array] | None) -> AsyncModelCopy:
         """Pulls a version, for `AsyncModelCopy.update`; see `Versions.copy`."""
@@ -362,12 +367,7 @@ class TableCopy:
             default: what keys without a row get: a number, or a row.
         """
         table, _, rows = self._state
-        asked = table.checked_keys(keys)
-        values = np.empty((*asked.shape, table.dim), np.float32)
-        at, found = rows.find(asked)
-        values[found] = rows.values[at[found]]
-        values[~found] = default
-        return values
+        return rows.lookup(table.checked_keys(keys), default)
 
     def close(self) -> None:
         """Stops following. It still answers."""

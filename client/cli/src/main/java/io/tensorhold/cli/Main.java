@@ -61,6 +61,7 @@ import picocli.CommandLine.Unmatched;
       VersionsCommand.class,
       ForkCommand.class,
       MvCommand.class,
+      RollbackCommand.class,
       DiffCommand.class,
       WatchCommand.class,
       DuCommand.class,

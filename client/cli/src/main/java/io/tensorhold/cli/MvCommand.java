@@ -21,7 +21,7 @@ import picocli.CommandLine.Parameters;
       "",
       "Examples:",
       "  tensorhold mv bert bert-2026",
-      "  tensorhold fork bert@epoch-1 new && tensorhold mv new bert --aside bert-old"
+      "  tensorhold mv tuned bert --aside bert-old"
     })
 final class MvCommand implements Callable<Integer> {
   @Mixin private Globals globals = new Globals();

@@ -220,6 +220,12 @@ public final class ModelVersions {
     return new ModelCopy(cluster, model(version), version);
   }
 
+  /** A version's tensors and tables in this process's memory, for serving. */
+  public ModelSnapshot snapshot(String name) {
+    Version version = get(name);
+    return new ModelSnapshot(cluster, model(version), version, null);
+  }
+
   /**
    * A copy of a table in this process's memory, for serving: of the latest version, and of each
    * that is sealed from then on. Waits for the first version if there is none.

@@ -1,6 +1,5 @@
 package io.tensorhold.client;
 
-import io.tensorhold.client.TableFollowers.State;
 import io.tensorhold.proto.v1.Version;
 import java.util.BitSet;
 import java.util.Objects;
@@ -27,7 +26,7 @@ public final class TableCopy implements AutoCloseable {
   private final TableFollowers followers;
 
   /** What it had when it was closed. */
-  private volatile @Nullable State last;
+  private volatile @Nullable CopiedRows last;
 
   private volatile @Nullable Throwable failure;
 
@@ -37,12 +36,12 @@ public final class TableCopy implements AutoCloseable {
     followers.add(this, table);
   }
 
-  private State state() {
-    State now = followers.state(this);
+  private CopiedRows state() {
+    CopiedRows now = followers.state(this);
     return now == null ? Objects.requireNonNull(last) : now;
   }
 
-  void keep(State state) {
+  void keep(CopiedRows state) {
     last = state;
   }
 
@@ -52,7 +51,7 @@ public final class TableCopy implements AutoCloseable {
 
   /** The version that lookups are answered from. */
   public Version version() {
-    return state().rows().version;
+    return state().version();
   }
 
   /** Number of rows in it. */
@@ -74,19 +73,7 @@ public final class TableCopy implements AutoCloseable {
    * @return positions of the keys that have no row
    */
   public BitSet lookup(long[] keys, float[] values) {
-    State now = state();
-    int dim = now.table().dim();
-    RowBatch.requireValues(now.table(), keys, values);
-    BitSet missing = new BitSet();
-    for (int i = 0; i < keys.length; i++) {
-      float[] row = now.rows().get(keys[i]);
-      if (row == null) {
-        missing.set(i);
-      } else {
-        System.arraycopy(row, 0, values, i * dim, dim);
-      }
-    }
-    return missing;
+    return state().lookup(keys, values);
   }
 
   /** Stops following. It still answers. */

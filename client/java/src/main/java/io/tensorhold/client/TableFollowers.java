@@ -1,13 +1,11 @@
 package io.tensorhold.client;
 
-import io.tensorhold.proto.v1.ScanRowsRequest;
 import io.tensorhold.proto.v1.Version;
 import java.time.Duration;
 import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 import org.jspecify.annotations.Nullable;
@@ -21,20 +19,14 @@ final class TableFollowers {
   /** What copies have in common that follow together. */
   record Key(long model, String tag) {}
 
-  /** What lookups in a copy are answered from. */
-  record State(Table table, RowMap rows) {}
-
   private static final Duration PATIENCE = Duration.ofSeconds(30);
   private static final long PAUSE_NANOS = TimeUnit.MILLISECONDS.toNanos(500);
-
-  /** Reasons for which changes between two versions can't be had, but all rows of the later one. */
-  private static final Set<String> GONE = Set.of("CHANGES_GONE", "VERSION_UNKNOWN");
 
   private final ClusterConnection cluster;
   private final String tag;
 
   /** Of the copies that are open. Lookups in all of them go on with a new map at one moment. */
-  private volatile Map<TableCopy, State> states = Map.of();
+  private volatile Map<TableCopy, CopiedRows> states = Map.of();
 
   private volatile ModelHandle model;
 
@@ -54,9 +46,9 @@ final class TableFollowers {
 
   /** Gives a copy the version that the others have, and then each later one. */
   synchronized void add(TableCopy copy, Table table) { // no version changes meanwhile
-    State first = new State(table, first(table));
+    CopiedRows first = first(table);
     synchronized (changes) {
-      Map<TableCopy, State> next = new HashMap<>(states);
+      Map<TableCopy, CopiedRows> next = new HashMap<>(states);
       next.put(copy, first);
       states = next;
     }
@@ -66,11 +58,11 @@ final class TableFollowers {
     }
   }
 
-  private RowMap first(Table table) {
+  private CopiedRows first(Table table) {
     Version present = oldest();
     if (present != null && !replaced) {
       try {
-        return read(table, new RowMap(present), null);
+        return CopiedRows.read(cluster, table, present, null);
       } catch (TensorholdException e) {
         if (!e.is(Reason.VERSION_UNKNOWN)) {
           throw e;
@@ -81,21 +73,21 @@ final class TableFollowers {
     while (known.isEmpty()) {
       known = versions().await(tag, null, PATIENCE);
     }
-    return read(table, new RowMap(known.getLast()), null);
+    return CopiedRows.read(cluster, table, known.getLast(), null);
   }
 
   /** What a copy has now; null if it was removed. */
-  @Nullable State state(TableCopy copy) {
+  @Nullable CopiedRows state(TableCopy copy) {
     return states.get(copy);
   }
 
   /** Ends with a copy, which keeps what it has. */
   void remove(TableCopy copy) {
     synchronized (changes) {
-      State last = states.get(copy);
+      CopiedRows last = states.get(copy);
       if (last != null) {
         copy.keep(last); // before it is removed, since lookups go on
-        Map<TableCopy, State> next = new HashMap<>(states);
+        Map<TableCopy, CopiedRows> next = new HashMap<>(states);
         next.remove(copy);
         states = next;
       }
@@ -131,7 +123,7 @@ final class TableFollowers {
 
   private @Nullable Version oldest() {
     return states.values().stream()
-        .map(state -> state.rows().version)
+        .map(CopiedRows::version)
         .min(Comparator.comparingLong(Version::getId))
         .orElse(null);
   }
@@ -153,7 +145,7 @@ final class TableFollowers {
   }
 
   private synchronized void change(Version version) {
-    Map<TableCopy, State> read = new HashMap<>();
+    Map<TableCopy, CopiedRows> read = new HashMap<>();
     states.forEach((copy, state) -> read.put(copy, next(state, version)));
     synchronized (changes) {
       read.keySet().retainAll(states.keySet()); // without those that were closed meanwhile
@@ -162,7 +154,7 @@ final class TableFollowers {
     replaced = false;
   }
 
-  private State next(State former, Version version) {
+  private CopiedRows next(CopiedRows former, Version version) {
     Table table = model.table(former.table().name());
     if (table.dim() != former.table().dim()) {
       throw new TensorholdException(
@@ -170,26 +162,6 @@ final class TableFollowers {
           "%s of %s has rows of %d values now, not of %d: follow it anew"
               .formatted(table.name(), model.name(), table.dim(), former.table().dim()));
     }
-    RowMap rows = former.rows();
-    if (table.id() == former.table().id() && version.getId() >= rows.version.getId()) {
-      try {
-        return new State(table, read(table, new RowMap(rows, version), rows.version));
-      } catch (TensorholdException e) {
-        if (!GONE.contains(e.reason())) {
-          throw e;
-        }
-      }
-    }
-    return new State(table, read(table, new RowMap(version), null));
-  }
-
-  /** Adds what has changed since a version, or all rows if it is null. */
-  private RowMap read(Table table, RowMap into, @Nullable Version since) {
-    ScanRowsRequest.Builder form = ScanRowsRequest.newBuilder().setVersion(into.version.getId());
-    if (since != null) {
-      form.setSinceVersion(since.getId());
-    }
-    new TableScan(cluster, table, null, form.build()).values(into);
-    return into;
+    return CopiedRows.read(cluster, table, version, former);
   }
 }

@@ -169,6 +169,19 @@ public final class TensorholdClient implements AutoCloseable {
     return new ModelVersions(cluster, model);
   }
 
+  /**
+   * A whole model in this process's memory, which follows the latest version of the model that has
+   * a name. Waits for the first version if there is none.
+   */
+  public ServingCopy serve(String name) {
+    return serve(name, "");
+  }
+
+  /** The same, of the version that a tag points to. Waits until there is the tag. */
+  public ServingCopy serve(String name, String tag) {
+    return ServingCopy.open(cluster, name, tag);
+  }
+
   /** How much storage models and versions share. */
   public SharedBytes sharedBytes() {
     return SharedBytes.ask(cluster);
@@ -238,6 +251,17 @@ public final class TensorholdClient implements AutoCloseable {
    */
   public ModelHandle replace(ModelHandle model, String name, String aside) {
     return ModelHandle.rename(cluster, model.id(), name, aside);
+  }
+
+  /**
+   * Takes a model back to a version: a fork of the version gets the model's name, with that version
+   * and the tags that point to it or to later ones. Workers go on with the former model until they
+   * open the name again.
+   *
+   * @param aside new name of the former model, which keeps its versions
+   */
+  public ModelHandle rollBack(ModelHandle model, String version, String aside) {
+    return Rollback.run(this, model, version, aside);
   }
 
   /** The cluster's map, queried now. */

@@ -1,0 +1,128 @@
+package io.tensorhold.cli;
+
+import static java.lang.foreign.ValueLayout.JAVA_FLOAT;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSnapshot;
+import io.tensorhold.client.ServingCopy;
+import io.tensorhold.client.Session;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.numerics.Codec;
+import io.tensorhold.proto.v1.DType;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.proto.v1.TableSpec;
+import io.tensorhold.proto.v1.Version;
+import java.lang.foreign.MemorySegment;
+import java.util.Arrays;
+import java.util.HashSet;
+import java.util.Set;
+import java.util.stream.LongStream;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+/** Whole models in a serving process, and models that go back under their name. */
+@ExtendWith(SharedServer.class)
+class ServingTest {
+  private static final long[] KEYS = LongStream.range(0, 3000).toArray();
+
+  private final TensorholdClient client = SharedServer.client();
+
+  private ModelHandle create(String name) {
+    ParameterSpec.Builder table =
+        ParameterSpec.newBuilder().setDtype(DType.F32).setTable(TableSpec.newBuilder().setDim(1));
+    return client.create(
+        ModelSpec.newBuilder()
+            .setName(name)
+            .addParameters(ParameterSpec.newBuilder().setName("w").setDtype(DType.BF16).addDims(2))
+            .addParameters(table.setName("users").build())
+            .addParameters(table.setName("items").build())
+            .build());
+  }
+
+  /** Seals a version in which every value is the number. */
+  private void seal(String name, int number) {
+    ModelHandle model = client.model(name);
+    float[] values = new float[KEYS.length];
+    Arrays.fill(values, number);
+    try (Session session = client.openSession("serving")) {
+      MemorySegment two = MemorySegment.ofArray(values).asSlice(0, 8);
+      session.push(model.parameter("w"), Operation.ASSIGN, Codec.F32, two).join();
+      model.tables().forEach(one -> session.pushRows(one, Operation.ASSIGN, KEYS, values).join());
+    }
+    client.versions(model).seal("v" + number);
+  }
+
+  /** The number that all values are. */
+  private static float number(ModelSnapshot snapshot) {
+    Set<Float> all = new HashSet<>();
+    float[] users = new float[KEYS.length];
+    float[] items = new float[KEYS.length];
+    assertThat(snapshot.lookup("users", KEYS, users).isEmpty()).isTrue();
+    assertThat(snapshot.lookup("items", KEYS, items).isEmpty()).isTrue();
+    for (float[] some : new float[][] {users, items, snapshot.tensor("w").toArray(JAVA_FLOAT)}) {
+      for (float value : some) {
+        all.add(value);
+      }
+    }
+    assertThat(all).hasSize(1);
+    return all.iterator().next();
+  }
+
+  @Test
+  void weightsAndRowsSwitchTogetherAndFollowARollback() {
+    ModelHandle model = create("served");
+    seal("served", 1);
+    try (ServingCopy served = client.serve("served")) {
+      ModelSnapshot pinned = served.snapshot();
+      seal("served", 2);
+      seal("served", 3);
+      Replicas.until("v3 is served", () -> number(served.snapshot()) == 3);
+      client.versions(model).tag("v1", "old");
+      client.versions(model).tag("v3", "live");
+      try (ServingCopy tagged = client.serve("served", "live")) {
+        RanCommand ran =
+            RanCommand.of(
+                "rollback", "served@v2", "--aside", "served bad", "-s", SharedServer.address());
+        assertThat(ran.status()).as(ran.err()).isZero();
+        Replicas.until("v2 is served", () -> number(served.snapshot()) == 2);
+        Replicas.until("the tag is at v2", () -> number(tagged.snapshot()) == 2);
+      }
+      seal("served", 4);
+      Replicas.until("v4 is served", () -> number(served.snapshot()) == 4);
+      assertThat(number(pinned)).isEqualTo(1);
+      assertThat(served.failure()).isNull();
+    }
+    assertThat(client.versions(client.model("served")).tags()).containsOnlyKeys("live");
+    assertThat(client.versions(client.model("served bad")).list())
+        .extracting(Version::getName)
+        .containsExactly("v1", "v2", "v3");
+  }
+
+  @Test
+  void snapshotNamesWhatItLacks() {
+    ModelHandle model = create("snapshot");
+    seal("snapshot", 1);
+    seal("snapshot", 2);
+    ModelSnapshot first = client.versions(model).snapshot("v1");
+    assertThat(number(first)).isEqualTo(1);
+    assertThat(first.tensor("w").isReadOnly()).isTrue();
+    assertThatThrownBy(() -> first.tensor("users")).hasMessageContaining("users is a table");
+    assertThatThrownBy(() -> first.lookup("w", KEYS, new float[KEYS.length]))
+        .hasMessageContaining("snapshot@v1 has no table \"w\"");
+  }
+
+  @Test
+  void refusedRollbackLeavesNothing() {
+    ModelHandle model = create("stays");
+    create("stays too");
+    seal("stays", 1);
+    assertThatThrownBy(() -> client.rollBack(model, "v1", "stays too"))
+        .hasMessageContaining("a model named \"stays too\" exists");
+    assertThat(client.model("stays").id()).isEqualTo(model.id());
+    assertThat(client.list("next-", false)).isEmpty();
+  }
+}

@@ -1,0 +1,48 @@
+package io.tensorhold.client;
+
+import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.LoadTags;
+import java.util.HexFormat;
+import java.util.concurrent.ThreadLocalRandom;
+
+/**
+ * Puts a fork of a version in the place of its model. The fork is made whole under a name of its
+ * own first, so whoever opens the name gets the one model or the other.
+ */
+final class Rollback {
+  private Rollback() {}
+
+  /** See {@link TensorholdClient#rollBack}. */
+  static ModelHandle run(TensorholdClient client, ModelHandle model, String version, String aside) {
+    if (aside.isEmpty() || aside.equals(model.name())) {
+      throw new TensorholdException(
+          "NAME_INVALID",
+          "aside: value=\"%s\" allowed=another name, under which the model and its versions stay"
+              .formatted(aside));
+    }
+    ModelVersions versions = client.versions(model);
+    Version base = versions.get(version);
+    String unseen = "next-" + HexFormat.of().toHexDigits(ThreadLocalRandom.current().nextLong());
+    ModelHandle fork = versions.fork(base.getName(), unseen);
+    try {
+      ModelVersions own = client.versions(fork);
+      var _ = own.seal(base.getName());
+      versions
+          .tags()
+          .forEach(
+              (tag, tagged) -> {
+                if (tagged.getId() >= base.getId() && !tag.equals(LoadTags.UNFINISHED)) {
+                  var _ = own.tag(base.getName(), tag);
+                }
+              });
+      return client.replace(fork, model.name(), aside);
+    } catch (RuntimeException failure) {
+      try {
+        client.delete(unseen, false);
+      } catch (TensorholdException another) {
+        failure.addSuppressed(another);
+      }
+      throw failure;
+    }
+  }
+}

@@ -1,0 +1,148 @@
+"""A fork of a version takes the place of its model: to go back, or to have other parameters.
+
+The fork is made whole under a name of its own first, so whoever opens the name gets the one model
+or the other.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import secrets
+from collections.abc import Mapping
+from contextlib import aclosing
+from typing import Any
+
+import numpy as np
+
+from tensorhold._catalog import Catalog
+from tensorhold._loop import uninterrupted
+from tensorhold._model import Model, Table
+from tensorhold._rows import pull_rows
+from tensorhold._scan import RowScan
+from tensorhold._session import SessionCore, nonce
+from tensorhold._specs import TableSpec, parameter_specs
+from tensorhold.errors import TensorholdError, error
+from tensorhold.v1 import catalog_pb2, types_pb2
+from tensorhold.versions import AsyncVersions, Version
+
+ADDED = "tensorhold.added"
+"""Metadata: the names of tensors that a model got after it was created, as JSON."""
+
+_UNFINISHED_LOAD = "unfinished-load"
+"""A tag that is about the present state of a model, not about its version."""
+
+
+class Successor:
+    """The model that is to take the place of another.
+
+    Args:
+        session: for its values and rows.
+        aside: the name that the other one gets.
+    """
+
+    def __init__(self, versions: AsyncVersions, session: SessionCore, aside: str) -> None:
+        if aside in ("", versions.model.name):
+            raise error(
+                "NAME_INVALID",
+                f'aside: value="{aside}" allowed=another name, under which the model and its '
+                f"versions stay",
+            )
+        self._versions, self._session, self._aside = versions, session, aside
+        self._cluster = versions._cluster
+        self._unseen: list[Model] = []
+        """Forks under names of their own, which are deleted in the end."""
+
+    async def take_over(self, version: str, parameters: Mapping[str, Any]) -> Model:
+        """Makes it of a version, with other parameters too, and gives it the name."""
+        base = await self._versions.get(version)
+        try:
+            fork = await self._forked(base, parameters)
+            own = AsyncVersions(self._cluster, fork)
+            await own.seal(base.name)
+            for tag, tagged in (await self._versions.tags()).items():
+                if tagged.id >= base.id and tag != _UNFINISHED_LOAD:
+                    await own.tag(base.name, tag)
+            name = self._versions.model.name
+            return await Catalog(self._cluster).rename_model(fork.id, name, self._aside)
+        finally:
+            await uninterrupted(self._delete_unseen())
+
+    async def _forked(self, base: Version, parameters: Mapping[str, Any]) -> Model:
+        request = await self._versions._fork_request(base)
+        before = await self._versions.model_of(base)
+        resized = [before.tables[name] for name in parameters if name in before.tables]
+        for name, given in parameters.items():
+            if name in before or (name in before.tables and not isinstance(given, TableSpec)):
+                raise error(
+                    "REQUEST_INVALID",
+                    f'{name} is a parameter of "{before.name}" already: allowed=new names, and a '
+                    f"TableSpec for a table",
+                )
+        kept = [one for one in request.spec.parameters if one.name not in parameters]
+        names = {one.name for one in kept}  # among them the texts of a table's keys
+        specs = [one for one in parameter_specs(parameters) if one.name not in names]
+        if resized:  # a fork shares every parameter of its base that it has the name of
+            request = await self._without(request, kept)
+        _set_parameters(request, [*kept, *specs])
+        added = [one.name for one in specs if not one.HasField("table")]
+        if added:
+            former = json.loads(request.spec.metadata.get(ADDED, "[]"))
+            request.spec.metadata[ADDED] = json.dumps([*former, *added])
+        fork = await self._create(request)
+        values = {name: one for name, one in parameters.items() if isinstance(one, np.ndarray)}
+        if values:
+            await self._session.push(fork, "assign", self._session.parts(fork, values, {}, None))
+        for table in resized:
+            await self._copy_rows(table, base, fork.table(table.name))
+        return fork
+
+    async def _without(
+        self, request: catalog_pb2.CreateModelRequest, kept: list[types_pb2.ParameterSpec]
+    ) -> catalog_pb2.CreateModelRequest:
+        """The request with a base that has no more than some parameters."""
+        if not kept:
+            request.ClearField("base")
+            return request
+        _set_parameters(request, kept)
+        between = await self._create(request)
+        sealed = await AsyncVersions(self._cluster, between).seal("base")
+        request.base.model_id, request.base.version = between.id, sealed.id
+        return request
+
+    async def _create(self, request: catalog_pb2.CreateModelRequest) -> Model:
+        request.spec.name, request.nonce = f"next-{secrets.token_hex(8)}", nonce()
+        made = await self._cluster.catalog("Catalog/CreateModel", request, types_pb2.Model)
+        self._unseen.append(Model(made, self._cluster.map.shard_count))
+        return self._unseen[-1]
+
+    async def _copy_rows(self, old: Table, version: Version, new: Table) -> None:
+        """Rows are cut, or filled with the rest of the initial values that they have there."""
+        streams: dict[str, Any] = {}
+        try:
+            async with aclosing(RowScan(self._cluster, old, version.id).values()) as scan:
+                async for keys, values in scan:
+                    rows = values[:, : new.dim]
+                    if new.dim > old.dim:
+                        rows, _ = await pull_rows(self._cluster, streams, new, keys, False)
+                        rows[:, : old.dim] = values
+                    await self._session.push_rows(new, keys, rows, "assign")
+        finally:
+            for stream in streams.values():
+                stream.close()
+
+    async def _delete_unseen(self) -> None:
+        """The one that has taken over has another name now, and keeps what it read in others."""
+        for model in reversed(self._unseen):
+            request = catalog_pb2.DeleteModelRequest(name=model.name, flatten=True, nonce=nonce())
+            with contextlib.suppress(TensorholdError):
+                answer = catalog_pb2.DeleteModelResponse
+                await self._cluster.catalog("Catalog/DeleteModel", request, answer)
+
+
+def _set_parameters(
+    request: catalog_pb2.CreateModelRequest, specs: list[types_pb2.ParameterSpec]
+) -> None:
+    whole = types_pb2.ModelSpec(parameters=specs)  # a copy: they may be the request's own
+    request.spec.ClearField("parameters")
+    request.spec.MergeFrom(whole)

@@ -1,0 +1,140 @@
+"""Whole models in a serving process, and models that go back or change under their name."""
+
+from __future__ import annotations
+
+import time
+
+import numpy as np
+import pytest
+
+import tensorhold
+from tensorhold import Optimizer, TableSpec
+
+KEYS = np.arange(3000)
+
+
+def until(condition) -> None:
+    end = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < end
+        time.sleep(0.005)
+
+
+def seal(client, name: str, number: int) -> tensorhold.Version:
+    """A version in which every value is the number."""
+    model = client.model(name)
+    client.push(model, {"w": np.full(4, number, np.float32)})
+    client.push_rows(model.table("small"), ["ann"], np.full((1, 2), number, np.float32))
+    client.push_rows(model.table("large"), KEYS, np.full((len(KEYS), 2), number, np.float32))
+    return client.versions(model).seal(f"v{number}")
+
+
+def values(snapshot: tensorhold.ModelSnapshot) -> set[float]:
+    rows = snapshot.lookup("small", ["ann"]), snapshot.lookup("large", KEYS)
+    return {float(one) for array in (snapshot["w"], *rows) for one in np.unique(array)}
+
+
+@pytest.fixture
+def model(client, name):
+    tables = {"small": TableSpec(2, texts=True), "large": TableSpec(2)}
+    return client.create_model(name, {"w": (4,), "count": np.array([7]), **tables})
+
+
+def test_a_snapshot_has_all_of_a_version(client, model, name):
+    seal(client, name, 1)
+    seal(client, name, 2)
+    first = client.snapshot(name, "v1")
+    assert values(first) == {1}
+    assert sorted(first) == ["count", "w"]
+    assert first["count"].tolist() == [7]
+    assert first.lookup("large", [[-5]], default=9).tolist() == [[[9, 9]]]
+    with pytest.raises(ValueError, match="read-only"):
+        first["w"][0] = 3
+    with pytest.raises(KeyError, match='no table "users"'):
+        first.lookup("users", [1])
+
+
+def test_weights_and_rows_switch_together_and_follow_a_rollback(client, model, name):
+    seal(client, name, 1)
+    client.versions(name).tag("v1", "old")
+    with client.serve(name) as served:
+        pinned, seen = served.snapshot, set()
+
+        def has(number: int) -> bool:
+            now = values(served.snapshot)
+            seen.add(frozenset(now))
+            return now == {number}
+
+        for number in (2, 3):
+            seal(client, name, number)
+            until(lambda number=number: has(number))
+        client.versions(name).tag("v3", "live")
+        with client.serve(name, "live") as tagged:
+            back = client.roll_back(name, "v2", aside=f"{name}-bad")
+            until(lambda: has(2) and values(tagged.snapshot) == {2})
+            seal(client, name, 4)
+            until(lambda: has(4))
+            assert values(tagged.snapshot) == {2}
+        assert {len(one) for one in seen} == {1}
+        assert values(pinned) == {1}
+        assert served.failure is None
+    assert client.model(name).id == back.id
+    assert list(client.versions(name).tags()) == ["live"]
+    assert [one.name for one in client.versions(f"{name}-bad").list()] == ["v1", "v2", "v3"]
+
+
+@pytest.mark.parametrize("aside", ["", "taken"])
+def test_a_rollback_that_is_refused_leaves_nothing(client, model, name, aside):
+    seal(client, name, 1)
+    taken = aside and client.create_model(f"{name}-taken", {"w": (1,)}).name
+    with pytest.raises((tensorhold.InvalidError, tensorhold.ExistsError)):
+        client.roll_back(name, "v1", aside=taken)
+    assert client.model(name).id == model.id
+    assert client.list_models("next-") == []
+
+
+def step(client, name: str, tensors: list[str], rows: dict[str, int]) -> int:
+    with client.join(name, 0, 1) as worker:
+        gradients = {one: ([5], np.ones((1, dim), np.float32)) for one, dim in rows.items()}
+        worker.step({one: np.ones(2, np.float32) for one in tensors}, gradients)
+        return worker.last_step
+
+
+def test_a_model_in_training_gets_a_tensor_a_table_and_other_dims(client, name):
+    momentum = Optimizer("sgd", {"lr": 1.0, "momentum": 0.5})
+    tables = {"same": TableSpec(2), "wider": TableSpec(2), "narrower": TableSpec(2)}
+    options = {"optimizer": momentum, "consistency": "bsp", "workers": 1}
+    client.create_model(name, {"w": (2,), **tables}, **options)
+    step(client, name, ["w"], dict.fromkeys(tables, 2))
+    client.versions(name).seal("monday")
+    others = {
+        "head": np.full(2, 10, np.float32),
+        "new": TableSpec(1),
+        "wider": TableSpec(3, "constant", {"value": 7}),
+        "narrower": TableSpec(1),
+    }
+    changed = client.change_model(name, "monday", f"{name}-before", others)
+    assert client.snapshot(name, "monday").lookup("wider", [5]).tolist() == [[-1, -1, 7]]
+    dims = {one: table.dim for one, table in changed.tables.items()}
+    assert step(client, name, ["w", "head"], dims) == 2
+    assert {one: array.tolist() for one, array in client.pull(name).items()} == {
+        "w": [-2.5, -2.5],
+        "head": [9, 9],
+    }
+    assert {one: client.pull_rows(changed.table(one), [5])[0].tolist() for one in dims} == {
+        "same": [-2.5, -2.5],
+        "new": [-1],
+        "wider": [-2, -2, 6],
+        "narrower": [-2],
+    }
+    assert client.list_models("next-") == []
+    with pytest.raises(tensorhold.InvalidError, match="w is a parameter of"):
+        client.change_model(name, "monday", f"{name}-again", {"w": (3,)})
+
+
+def test_the_only_table_of_a_model_gets_another_dim(client, name):
+    model = client.create_model(name, {"rows": TableSpec(2)})
+    client.push_rows(model.table("rows"), KEYS, np.ones((len(KEYS), 2), np.float32))
+    client.versions(name).seal("v1")
+    changed = client.change_model(name, "v1", f"{name}-before", {"rows": TableSpec(3)})
+    assert (client.pull_rows(changed.table("rows"), KEYS) == [1, 1, 0]).all()
