@@ -435,3 +435,14 @@ def test_a_prompt_that_ends_without_closing_loses_nothing(client, server, name):
     )
     assert "NameError" in ended.stderr
     assert [client.pull(one)["bias"].item() for one in names] == pytest.approx([3, 3]), ended.stderr
+
+
+def test_groups_keep_the_names_that_parameters_were_given_with(client, name):
+    net = torch.nn.Linear(2, 1)
+    create_from_module(client, name, net, optimizer="adam", consistency="bsp", workers=1)
+    forms = (net.named_parameters, lambda: [("bias", net.bias)], net.parameters)
+    with client.join(name, 0, 1) as worker:
+        for form in forms:
+            ours, theirs = RemoteOptimizer(form(), worker), torch.optim.Adam(form())
+            groups = ours.state_dict()["param_groups"][0], theirs.param_groups[0]
+            assert groups[0].get("param_names") == groups[1].get("param_names")

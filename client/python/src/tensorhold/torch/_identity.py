@@ -78,15 +78,37 @@ def tensors_of(members: Sequence[Any]) -> list[torch.Tensor]:
     return [one[1] if isinstance(one, tuple) else one for one in members]
 
 
-def _live_modules(given: Any) -> Iterator[tuple[torch.nn.Module, dict[int, str]]]:
+def names_given(parameters: Any, module: Any, members: Sequence[Any]) -> dict[torch.Tensor, str]:
+    """The caller's names of tensors, which torch.optim keeps; none unless all have one.
+
+    Args:
+        module: what `module_of` has made of the parameters.
+    """
+    if (
+        getattr(parameters, "__qualname__", "") == "Module.named_parameters"
+        and module is not parameters
+    ):
+        members = list(module.named_parameters())
+    named_all = all(isinstance(one, tuple) for one in members)
+    return {tensor: name for name, tensor in members} if named_all else {}
+
+
+def _live_modules(*first: Any) -> Iterator[tuple[torch.nn.Module, dict[int, str]]]:
     """All modules of this process, with the names of their parameters by id.
 
     Args:
-        given: what may be one that gc.freeze() hides.
+        first: what may be modules, also such that gc.freeze() hides. Finding the others takes a
+            look at every object of the process.
     """
-    live = gc.get_objects()
-    for module in live if any(one is given for one in live) else [*live, given]:
-        if issubclass(type(module), torch.nn.Module):
+
+    def candidates() -> Iterator[Any]:
+        yield from first
+        yield from gc.get_objects()
+
+    seen: set[int] = set()
+    for module in candidates():
+        if issubclass(type(module), torch.nn.Module) and id(module) not in seen:
+            seen.add(id(module))
             try:
                 yield module, {id(one): name for name, one in parameters_of(module)}
             except Exception:  # its constructor has failed, or it has none to show
@@ -144,7 +166,8 @@ def whole_module(
     said = tuple(names.get(one[0], one[0]) for one in chosen if isinstance(one, tuple))
     whole: list[_Holder] = []
     parts: list[_Holder] = []
-    for module, known in _live_modules(given):
+    made_of = _MADE_OF.get((model.name, model.id))
+    for module, known in _live_modules(made_of, given):
         if all(id(one) in known for one in wanted):
             own = [names.get(known[id(one)], known[id(one)]) for one in wanted]
             found = [_Holder(module, *one) for one in _places(own, wanted, model)]
@@ -152,8 +175,8 @@ def whole_module(
             is_whole = set(model) <= has and any(not one.prefix for one in found)
             whole += [one for one in found if is_whole and not one.prefix]
             parts += found
-    made_of = _MADE_OF.get((model.name, model.id))
-    whole = [one for one in whole if one.module is made_of] or whole
+            if whole and module is made_of:
+                break
     holders = whole or parts
     at_word = (  # no module says these names, so they are the caller's
         not whole

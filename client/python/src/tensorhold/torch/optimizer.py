@@ -28,6 +28,7 @@ from tensorhold.torch._identity import (
     groups_of,
     module_of,
     named,
+    names_given,
     tensors_of,
     trained,
     whole_module,
@@ -165,6 +166,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._buffers: Buffers | None = None
         kind, hyper = worker.model.spec.optimizer.kind, worker.model.hyper
         super().__init__(groups, torch_options(kind, hyper))
+        if said := names_given(named_parameters, given, members):
+            for group in self.param_groups:
+                group["param_names"] = [said[one] for one in group["params"]]
         edits = self._exchange.edits
         self._buffers = Buffers(self._module, worker, self._names, edits.tensors, edits)
         for name, tensor in self._exchange.tensors.items():
