@@ -12,6 +12,7 @@ from tensorhold.torch.embedding import RemoteEmbedding, RemoteEmbeddingBag
 from tensorhold.torch.following import follow
 from tensorhold.torch.launching import launch
 from tensorhold.torch.optimizer import RemoteOptimizer
+from tensorhold.torch.prefetching import prefetched
 from tensorhold.torch.state import create_from_module, pull_state_dict, push_state_dict
 
 if TYPE_CHECKING:
@@ -28,6 +29,7 @@ __all__ = [
     "delete_checkpoint",
     "follow",
     "launch",
+    "prefetched",
     "pull_state_dict",
     "push_state_dict",
 ]

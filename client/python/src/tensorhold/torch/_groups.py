@@ -10,6 +10,7 @@ from typing import Any
 
 import torch
 
+from tensorhold._successor import ADDED
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
 from tensorhold.tables import Table
@@ -209,6 +210,8 @@ def laid_out(model: Model, module: torch.nn.Module, names: Mapping[str, str]) ->
     if stored is None:
         return None
     known = {names.get(name, name): one for name, one in parameters_of(module)}
+    later = [name for name in json.loads(model.metadata.get(ADDED, "[]")) if model[name].optimizer]
+    stored = [*stored, {"params": later}] if later else stored
     members = [[known[name] for name in group["params"] if name in known] for group in stored]
     return [
         {**group, "params": some}

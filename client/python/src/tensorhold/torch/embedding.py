@@ -158,8 +158,20 @@ class _Rows(torch.nn.Module):
 
         What this or another worker pushes meanwhile is not in them. One batch is kept at a time.
         """
+        self._fetched = self._fetch(ids)
+
+    def _fetch(self, ids: torch.Tensor | Ids) -> dict[bytes, concurrent.futures.Future[Any]]:
+        if self._process != os.getpid():
+            self._start()
         keys, _ = self._distinct(ids)
-        self._fetched = {keys.tobytes(): self._begin(keys)}
+        return {keys.tobytes(): self._begin(keys)}
+
+    def _pull_soon(self, ids: torch.Tensor) -> None:
+        """Begins to pull what `forward` is about to be called with, unless that is prefetched."""
+        keys, _ = self._distinct(ids)
+        if keys.tobytes() not in self._fetched or self._process != os.getpid():
+            self.flush()
+            self._fetched = {keys.tobytes(): self._begin(keys)}
 
     def flush(self) -> None:
         """Waits until the store has every gradient so far.

@@ -1,0 +1,45 @@
+"""Batches whose rows are pulled while the batch before is computed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+Batch = TypeVar("Batch")
+
+
+def prefetched(
+    batches: Iterable[Batch], ids: Callable[[Batch], Mapping[Any, Any]]
+) -> Iterator[Batch]:
+    """The same batches; the rows of each are pulled while the one before is computed.
+
+    So rows may lack one step: that of the batch before. Gradients are not lost by that, but
+    computed at older values, and two runs can differ. It pays where rows come from disk or over a
+    network.
+
+    Args:
+        batches: such as a DataLoader.
+        ids: of a batch, by the RemoteEmbedding or RemoteEmbeddingBag that they will be given to.
+
+    Example:
+        for users, items, clicks in prefetched(loader, lambda b: {of_users: b[0], of_items: b[1]}):
+            ...
+    """
+    ahead: list[tuple[Batch, dict[Any, Any]]] = []
+
+    def take() -> Iterator[Batch]:
+        batch, pulls = ahead.pop(0)
+        try:
+            for embedding, pull in pulls.items():
+                embedding._fetched = pull
+            yield batch
+        finally:  # rows that were not asked for would grow older
+            for embedding in pulls:
+                embedding._fetched = {}
+
+    for batch in batches:
+        ahead.append((batch, {one: one._fetch(some) for one, some in ids(batch).items()}))
+        if len(ahead) > 1:
+            yield from take()
+    while ahead:
+        yield from take()

@@ -1,0 +1,128 @@
+"""Large batches, batches whose rows come ahead, TorchRec's interface, and models that grow."""
+
+from __future__ import annotations
+
+import concurrent.futures
+
+import numpy as np
+import pytest
+import torch
+
+import tensorhold
+from tensorhold import Optimizer, TableSpec
+from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, create_from_module, prefetched
+
+SGD = Optimizer("sgd", {"lr": 1.0})
+
+
+@pytest.mark.parametrize("clip_norm", [0, 1e9])
+def test_a_large_batch_is_one_step_with_a_small_one(client, name, clip_norm):
+    tables = {"rows": TableSpec(2, shards=1), "more": TableSpec(2)}
+    optimizer = Optimizer("sgd", {"lr": 2.0}, clip_norm=clip_norm)
+    options = {"optimizer": optimizer, "consistency": "bsp", "workers": 2, "tables": tables}
+    model = create_from_module(client, name, torch.nn.Linear(1, 1), **options)
+    sizes = (150_000, 10)
+
+    def train(rank: int) -> None:
+        net = torch.nn.Linear(1, 1)
+        with client.join(name, rank, 2) as worker:
+            rows = RemoteEmbedding(client, model.table("rows"), worker=worker)
+            remote = RemoteOptimizer(net, worker)
+            (rows(torch.arange(sizes[rank])).sum() + net.bias.sum()).backward()
+            remote.step()
+
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        list(threads.map(train, (0, 1)))
+    rows = client.pull_rows(model.table("rows"), np.arange(sizes[0]))
+    assert (rows[:10] == -2).all()
+    assert (rows[10:] == -1).all()
+
+
+def test_a_batch_beyond_all_slices_is_refused_and_changes_nothing(client, name):
+    tables = {"rows": TableSpec(1, shards=1)}
+    model = client.create_model(name, tables, optimizer=SGD, consistency="bsp", workers=1)
+    many = np.arange(300_000)
+    with client.join(name, 0, 1) as worker:
+        with pytest.raises(tensorhold.LimitError, match="limit=32768; take smaller batches"):
+            worker.step({}, {"rows": (many, np.ones((len(many), 1), np.float32))})
+        worker.step({}, {"rows": ([1], np.ones((1, 1), np.float32))})
+    assert client.pull_rows(model.table("rows"), [1, 2]).tolist() == [[-1], [0]]
+
+
+def test_prefetched_rows_lack_one_step_at_most_and_lose_none(client, name):
+    tables = {"rows": TableSpec(1)}
+    model = client.create_model(name, tables, optimizer=SGD, consistency="bsp", workers=1)
+    batches = [torch.tensor([7, 100 + step]) for step in range(6)]
+    with client.join(name, 0, 1) as worker:
+        rows = RemoteEmbedding(client, model.table("rows"), worker=worker)
+        for step, ids in enumerate(prefetched(batches, lambda ids: {rows: ids})):
+            assert ids is batches[step]
+            (pull,) = rows._fetched.values()
+            values = rows(ids)
+            assert values.tolist() == pull.result().tolist()
+            assert values[0].item() in (-step, 1 - step)
+            values.sum().backward()
+            worker.step({})
+        for _ in prefetched(batches, lambda ids: {rows: ids}):
+            worker.step({}, {"rows": ([7], np.ones((1, 1), np.float32))})
+            break
+        assert rows(batches[0]).tolist() == [[-7], [-1]]
+
+
+def test_a_layer_that_was_added_to_a_model_is_trained(client, name):
+    net = torch.nn.ModuleDict({"body": torch.nn.Linear(1, 1)})
+    groups = [{"params": [net.body.weight]}, {"params": [net.body.bias], "lr": 0.5}]
+    options = {"optimizer": torch.optim.SGD(groups, lr=1.0), "consistency": "bsp", "workers": 1}
+    create_from_module(client, name, net, **options)
+    client.versions(name).seal("v1")
+    net["head"] = torch.nn.Linear(1, 1, bias=False)
+    client.change_model(name, "v1", f"{name}-before", {"head.weight": np.ones((1, 1), np.float32)})
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        net.head.weight.sum().backward()
+        remote.step()
+    assert client.pull(name)["head.weight"].item() == 0
+
+
+@pytest.mark.parametrize("weighted", [False, True])
+def test_a_collection_of_bags_trains_as_torchrecs_does(client, name, weighted):
+    pytest.importorskip("torchrec")
+    from torchrec.models.dlrm import DLRM
+    from torchrec.modules.embedding_configs import EmbeddingBagConfig, PoolingType
+    from torchrec.modules.embedding_modules import EmbeddingBagCollection
+    from torchrec.sparse.jagged_tensor import KeyedJaggedTensor
+
+    from tensorhold.torch.rec import RemoteEmbeddingBagCollection, table_specs
+
+    pooling = PoolingType.SUM if weighted else PoolingType.MEAN
+    configs = [
+        EmbeddingBagConfig(50, 4, "users"),
+        EmbeddingBagConfig(50, 4, "goods", feature_names=["seen", "bought"], pooling=pooling),
+    ]
+    model = client.create_model(name, table_specs(configs), optimizer=Optimizer("sgd", {"lr": 0.1}))
+    ours = RemoteEmbeddingBagCollection(client, model, configs, weighted)
+    theirs, all_ids = EmbeddingBagCollection(configs, weighted), np.arange(50)
+    for table in model.tables.values():
+        initial = torch.from_numpy(client.pull_rows(table, all_ids))
+        assert 0 < initial.abs().max() <= 50**-0.5
+        theirs.embedding_bags[table.name].weight.data = initial
+    nets = []
+    for bags in (ours, theirs):
+        torch.manual_seed(0)
+        nets.append(DLRM(bags, 3, [8, 4], [8, 1]))
+    optimizers = [torch.optim.SGD(one.parameters(), lr=0.1) for one in nets]
+    for _ in range(10):
+        lengths, dense = torch.randint(4, (3 * 6,)), torch.randn(6, 3)
+        ids = torch.randint(50, (int(lengths.sum()),))
+        weights = torch.rand(len(ids)) if weighted else None
+        features = KeyedJaggedTensor(["bought", "users", "seen"], ids, weights, lengths)
+        scores = [net(dense, features) for net in nets]
+        torch.testing.assert_close(*scores)
+        for score, optimizer in zip(scores, optimizers, strict=True):
+            optimizer.zero_grad()
+            (score - 1).square().sum().backward()
+            optimizer.step()
+    ours.flush()
+    for table in model.tables.values():
+        rows = torch.from_numpy(client.pull_rows(table, all_ids))
+        torch.testing.assert_close(rows, theirs.embedding_bags[table.name].weight.data)
