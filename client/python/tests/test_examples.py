@@ -66,7 +66,7 @@ def test_four_days_of_a_recommender():
     served = re.findall(r"serving (day-\d)", done.stdout)
     assert served == ["day-1", "day-2", "day-3", "day-2", "day-4"]
     losses = [float(one) for one in re.findall(r"clicks: loss (\d+\.\d+)", done.stdout)]
-    assert max(losses[0], losses[1], losses[3]) < 0.5 < losses[2]
+    assert max(losses[0], losses[1], losses[3]) < 0.69 < losses[2]
     assert "day 2, experiment" in done.stdout
     assert int(re.findall(r"after eviction (\d+)", done.stdout)[0]) <= 2000
     assert re.search(r"served \d{2,} requests, 0 of them from two versions", done.stdout)

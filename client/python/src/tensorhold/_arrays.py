@@ -151,7 +151,14 @@ def whole_targets(
 def checked(parameter: Parameter, values: Any, shape: Sequence[int]) -> tuple[Array, Codec]:
     """Values to push as a contiguous array, and the codec that its dtype stands for."""
     if not isinstance(values, np.ndarray):
-        values = np.asarray(values, np.float32 if parameter.computable else parameter.numpy_dtype)
+        given = values
+        values = np.asarray(given, np.float32 if parameter.computable else parameter.numpy_dtype)
+        if values.dtype.kind in "biu" and not np.array_equal(values, np.asarray(given)):
+            raise error(
+                "DTYPE_INVALID",
+                f"values of {parameter.name} ({parameter.dtype}): value={np.asarray(given).dtype} "
+                f"with fractions or out of range, allowed=what {values.dtype} can hold",
+            )
     native = NATIVE if parameter.computable else {parameter.numpy_dtype: Codec.RAW}
     if parameter.dtype in ("F32", "F16"):  # whose uint16 can only be a mistake
         native = {dtype: codec for dtype, codec in NATIVE.items() if codec is not Codec.BF16}

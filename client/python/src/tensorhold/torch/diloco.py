@@ -11,7 +11,7 @@ import torch
 from tensorhold import aio
 from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.torch._buffers import Buffers
-from tensorhold.torch._identity import module_of, named, whole_module
+from tensorhold.torch._identity import groups_of, module_of, named, tensors_of, whole_module
 from tensorhold.worker import Worker
 
 
@@ -44,7 +44,9 @@ class DiLoCo:
 
     def __init__(
         self,
-        named_parameters: torch.nn.Module | Iterable[tuple[str, torch.nn.Parameter]],
+        named_parameters: torch.nn.Module
+        | Iterable[tuple[str, torch.Tensor]]
+        | Iterable[torch.Tensor],
         optimizer: torch.optim.Optimizer,
         worker: Worker,
         every: int,
@@ -53,12 +55,21 @@ class DiLoCo:
             raise error("REQUEST_INVALID", f"every: value={every} allowed=from 1")
         given = module_of(named_parameters)
         pairs = given.named_parameters() if isinstance(given, torch.nn.Module) else given
-        members = [(name, one) for name, one in pairs if one.requires_grad]
+        listed = [one for group in groups_of(pairs) for one in group["params"]]
+        members = [one for one in listed if tensors_of([one])[0].requires_grad]
         module, names = whole_module(given, members, worker.model, {})
         self._tensors = dict(named(members, worker.model, module, names, ()))
+        frozen = [one for one in listed if not tensors_of([one])[0].requires_grad]
+        self._frozen = {
+            name: one
+            for name, one in named(frozen, worker.model, module, names, self._tensors)
+            if name in worker.model and worker.model[name].optimizer
+        }
+        """Those that the model can train, and that are trained once they are thawed."""
         known = worker.core.before_leaving
         parts = known if isinstance(known, _Parts) else _Parts()
-        parts.trained.update(self._tensors)
+        self._trained = parts.trained
+        self._trained.update(self._tensors)
         self._buffers = (
             Buffers(module, worker, names, parts.trained) if module is not None else None
         )
@@ -106,6 +117,20 @@ class DiLoCo:
         # What a half-precision tensor rounds away is no work of the inner steps.
         self._received[name] = values.to(self._tensors[name].dtype).to(torch.float32)
 
+    def _add_thawed(self) -> None:
+        """Has outer steps train the tensors that require gradients now."""
+        thawed = {name: one for name, one in self._frozen.items() if one.requires_grad}
+        if not thawed:
+            return
+        if self._buffers is not None:  # until now, the program set them itself
+            self._buffers.send_now()
+        for name, one in thawed.items():
+            self._tensors[name] = self._frozen.pop(name)
+            self._received[name] = one.detach().to("cpu", torch.float32, copy=True).contiguous()
+        self._trained.update(thawed)
+        if self._worker.model.consistency == "quorum":
+            self._pull_unseen()
+
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As the inner optimizer's."""
         self._optimizer.zero_grad(set_to_none)
@@ -132,6 +157,7 @@ class DiLoCo:
         if samples < 1:
             raise error("REQUEST_INVALID", f"samples: value={samples} allowed=from 1")
         counted = operator.index(samples)
+        self._add_thawed()
         loss = self._optimizer.step(closure)
         self.inner_steps += 1
         self._unsent_steps += 1
@@ -212,8 +238,9 @@ class DiLoCo:
 
     @torch.no_grad()
     def _take_over(self) -> None:
-        for name, one in self._tensors.items():
-            since = one.detach().to("cpu", torch.float32) - self._sent[name]
+        for name, sent in self._sent.items():
+            one = self._tensors[name]
+            since = one.detach().to("cpu", torch.float32) - sent
             one.copy_(self._updated[name] + since)
             self._receive(name, self._updated[name])
         self._pending = None

@@ -7,17 +7,19 @@ ASP model it does so at the end of backward, of BSP and SSP models with the work
 from __future__ import annotations
 
 import concurrent.futures
+import contextlib
 import os
 import threading
 import warnings
 import weakref
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from tensorhold._loop import in_thread
 from tensorhold.client import Client, Session
 from tensorhold.errors import error
 from tensorhold.tables import Table
@@ -28,6 +30,48 @@ Keys = NDArray[np.int64]
 Values = NDArray[np.float32]
 Ids = NDArray[Any] | Sequence[Any]
 """Integers or texts of any shape."""
+E = TypeVar("E", bound="_Rows")
+
+
+class _Pending:
+    """Pushes of a client's embeddings over a table that are under way.
+
+    Whoever reads through the same client waits for them: an embedding, a seal, a checkpoint, a
+    state dict. A failure is for the embedding that pushed to report.
+    """
+
+    def __init__(self) -> None:
+        self._pushes: set[concurrent.futures.Future[None]] = set()
+
+    @classmethod
+    def of(cls, client: Client, table: Table) -> _Pending:
+        known = client.core.cluster.local_state
+        _, found = known.setdefault((cls, table.model.id, table.id), (table.model.id, cls()))
+        assert isinstance(found, cls)
+        return found
+
+    def add(self, push: concurrent.futures.Future[None]) -> None:
+        self._pushes.add(push)
+        push.add_done_callback(self._pushes.discard)
+
+    def wait(self) -> None:
+        concurrent.futures.wait(self._pushes.copy())
+
+    async def __call__(self) -> None:
+        if self._pushes:
+            await in_thread(self.wait)
+
+
+class _Overflow:
+    """Stands before a GradScaler for the optimizer of rows whose gradients have overflowed.
+
+    The scaler lowers its scale only for what it finds in the gradients of an optimizer.
+    """
+
+    def __init__(self, device: torch.device) -> None:
+        tensor = torch.zeros(1, dtype=torch.float32, device=device)
+        tensor.grad = torch.full_like(tensor, torch.inf)
+        self.param_groups = [{"params": [tensor]}]
 
 
 class _Backward:
@@ -105,7 +149,7 @@ class _Rows(torch.nn.Module):
             )
         self.client, self.table, self._worker = client, table, worker
         self.padding_idx = padding_idx
-        self._padding = None if padding_idx is None else table.checked_keys(padding_idx).item()
+        self._padding_key()  # a bad one is refused now
         self.max_norm, self.norm_type = max_norm, norm_type
         self.scale_grad_by_freq, self.scaler = scale_grad_by_freq, scaler
         self._frozen = False
@@ -113,17 +157,22 @@ class _Rows(torch.nn.Module):
         """Has the dtype that was asked for, as by `module.half()`; rows are f32 in the store."""
         self._start()
 
+    def _padding_key(self) -> int | None:
+        given = self.padding_idx
+        return None if given is None else int(self.table.checked_keys(given).item())
+
     def _start(self) -> None:
         """Begins anew, also in a forked process, for which nothing of its parent's is under way."""
         self._process = os.getpid()
         self._session: Session | None = None
         self._pushes: list[concurrent.futures.Future[None]] = []
         self._fetched: dict[bytes, concurrent.futures.Future[Any]] = {}
+        self._overflow: Any = None
         self._noted: dict[str, int] = {}
         """Texts that are stored if their ids get a row, and the last step before that."""
 
     def __getstate__(self) -> dict[str, Any]:
-        own = ("_process", "_session", "_pushes", "_fetched", "_noted")
+        own = ("_process", "_session", "_pushes", "_fetched", "_noted", "_overflow")
         return {name: value for name, value in self.__dict__.items() if name not in own}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -147,7 +196,7 @@ class _Rows(torch.nn.Module):
     def embedding_dim(self) -> int:
         return self.table.dim
 
-    def requires_grad_(self, requires_grad: bool = True) -> _Rows:
+    def requires_grad_(self: E, requires_grad: bool = True) -> E:
         """Whether its rows are trained. Call it here: that of a module around it changes parameters
         alone, and an embedding over a table has none."""
         self._frozen = not requires_grad
@@ -170,8 +219,7 @@ class _Rows(torch.nn.Module):
         """Begins to pull what `forward` is about to be called with, unless that is prefetched."""
         keys, _ = self._distinct(ids)
         if keys.tobytes() not in self._fetched or self._process != os.getpid():
-            self.flush()
-            self._fetched = {keys.tobytes(): self._begin(keys)}
+            self._fetched = {keys.tobytes(): self._begin_latest(keys)}
 
     def flush(self) -> None:
         """Waits until the store has every gradient so far.
@@ -246,8 +294,8 @@ class _Rows(torch.nn.Module):
         if self.max_norm is not None:
             values = self._renormalized(keys, values, fetched is not None)
         values = values.to(places.device)
-        padding = None
-        if self._padding is not None and len(found := np.flatnonzero(keys == self._padding)):
+        padding, padding_key = None, self._padding_key()
+        if padding_key is not None and len(found := np.flatnonzero(keys == padding_key)):
             padding = int(found[0])
             values[padding] = 0
         if trained:
@@ -255,16 +303,20 @@ class _Rows(torch.nn.Module):
             values.register_post_accumulate_grad_hook(self._collector(keys, padding))  # type: ignore[no-untyped-call]
         return values.to(self._like.dtype), places, padding
 
-    def _latest(self, keys: Keys) -> torch.Tensor:
+    def _begin_latest(self, keys: Keys) -> concurrent.futures.Future[Any]:
         self.flush()  # what this process has pushed is in what it pulls
-        return torch.from_numpy(self._begin(keys).result())
+        _Pending.of(self.client, self.table).wait()
+        return self._begin(keys)
+
+    def _latest(self, keys: Keys) -> torch.Tensor:
+        return torch.from_numpy(self._begin_latest(keys).result())
 
     def _renormalized(self, keys: Keys, values: torch.Tensor, old: bool) -> torch.Tensor:
         """Scales rows down to `max_norm`; in training also those of the store."""
         assert self.max_norm is not None
         long = torch.linalg.vector_norm(values, self.norm_type, dim=1) > self.max_norm
-        if self._padding is not None:
-            long &= torch.from_numpy(keys != self._padding)
+        if (padding_key := self._padding_key()) is not None:
+            long &= torch.from_numpy(keys != padding_key)
         if not long.any():
             return values
         if old:  # the store may have made steps of them since
@@ -298,12 +350,16 @@ class _Rows(torch.nn.Module):
         if self.scaler is not None:
             gradients = gradients / np.float32(self.scaler.get_scale())
             if not np.isfinite(gradients).all():
+                self._overflow = self._overflow or _Overflow(self._like.device)
+                with contextlib.suppress(RuntimeError):  # it was told since its last update
+                    self.scaler.unscale_(self._overflow)
                 return
         if self._worker is not None:
             self._worker.core.keep_rows(self.table, keys, gradients)
         elif len(keys):
             hyper = present(self.client, self.table)
             push = self._own_session().push_rows(self.table, keys, gradients, "gradient", hyper)
+            _Pending.of(self.client, self.table).add(push)
             for one in embeddings:
                 one._pushes = [old for old in one._pushes if not old.done() or old.exception()]
                 one._pushes.append(push)
@@ -340,7 +396,7 @@ class RemoteEmbedding(_Rows):
         norm_type: the p of that norm.
         scale_grad_by_freq: divide gradients by how often their id is in the batch.
         scaler: of the losses in mixed precision. Gradients are divided by its scale; those of a
-            backward pass that overflowed are left out.
+            backward pass that overflowed are left out, and its next update lowers the scale.
 
     Example:
         words = RemoteEmbedding(client, client.model("words").table("rows"))
@@ -401,6 +457,12 @@ class RemoteEmbeddingBag(_Rows):
             raise error(
                 "REQUEST_INVALID",
                 f"offsets: first value={first} allowed=0, last value={last} allowed={allowed}",
+            )
+        for place in (offsets[1:] < offsets[:-1]).nonzero()[:1, 0].tolist():
+            raise error(
+                "REQUEST_INVALID",
+                f"offsets[{place + 1}]: value={int(offsets[place + 1])} allowed=from "
+                f"{int(offsets[place])}: they are where bags begin, not their lengths",
             )
 
     def forward(

@@ -1,0 +1,99 @@
+"""Habits with embeddings, DiLoCo and integers that must not give other values without a word."""
+
+from __future__ import annotations
+
+import copy
+
+import numpy as np
+import pytest
+import torch
+from test_habits import BSP, PLAIN, network, train
+from test_training import together
+from torch.optim import SGD
+
+import tensorhold
+from tensorhold import TableSpec
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteEmbedding,
+    RemoteEmbeddingBag,
+    RemoteOptimizer,
+    create_from_module,
+    pull_state_dict,
+)
+
+
+@pytest.mark.parametrize("way", ["copy", "state dict", "seal"])
+def test_who_reads_through_the_client_sees_the_last_backward_pass(client, name, way):
+    table = client.create_model(name, {"rows": TableSpec(64)}, optimizer=PLAIN).table("rows")
+    words, ids = RemoteEmbedding(client, table), torch.arange(20_000)
+    evaluator = copy.deepcopy(words).eval()
+    words(ids).sum().backward()
+    if way == "copy":
+        seen = evaluator(ids[-50:])
+    elif way == "state dict":
+        seen = pull_state_dict(client, name, rows=True)["rows.values"]
+        assert len(seen) == len(ids)
+    else:
+        client.versions(name).seal("end")
+        seen = client.pull_rows(table, ids.numpy(), "end")
+    words.close()
+    assert (seen == -1).all()
+
+
+def test_an_overflow_of_rows_alone_lowers_the_scale(client, name):
+    net = torch.nn.Linear(2, 1)
+    tables = {"rows": TableSpec(1)}
+    table = create_from_module(client, name, net, optimizer=PLAIN, tables=tables, **BSP).table(
+        "rows"
+    )
+    with client.join(name, 0, 1) as worker:
+        optimizer, scaler = RemoteOptimizer(net, worker), torch.amp.GradScaler("cpu")
+        words = RemoteEmbedding(client, table, worker=worker, scaler=scaler)
+        for _ in range(2):
+            for _ in range(2):
+                scaler.scale(words([1]).half().float().sum() + net(torch.ones(2)).sum()).backward()
+            scaler.step(optimizer)
+            scaler.update()
+    assert scaler.get_scale() == 2**15
+    assert client.pull_rows(table, [1]).item() == -2
+
+
+def test_a_padding_that_is_set_later_counts_and_offsets_must_rise(client, name):
+    spec = TableSpec(1, "uniform", {"low": 1, "high": 2})
+    table = client.create_model(name, {"rows": spec}, optimizer=PLAIN).table("rows")
+    bags = RemoteEmbeddingBag(client, table, "sum")
+    bags.padding_idx = 0
+    assert bags([0], [0]).item() == 0
+    with pytest.raises(tensorhold.InvalidError, match=r"offsets\[2\]: value=1 allowed=from 3"):
+        bags([0, 1, 2, 3], [0, 3, 1])
+
+
+@pytest.mark.parametrize(
+    "given", [lambda net: net, lambda net: list(net.parameters())], ids=["module", "list"]
+)
+def test_layers_that_are_thawed_take_part_in_outer_steps(client, name, given):
+    nets = [network(), network()]
+    create_from_module(client, name, nets[0], optimizer=PLAIN, consistency="bsp", workers=2)
+
+    def work(rank: int) -> None:
+        net = nets[rank]
+        net[0].requires_grad_(False)
+        with client.join(name, rank, 2) as worker:
+            outer = DiLoCo(given(net), SGD(net.parameters(), lr=0.1 + rank), worker, 3)
+            train(net, outer)
+            train(net.requires_grad_(True), outer)
+
+    together(work, 2)
+    stored = pull_state_dict(client, name)["0.weight"]
+    assert all(net[0].weight.equal(stored) for net in nets)
+    assert not stored.equal(network()[0].weight)
+
+
+@pytest.mark.parametrize("values", [[1.5], torch.tensor([1.5]), torch.tensor([300])])
+def test_values_that_integers_cannot_hold_are_refused(client, name, values):
+    model = client.create_model(name, {"counts": np.zeros(1, np.uint8)})
+    with pytest.raises(tensorhold.InvalidError, match="what uint8 can hold"):
+        client.push(model, {"counts": values})
+    client.push(model, {"counts": [2.0]})
+    assert client.pull(model)["counts"] == 2
