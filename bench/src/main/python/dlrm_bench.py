@@ -65,13 +65,13 @@ def train(net, embeddings, optimizer, some):
     return seconds
 
 
-def trainer(rank, workers, servers, server, sizes, rows, shards, turn, results):
+def trainer(rank, workers, servers, server, sizes, rows, turn, results):
     torch.set_num_threads(1)
     torch.sparse.check_sparse_tensor_invariants.disable()
     rng, name = np.random.default_rng(rank), f"dlrm-{workers}"
     local, plain = [torch.nn.Embedding(LOCAL_ROWS, DIM, sparse=True) for _ in range(TABLES)], Dlrm()
     adagrad = torch.optim.Adagrad(torch.nn.ModuleList([plain, *local]).parameters(), lr=0.01)
-    spec = tensorhold.TableSpec(DIM, "uniform", {"low": -0.01, "high": 0.01}, shards=shards)
+    spec = tensorhold.TableSpec(DIM, "uniform", {"low": -0.01, "high": 0.01})
     with tensorhold.connect(servers, deadline=120) as client:
         net, tables = Dlrm(), {f"table{i}": spec for i in range(TABLES)}
         model = create_from_module(
@@ -133,13 +133,13 @@ def figures(taken, cpu):
     }
 
 
-def main(servers, server, rows, shards):
+def main(servers, server, rows):
     rows = int(rows) // TABLES
     large = rows > LOCAL_ROWS
     for workers in (1,) if large else (1, 2):
         results, turn = mp.Manager().list(), mp.get_context("spawn").Barrier(workers)
         sizes = (2048,) if large else (512, 2048, 8192)
-        args = workers, servers, int(server), sizes, rows, int(shards), turn, results
+        args = workers, servers, int(server), sizes, rows, turn, results
         mp.spawn(trainer, args, nprocs=workers)
         for line in results:
             print(json.dumps({"bench": "dlrm", "rows": rows * TABLES, **line}), flush=True)
