@@ -649,3 +649,32 @@ def test_a_folder_that_is_made_again_is_locked_again(server, client, name, tmp_p
     with pytest.raises(tensorhold.TensorholdError, match="opened again"):
         first.update("v1")
     assert second.update("v1") == 1
+
+
+def test_an_open_folder_takes_the_tensors_of_another_checkpoint(client, name, tmp_path):
+    file = tmp_path / "model.safetensors"
+    save_file(flat(0), file)  # without the tied name, as an export is
+    model = client.create_model(name, flat(0), aliases={"head": "w"})
+    updates = client.versions(name).engine_folder(tmp_path / "updates", tmp_path, "vllm")
+    updates.update(seal(client, model, 1, "v1"))
+    save_file({**flat(0), "head": flat(0)["w"]}, file)
+    engine = VllmReader(tmp_path / "updates", tmp_path)
+    for step in (2, 3):
+        engine.go_to(updates.update(seal(client, model, step, f"v{step}")))
+        assert [set(values) for values in engine.weights.values()] == [{step}, {step}]
+    save_file({"other": flat(0)["w"]}, file)
+    with pytest.raises(tensorhold.TensorholdError, match="must start with its checkpoint"):
+        updates.update("v3")
+    assert updates.number == 3
+
+
+def test_a_checkpoint_may_be_away_while_another_takes_its_place(client, name, tmp_path, start):
+    client.create_model(name, load_file(start / "model.safetensors"))
+    updates = client.versions(name).engine_folder(tmp_path / "updates", start, "vllm")
+    updates.update(client.versions(name).seal("v1"))
+    away = start.rename(tmp_path / "away")
+    assert updates.version is None
+    with pytest.raises(tensorhold.TensorholdError, match="name a folder"):
+        updates.update("v1")
+    away.rename(start)
+    assert updates.version == "v1"

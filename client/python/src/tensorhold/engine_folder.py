@@ -32,6 +32,7 @@ from tensorhold.errors import error
 
 Engine = Literal["vllm", "sglang"]
 logger = logging.getLogger("tensorhold")
+WEIGHTS_FILE = ".weights.safetensors"
 BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -114,7 +115,7 @@ class EngineFolder:
                 f"{self._ledger.get('name')}; value={engine}, {model.name}: name another folder",
             )
         self._ledger |= own
-        weights = self._folder / ".weights.safetensors"
+        weights = self._folder / WEIGHTS_FILE
         found = has_header(weights) and _specs(read_safetensors(weights)) == _specs(start)
         if not found:
             if self._ledger["boot"]:  # which would be believed of these weights, too
@@ -175,7 +176,10 @@ class EngineFolder:
 
     def _state(self) -> str:
         """The sums of its files' sizes and times: any may be replaced, also by an older one."""
-        files = [file.stat() for file in self._checkpoint.iterdir() if is_weights(file)]
+        try:
+            files = [file.stat() for file in self._checkpoint.iterdir() if is_weights(file)]
+        except FileNotFoundError:  # as for a moment while another one takes its place
+            files = []
         changed = sum(file.st_mtime_ns // 1_000_000 for file in files)
         return f"{sum(file.st_size for file in files)} bytes, changed at {changed}"
 
@@ -224,11 +228,13 @@ class EngineFolder:
             raise error("FOLDER_IN_USE", f"{self._folder} was opened again since: use that object")
         to = self._versions.get(version) if isinstance(version, str) else version
         model = self._versions.model_of(to)
+        start = self._state()
+        if start != self._ledger["checkpoint"] or not self._exact:
+            self._take_tensors_of_checkpoint(model)
         if model is not self._versions.core.model:  # an upload; earlier ones may be deleted
             self._check(model, self._weights)
             self._versions, self._copy = self._versions._of(model), None
             self._ledger["model"] = model.id
-        start = self._state()
         known = start == self._ledger["checkpoint"] and (self._exact or self._restore())
         known = known and (self._last is not None or self._files.takes_changes(self._weights))
         candidates = set(self._weights)
@@ -267,6 +273,16 @@ class EngineFolder:
         except (OSError, MemoryError) as why:  # the update is there
             logger.warning("%s: updates that nobody needs take space: %r", self._folder, why)
         return number
+
+    def _take_tensors_of_checkpoint(self, model: Any) -> None:
+        """Another one may have more or fewer names of a tied tensor, or be of another model."""
+        tensors = self._start()
+        self._check(model, tensors)
+        if _specs(tensors) != _specs(self._weights):
+            self._exact, self._copy, self._weights = False, None, {}
+            self._save(self._ledger["updates"], "")
+            write_safetensors(self._folder / WEIGHTS_FILE, tensors, {"format": "pt"})
+            self._weights = read_safetensors(self._folder / WEIGHTS_FILE, "r+")
 
     def _arrays(self, model: Any) -> dict[str, Array]:
         """One array for each parameter: a tied one has several names in the checkpoint."""

@@ -620,4 +620,93 @@ class EngineFolderTest {
       assertThat(floats(folder.resolve("updates/.weights.safetensors"), "w")).containsOnly(2);
     }
   }
+
+  @Test
+  void anEngineGoesBackAndForthBetweenUploads() throws Exception {
+    HubClient hub = new HubClient(SharedServer.http(), "");
+    String name = "engine/returned";
+    hub.create(name).json();
+    Path start = Files.createDirectories(checkpoint()).resolve("model.safetensors");
+    byte[] random = UploadedFiles.safetensors(new Tensor("w", "F32", ELEMENTS, 0));
+    Files.write(start, random);
+    byte[] zeros = random.clone();
+    Arrays.fill(zeros, zeros.length - 4 * ELEMENTS, zeros.length, (byte) 0);
+    hub.commit(name, Map.of("model.safetensors", random)).json();
+    Version first = client.versions(client.model(name)).get("main");
+    hub.commit(name, Map.of("model.safetensors", zeros)).json();
+    ModelVersions versions = client.versions(client.model(name));
+    Version second = versions.get("main");
+    Running engine = new Running();
+    for (Version version : List.of(first, second, first)) {
+      try (EngineFolder opened = open(versions.model(version), Engine.VLLM)) {
+        assertThat(engine.goTo(opened.update(version).number()))
+            .containsExactly(version.equals(first) ? floats(start, "w") : all(0));
+      }
+    }
+  }
+
+  private ModelHandle untied(String name) {
+    ModelSpec.Builder spec = spec(name);
+    spec.addParametersBuilder().setName("x").setDtype(DType.F32).addDims(ELEMENTS);
+    return client.create(spec.build());
+  }
+
+  private ModelHandle tied(String name) {
+    ModelSpec.Builder spec = spec(name);
+    spec.addAliasesBuilder().setName("x").setOf("w").addDims(ELEMENTS);
+    return client.create(spec.build());
+  }
+
+  @Test
+  void aModelThatTakesTheNameMayTieTensorsThatEnginesHaveApart() throws IOException {
+    ModelHandle before = untied("joined");
+    startWith(0, before);
+    try (EngineFolder opened = open(before, Engine.VLLM)) {
+      opened.update(sealed(before, 1, "v1")); // and x is 0
+    }
+    client.replace(tied("joined-next"), "joined", "joined-before");
+    ModelHandle model = client.model("joined");
+    try (EngineFolder opened = open(model, Engine.VLLM)) {
+      opened.update(sealed(model, 1, "v2"));
+    }
+    assertThat(floats(folder.resolve("updates/patch-000000000002.safetensors"), "0.values"))
+        .hasSize(2 * ELEMENTS)
+        .containsOnly(1);
+  }
+
+  @Test
+  void anOpenFolderTakesTheTensorsOfTheCheckpointThatReplacesItsOwn() throws IOException {
+    ModelHandle model = tied("renewed");
+    startWith(0, model); // without x, as an export is
+    try (EngineFolder opened = open(model, Engine.VLLM)) {
+      opened.update(sealed(model, 1, "v1"));
+      startWith(0, untied("renewed-apart"));
+      opened.update(sealed(model, 2, "v2"));
+      assertThat(floats(folder.resolve("updates/patch-000000000002.safetensors"), "0.values"))
+          .hasSize(2 * ELEMENTS)
+          .containsOnly(2);
+      opened.update(sealed(model, 3, "v3"));
+    }
+    assertThat(floats(folder.resolve("updates/patch-000000000003.safetensors"), "0.values"))
+        .hasSize(2 * ELEMENTS)
+        .containsOnly(3);
+  }
+
+  @Test
+  void nothingIsWrittenForACheckpointThatIsHalfCopiedOrOfAnotherModel() throws IOException {
+    ModelHandle model = client.create(spec("waiting").build());
+    startWith(0, model);
+    Version version = sealed(model, 1, "v1");
+    try (EngineFolder opened = open(model, Engine.VLLM)) {
+      opened.update(version);
+      startWith(0, untied("waiting-other"));
+      assertThatThrownBy(() -> opened.update(version)).hasMessageContaining("\"x\" is F32");
+      Path file = checkpoint().resolve("model.safetensors");
+      Files.write(file, Arrays.copyOf(Files.readAllBytes(file), 200));
+      assertThatThrownBy(() -> opened.update(version)).isInstanceOf(IOException.class);
+      startWith(3, model);
+      assertThat(opened.update(version).number()).isEqualTo(2);
+    }
+    assertThat(new Running().goTo(2)).containsOnly(1);
+  }
 }

@@ -22,6 +22,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import org.jspecify.annotations.Nullable;
@@ -75,10 +76,10 @@ public final class EngineFolder implements AutoCloseable {
   private final Path folder;
   private final Path checkpoint;
   private final EngineFiles files;
-  private final EngineWeights weights;
+  private EngineWeights weights;
 
   /** The tensors of the checkpoint that a parameter is: more than one if the model ties them. */
-  private final Map<Long, List<String>> names;
+  private Map<Long, List<String>> names;
 
   private EngineLedger ledger;
   private EngineLedger.@Nullable Entry last;
@@ -136,7 +137,8 @@ public final class EngineFolder implements AutoCloseable {
     exact =
         weights.found()
             && ledger.describesWeights()
-            && (last == null || last.equals(ledger.updates().getLast()));
+            && (last == null || last.equals(ledger.updates().getLast()))
+            && untied().isEmpty(); // the last update may be of a model that did not tie them
   }
 
   static EngineFolder open(
@@ -253,13 +255,19 @@ public final class EngineFolder implements AutoCloseable {
    * Writes an update that leads from the last one to a version, later or earlier. When the call
    * ends it is there whole; after a failure there is none, and the next call makes up for it. It
    * has the whole model if nobody knows any more what the engine has.
+   *
+   * @throws CheckpointException if the checkpoint was replaced by one that is not whole yet, or
+   *     whose tensors are not the model's
    */
   public Update update(Version to) throws IOException {
     model.requireEditionOf(to);
     tidied.join();
     String start = EngineWeights.state(checkpoint);
-    String unknown =
-        !start.equals(ledger.checkpoint()) ? "the checkpoint was replaced" : exact ? "" : restore();
+    boolean replaced = !start.equals(ledger.checkpoint());
+    if (replaced || !exact) {
+      takeTensorsOfCheckpoint();
+    }
+    String unknown = replaced ? "the checkpoint was replaced" : exact ? "" : restore();
     boolean known = unknown.isEmpty();
     if (!known) {
       alikeAgain();
@@ -297,6 +305,19 @@ public final class EngineFolder implements AutoCloseable {
     }
   }
 
+  /** Another checkpoint may have more or fewer names of a tied tensor, or be of another model. */
+  private void takeTensorsOfCheckpoint() throws IOException {
+    try (Checkpoint source = Checkpoint.open(checkpoint)) {
+      List<TensorSpec> tensors = EngineWeights.tensorsOf(source);
+      Map<Long, List<String>> found = names(model, checkpoint, tensors);
+      if (!Set.copyOf(tensors).equals(Set.copyOf(weights.tensors()))) {
+        exact = false;
+        weights = weights.replacedFor(source);
+        names = found;
+      }
+    }
+  }
+
   /**
    * Gives all names of a tied tensor the same values, of which an update that was cut short may
    * have written some: changes are looked for under the first one.
@@ -328,13 +349,14 @@ public final class EngineFolder implements AutoCloseable {
       return untied().orElse(files.unchangeable(weights));
     }
     Version then = leadsTo(last);
-    if (then != null) {
-      alikeAgain();
-      ModelHandle edition = versions.model(then); // each upload has parameters of its own
-      Copy copy = new Copy(names(edition, checkpoint, weights.tensors()), null);
-      new BlockUpdate(cluster, edition, copy, 0, then.getId(), bytes -> {}).run();
+    if (then == null) {
+      return "what engines have is unknown: %s is gone".formatted(last.version());
     }
-    return then == null ? "what engines have is unknown: %s is gone".formatted(last.version()) : "";
+    alikeAgain();
+    ModelHandle edition = versions.model(then); // each upload has parameters of its own
+    Copy copy = new Copy(names(edition, checkpoint, weights.tensors()), null);
+    new BlockUpdate(cluster, edition, copy, 0, then.getId(), bytes -> {}).run();
+    return untied().orElse("");
   }
 
   /** Names a tensor that the model ties to another, whose values it does not have here. */
@@ -343,7 +365,7 @@ public final class EngineFolder implements AutoCloseable {
       for (String name : tied.subList(1, tied.size())) {
         if (weights.bytes(tied.getFirst()).mismatch(weights.bytes(name)) >= 0) {
           return Optional.of(
-              "the model ties %s and %s, which differ in the checkpoint"
+              "the model ties %s and %s, which engines have apart"
                   .formatted(quote(tied.getFirst()), quote(name)));
         }
       }

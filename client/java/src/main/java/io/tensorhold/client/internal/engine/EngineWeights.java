@@ -91,6 +91,13 @@ public final class EngineWeights implements Closeable {
     }
   }
 
+  /** Makes the file anew for other tensors. The result takes the place of this, and its lock. */
+  public EngineWeights replacedFor(Checkpoint checkpoint) throws IOException {
+    EngineWeights other = open(path, lock, checkpoint);
+    file.close();
+    return other;
+  }
+
   /**
    * Locks a file that nothing else opens: the system releases a lock when its process closes the
    * file anywhere. So one that this process has locked is not opened again.
