@@ -25,6 +25,7 @@ from tensorhold._loop import Started, in_thread
 from tensorhold.errors import SessionExpiredError, StaleError, UnknownError, error
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named
+from tensorhold.torch._holders import Filled, add_holder, tell_pulled
 from tensorhold.torch.state import Array, _Destination, _to_stored
 from tensorhold.v1 import training_pb2
 from tensorhold.worker import Worker
@@ -81,7 +82,6 @@ class Buffers:
         """Names of the tensors that had other values than the model."""
         self._modules = own
         if edits is not None:
-            edits.pulled(known.values())  # also those that an earlier optimizer trains
             others = [one for one in edits.modules if not _state([one]).keys() <= known.keys()]
             self._modules = edits.modules = [*others, *own]
         self._marks: dict[tuple[str, torch.dtype], _Mark | None] = {}
@@ -96,6 +96,7 @@ class Buffers:
         self._sending: Started[None] | None = None
         if worker.rank == 0:
             self._changed()
+            add_holder(worker, self)
             worker.core.cluster.local_state[worker.core] = worker.model.id, self.send_all
 
     def _end_round(self) -> None:
@@ -121,7 +122,17 @@ class Buffers:
         client = aio.AsyncClient(self._core.cluster, aio.ROOM)
         self._loop.run(client.pull(model, wrong, out=values.arrays))
         values.fill(wrong)
+        tell_pulled(self._core.cluster, model, values.tensors())  # earlier optimizers train some
         return list(wrong)
+
+    def pulled(self, filled: Filled) -> None:
+        """Takes the values of some tensors for the store's: they have just come from there."""
+        model = self._core.model
+        with self._lock:
+            for stored, tensor in _state(self._modules).items():
+                kept = _fits(model, stored, tensor) and model[stored].name not in self._trained
+                if kept and filled(tensor):
+                    self._marks[model[stored].name, tensor.dtype] = _Mark(tensor)
 
     def send_now(self) -> None:
         """Sends what this worker has changed, whoever keeps it."""
@@ -292,11 +303,11 @@ class _Mark:
     """
 
     def __init__(self, tensor: torch.Tensor) -> None:
-        self._sample, self._checksum = _sample(tensor), checksum(tensor)
+        self._sample, self._checksum = sample(tensor), checksum(tensor)
 
     def differs(self, tensor: torch.Tensor, exactly: bool) -> bool:
         look = exactly or not isinstance(tensor, torch.nn.Parameter)
-        return (look or _sample(tensor) != self._sample) and checksum(tensor) != self._checksum
+        return (look or sample(tensor) != self._sample) and checksum(tensor) != self._checksum
 
 
 def checksum(tensor: torch.Tensor) -> int:
@@ -311,7 +322,7 @@ def _bytes(tensor: torch.Tensor) -> Array:
     return flat.view(torch.uint8).numpy()
 
 
-def _sample(tensor: torch.Tensor) -> Any:
+def sample(tensor: torch.Tensor) -> Any:
     """Some elements, and autograd's counter of changes."""
     flat = tensor.detach().reshape(-1)
     some = flat[:: max(1, len(flat) // SAMPLES)]

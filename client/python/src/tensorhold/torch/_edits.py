@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 import torch
 
@@ -12,6 +12,7 @@ from tensorhold import aio
 from tensorhold._arrays import Array
 from tensorhold._loop import in_thread
 from tensorhold.model import Model
+from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.worker import Worker
 
 Named = tuple[torch.nn.Module, Mapping[str, str]]
@@ -35,7 +36,6 @@ class Edits:
     def __init__(self, worker: Worker) -> None:
         self._core, self._loop = worker.core, worker._loop
         self._counts = worker.rank == 0
-        self.model_id = worker.model.id
         self.tensors: dict[str, torch.Tensor] = {}
         """Those that are trained, by their names in the model."""
         self.modules: list[Named] = []
@@ -47,6 +47,7 @@ class Edits:
         self._lock, self._turn = threading.Lock(), asyncio.Lock()
         self._in_step = False
         """Whether a step is under way, which writes to what the store gave last."""
+        add_holder(worker, self)
 
     @classmethod
     def of(cls, worker: Worker) -> Edits:
@@ -128,12 +129,11 @@ class Edits:
         with self._lock:
             self._latest.update(changes)  # in their own dtype, which may have more digits
 
-    def pulled(self, tensors: Iterable[torch.Tensor]) -> None:
+    def pulled(self, filled: Filled) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
-        given = {id(one) for one in tensors}
         with self._lock:
             for name, tensor in self.tensors.items() if not self._in_step else ():
-                if id(tensor) in given:
+                if filled(tensor):
                     self.watch(name, tensor)
 
 

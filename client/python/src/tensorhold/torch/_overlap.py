@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 import weakref
 from collections.abc import Callable, MutableMapping
 from typing import Any
@@ -13,6 +14,7 @@ from tensorhold._hyper import Hyper
 from tensorhold._steps import StepCore
 from tensorhold.errors import TensorholdError, error
 from tensorhold.gradients import GradientCodec
+from tensorhold.torch._buffers import sample
 from tensorhold.torch._exchange import Exchange
 
 _HOOKS: MutableMapping[torch.Tensor, Any] = WeakIdKeyDictionary()
@@ -60,6 +62,8 @@ class Overlap:
         self._begun_with: Hyper = {}
         self._missing: list[set[str]] = []
         """Names of tensors without a gradient yet, by bucket."""
+        self._weights: dict[str, Any] = {}
+        """A sample of each tensor, when the step began."""
         self._sent = 0
         self._left: dict[str, tuple[torch.Tensor, int]] = {}
         """What stands in `.grad` since a gradient was sent, and its version."""
@@ -92,6 +96,7 @@ class Overlap:
         if self._step is None:
             self._begun_with = hyper()
             self._step = exchange.begin(self._begun_with)
+            self._weights = {key: sample(one) for key, one in exchange.tensors.items()}
             self._missing = [
                 {one for one in bucket if exchange.tensors[one].requires_grad}
                 for bucket in exchange.buckets
@@ -142,6 +147,7 @@ class Overlap:
             if self._refused is not None:
                 raise self._refused
             self._check()
+            self._warn_of_edits()
             rest = range(self._sent, len(exchange.buckets))
             exchange.worker.complete(step, {one: exchange.gradients(one) for one in rest})
         finally:
@@ -160,6 +166,17 @@ class Overlap:
             now = self._exchange.tensors[name].grad
             if now is not left or now._version != version:
                 raise error("REQUEST_INVALID", f"{name}: somebody has changed a gradient {_LEFT}")
+
+    def _warn_of_edits(self) -> None:
+        tensors = self._exchange.tensors
+        for name, before in self._weights.items():
+            if name in tensors and sample(tensors[name]) != before:
+                warnings.warn(
+                    f"{name} was changed between backward and step(), and the step undoes that: "
+                    f"it began during backward. Change weights after step(), or use overlap=False",
+                    stacklevel=1,
+                )
+                return
 
     def give_up(self) -> None:
         """Gives up the step of a backward pass that was interrupted.

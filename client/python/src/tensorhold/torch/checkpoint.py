@@ -46,6 +46,7 @@ from tensorhold._specs import with_codecs
 from tensorhold.client import Client
 from tensorhold.errors import TensorholdError, error
 from tensorhold.model import Model, Tensor
+from tensorhold.torch._holders import send_before_restoring
 from tensorhold.torch.state import DTYPES, to_numpy, torch_dtype
 
 OBJECTS = ".objects"
@@ -204,6 +205,7 @@ class StoreReader(StorageReader):
             )
             for one in model.values()
         }
+        tensors |= {alias: tensors[model[alias].name] for alias in model.aliases}
         paths = {}
         try:
             stored = self._client.pull(self._name + OBJECTS)[_TEXT].tobytes()
@@ -234,6 +236,7 @@ class StoreReader(StorageReader):
 
     def read_data(self, plan: LoadPlan, planner: LoadPlanner) -> Future[None]:
         model = self._open()
+        send_before_restoring(self._client, model)
         whole: dict[str, ReadItem] = {}
         for item in plan.items:
             fqn = item.storage_index.fqn
@@ -294,6 +297,8 @@ def _plain(value: Any) -> Any:
 
     Bytes as {"bytes": base64}.
     """
+    if isinstance(value, (np.bool_, np.integer, np.floating)):  # such as a rate of np.cos
+        value = value.item()
     if value is None or type(value) in (bool, int, float, str):
         return value
     if type(value) is bytes:

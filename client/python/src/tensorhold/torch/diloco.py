@@ -11,6 +11,7 @@ import torch
 from tensorhold import aio
 from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.torch._buffers import Buffers
+from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.torch._identity import groups_of, module_of, named, tensors_of, whole_module
 from tensorhold.worker import Worker
 
@@ -91,6 +92,7 @@ class DiLoCo:
         if worker.model.consistency == "quorum":
             self._pull_unseen()
         parts.add(self)
+        add_holder(worker, parts)
         worker.core.before_leaving = parts
 
     @torch.no_grad()
@@ -116,6 +118,14 @@ class DiLoCo:
     def _receive(self, name: str, values: torch.Tensor) -> None:
         # What a half-precision tensor rounds away is no work of the inner steps.
         self._received[name] = values.to(self._tensors[name].dtype).to(torch.float32)
+
+    def _pulled(self, filled: Filled) -> None:
+        """Has the inner steps begin anew at values that the program has pulled."""
+        for name, one in self._tensors.items():
+            if filled(one):
+                self._received[name] = one.detach().to("cpu", torch.float32, copy=True).contiguous()
+                if name in self._sent:
+                    self._sent[name] = self._received[name]
 
     def _add_thawed(self) -> None:
         """Has outer steps train the tensors that require gradients now."""
@@ -265,6 +275,11 @@ class _Parts:
         """Adds one in place of those that train any of its tensors."""
         others = [one for one in self._all if one._tensors.keys().isdisjoint(new._tensors)]
         self._all = [*others, new]
+
+    def pulled(self, filled: Filled) -> None:
+        """Takes the values of some tensors for the store's: they have just come from there."""
+        for one in self._all:
+            one._pulled(filled)
 
     async def __call__(self) -> None:
         for one in self._all:

@@ -63,8 +63,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
     With `overlap`, gradients are sent while backward still computes others: in buckets, the last
     layers first, as DDP does. Then nothing may come between `backward()` and `step()`: one backward
     pass makes a step, no batch is left out, and gradients and `param_groups` stay as they are. A
-    change raises, at the latest in `step()`. If a gradient has a NaN, or backward is interrupted
-    and `zero_grad()` called, buckets that were sent before may have been applied.
+    change raises, at the latest in `step()`; one of weights is undone, with a warning. If a
+    gradient has a NaN, or backward is interrupted and `zero_grad()` called, buckets that were sent
+    before may have been applied.
 
     A step that got no answer raises and leaves the weights as they were; the next `step()` sends
     the same bytes again, which the store applies once, had it them or not.

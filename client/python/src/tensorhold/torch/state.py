@@ -23,6 +23,7 @@ from tensorhold.model import Model, Optimizer, Parameter, Tensor
 from tensorhold.tables import TableSpec
 from tensorhold.torch import _table_rows
 from tensorhold.torch._creation import existing, optimizers, parameters_of
+from tensorhold.torch._holders import send_before_restoring, tell_pulled
 from tensorhold.torch._progress import in_portions
 
 Array = NDArray[Any]
@@ -307,6 +308,7 @@ def push_state_dict(
                     f"other values in the state dict",
                 )
             del arrays[alias]
+    send_before_restoring(client, model)
     for some in in_portions(arrays, f"to {model.name}", progress):
         client.push(model, {key: arrays[key] for key in some})
     _table_rows.push(client, model, rows)
@@ -352,16 +354,15 @@ def pull_state_dict(
     if rows is None:
         _table_rows.warn_left_out(known, into)
     values = _Destination(known, into, strict, dtype)
-    if version is None:
+    if version is None and into is None:
         client._loop.run(client.core.cluster.send_local_state(known.id))
+    elif version is None:
+        send_before_restoring(client, known)
     for some in in_portions(values.arrays, f"from {known.name}", progress):
         client.pull(known, some, codec=codec, out=values.arrays, version=version)
     values.fill(values.arrays)
     if version is None:
-        for worker in list(client.core.cluster.local_state):
-            edits = getattr(worker, "edits", None)
-            if edits is not None and edits.model_id == known.id:
-                edits.pulled(values.tensors())
+        tell_pulled(client.core.cluster, known, values.tensors())
     return values.state_dict() | (_table_rows.pull(client, known, version) if rows else {})
 
 
@@ -423,10 +424,12 @@ class _Destination:
             for target in self._targets(key):
                 if target.data_ptr() != self._made[key].data_ptr():
                     target.copy_(self._made[key])
+                elif not target.is_inference():  # or backward would use it for an earlier forward
+                    torch.autograd.graph.increment_version(target)
 
     def tensors(self) -> list[torch.Tensor]:
         """Those that take the values, of a module or state dict that was given."""
-        return list((self._given or {}).values())
+        return [one for key in self._made for one in self._targets(key)]
 
     def state_dict(self) -> dict[str, torch.Tensor]:
         """The tensors by all their names."""

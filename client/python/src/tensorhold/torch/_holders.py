@@ -1,0 +1,89 @@
+"""What the trainers of this process must do and know when a state dict is pulled or pushed.
+
+Each holds what the store had last of some tensors, and sends what differs from that.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import warnings
+import weakref
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+import torch
+
+from tensorhold._cluster import Cluster
+from tensorhold.client import Client
+from tensorhold.errors import InvalidError
+from tensorhold.model import Model
+from tensorhold.worker import Worker
+
+Filled = Callable[[torch.Tensor], bool]
+"""Whether a tensor has just got the store's values."""
+
+
+class Holder(Protocol):
+    def pulled(self, filled: Filled) -> None:
+        """Takes the values of some tensors for the store's, and not for work of the program."""
+
+
+_LOCKS: dict[int, threading.Lock] = {}
+"""By process: one of a parent may be held for ever in its fork."""
+_HOLDERS: weakref.WeakKeyDictionary[Holder, object] = weakref.WeakKeyDictionary()
+"""With the model of each."""
+
+
+def _key(cluster: Cluster, model: Model) -> object:
+    return os.getpid(), cluster.map.latest.cluster_id, model.id
+
+
+def _lock() -> threading.Lock:
+    return _LOCKS.setdefault(os.getpid(), threading.Lock())
+
+
+def add_holder(worker: Worker, holder: Holder) -> None:
+    """Has a holder told of pulls of the worker's model, as long as it lives."""
+    with _lock():
+        _HOLDERS[holder] = _key(worker.core.cluster, worker.model)
+
+
+def tell_pulled(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor]) -> None:
+    """Tells of tensors that have got a model's present values.
+
+    They are known by their memory, since a module's `state_dict()` has other objects for it.
+    """
+    key, places = _key(cluster, model), {_place(one) for one in tensors}
+    with _lock():
+        holders = [holder for holder, of in _HOLDERS.items() if of == key]
+    for holder in holders if places else ():
+        holder.pulled(lambda one: _place(one) in places)
+
+
+def _place(tensor: torch.Tensor) -> object:
+    return tensor.device, tensor.data_ptr(), tensor.dtype, tensor.shape, tensor.stride()
+
+
+def send_before_restoring(client: Client, model: Model) -> None:
+    """Sends what the client's trainers have changed, which would undo the restoring if it followed.
+
+    A module that has diverged is a reason to restore, so what is not finite stays behind.
+    """
+
+    async def send_all() -> list[InvalidError]:
+        refused = []
+        for of_model, send in list(client.core.cluster.local_state.values()):
+            try:
+                if of_model == model.id:
+                    await send()
+            except InvalidError as failure:
+                if failure.reason != "NONFINITE":
+                    raise
+                refused.append(failure)
+        return refused
+
+    for failure in client._loop.run(send_all()):
+        warnings.warn(
+            f'model "{model.name}" lacks the latest changes of its module: {failure}', stacklevel=3
+        )

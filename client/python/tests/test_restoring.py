@@ -1,0 +1,132 @@
+"""State dicts that are pushed or pulled while a module is being trained."""
+
+from __future__ import annotations
+
+import copy
+
+import numpy as np
+import pytest
+import torch
+from test_habits import BSP, PLAIN, assert_stored, momentum, network, train
+from torch.distributed import checkpoint as dcp
+
+from tensorhold import TableSpec
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteEmbedding,
+    RemoteOptimizer,
+    StoreReader,
+    StoreWriter,
+    create_from_module,
+    pull_state_dict,
+    push_state_dict,
+)
+
+pytestmark = pytest.mark.filterwarnings("ignore:torch.distributed is disabled")
+
+
+def test_what_is_pushed_is_not_undone_by_earlier_changes_of_the_module(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        train(net, RemoteOptimizer(net, worker))
+        net(torch.randn(6, 4))
+        net[0].weight.data.clamp_(-0.1, 0.1)
+        push_state_dict(client, name, network().state_dict())
+    assert_stored(client, name, network())
+
+
+def test_rows_that_are_pushed_come_after_the_last_backward_pass(client, name):
+    model = client.create_model(name, {"rows": TableSpec(64)}, optimizer=PLAIN)
+    words, ids = RemoteEmbedding(client, model.table("rows")), torch.arange(40_000)
+    words(ids).sum().backward()
+    push_state_dict(client, model, {"rows.keys": ids[-5:], "rows.values": torch.ones(5, 64)})
+    words.close()
+    assert (client.pull_rows(words.table, ids[-5:].numpy()) == 1).all()
+
+
+@pytest.mark.parametrize("into", [lambda net: net, torch.nn.Module.state_dict], ids=["net", "dict"])
+def test_what_is_pulled_is_no_work_of_inner_steps(client, name, into):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        train(net, DiLoCo(net, momentum(net), worker, 3))
+        push_state_dict(client, name, network().state_dict())
+        pull_state_dict(client, name, into(net))
+    assert_stored(client, name, network())
+
+
+def test_what_is_pulled_into_a_state_dict_undoes_no_step_of_others(client, name):
+    net = torch.nn.Linear(1, 1, bias=False)
+    torch.nn.init.zeros_(net.weight)
+    model = create_from_module(client, name, net, optimizer=PLAIN)
+    other = {"weight": np.ones((1, 1), np.float32)}
+    with client.join(name, 0, 1) as worker:
+        RemoteOptimizer(net, worker)
+        client.push(model, other, "add")
+        pull_state_dict(client, name, net.state_dict())
+        client.push(model, other, "add")
+    assert client.pull(model)["weight"].item() == 2
+
+
+def test_buffers_that_are_put_back_after_a_pull_are_stored(client, name):
+    net = network()
+    model = create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        RemoteOptimizer(net, worker)
+        client.push(model, {"1.running_mean": np.ones(4, np.float32)})
+        pull_state_dict(client, name, net)
+        net.load_state_dict(network().state_dict())
+    assert_stored(client, name, network())
+
+
+def test_a_module_that_has_diverged_is_restored(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        RemoteOptimizer(net, worker)
+        net(torch.full((6, 4), torch.nan))
+        with pytest.warns(UserWarning, match="NONFINITE"):
+            pull_state_dict(client, name, net)
+        torch.testing.assert_close(net.state_dict(), network().state_dict())
+        net(torch.randn(6, 4))
+    assert_stored(client, name, net)
+
+
+def test_backward_refuses_weights_that_were_pulled_after_its_forward(client, name):
+    net = network()
+    create_from_module(client, name, net)
+    loss = net(torch.randn(6, 4)).sum()
+    pull_state_dict(client, name, net)
+    with pytest.raises(RuntimeError, match="modified by an inplace operation"):
+        loss.backward()
+
+
+def test_a_reader_has_tied_names_and_the_latest_buffers(client, name):
+    net = network().append(torch.nn.BatchNorm1d(2))
+    net[4].bias = net[3].bias
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    read = copy.deepcopy(net).state_dict()
+    with client.join(name, 0, 1) as worker:
+        train(net, RemoteOptimizer(net, worker))
+        net(torch.randn(6, 4))
+        dcp.load(read, storage_reader=StoreReader(client, name))
+    torch.testing.assert_close(read, net.state_dict())
+
+
+def test_numbers_of_numpy_are_plain_values(client, name):
+    dcp.save({"lr": np.cos(0.1), "epoch": np.int64(3)}, storage_writer=StoreWriter(client, name))
+    read = {"lr": 0.0, "epoch": 0}
+    dcp.load(read, storage_reader=StoreReader(client, name))
+    assert read == {"lr": np.cos(0.1), "epoch": 3}
+
+
+def test_weights_that_are_changed_during_an_overlapping_step_are_told(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, overlap=True)
+        net(torch.randn(6, 4)).sum().backward()
+        net[3].weight.data.mul_(0.9)
+        with pytest.warns(UserWarning, match="3.weight was changed between backward and step"):
+            optimizer.step()
