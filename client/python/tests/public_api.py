@@ -120,20 +120,27 @@ def arguments(function: ast.FunctionDef) -> tuple[dict[str, tuple[set[str], str]
     return found, len(placed), {ast.unparse(one) for one in (its.vararg, its.kwarg) if one}
 
 
+def takes(types: set[str], given: str) -> bool:
+    """Whether an argument of some types takes one; a parameter of PyTorch is a tensor."""
+    return given in types or given.replace("torch.nn.Parameter", "torch.Tensor") in types
+
+
 def extends(new: str, old: str) -> bool:
     """Whether a function takes every call that the old one took."""
     (name, now), (old_name, then) = split(new), split(old)
     if name != old_name or now is None or then is None:
         return False
-    if ast.dump(now.returns or ast.Pass()) != ast.dump(then.returns or ast.Pass()):
-        return False
     (has, placed, rest), (had, were_placed, had_rest) = arguments(now), arguments(then)
+    returned, was_returned = (ast.unparse(one.returns or ast.Pass()) for one in (now, then))
+    narrowed = was_returned.startswith("_") and {returned} == has.get("self", (None,))[0]
+    if returned != was_returned and not narrowed:  # from a private base class to the caller's own
+        return False
     return (
         list(has)[:were_placed] == list(had)[:were_placed]
         and placed >= were_placed
         and had_rest <= rest
         and all(
-            key in has and types <= has[key][0] and default == has[key][1]
+            key in has and all(takes(has[key][0], one) for one in types) and default == has[key][1]
             for key, (types, default) in had.items()
         )
         and all(default for key, (_, default) in has.items() if key not in had)

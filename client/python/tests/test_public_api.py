@@ -26,3 +26,9 @@ def test_optional_arguments_may_be_added() -> None:
         assert not extends(f"python def m.f({new}) -> None", old), new
     assert not extends(old.replace("m.f", "m.g"), old)
     assert not extends(old.replace("None", "int"), old)
+
+
+def test_a_tensor_may_be_taken_for_a_parameter_and_not_the_reverse() -> None:
+    narrow, wide = (f"python def m.f(a: torch.{one})" for one in ("nn.Parameter", "Tensor"))
+    assert extends(wide, narrow)
+    assert not extends(narrow, wide)
