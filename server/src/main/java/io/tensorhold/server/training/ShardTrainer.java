@@ -187,7 +187,7 @@ final class ShardTrainer {
     ModelSpec spec = model.getSpec();
     if (spec.getConsistency() == Consistency.SSP) {
       Map<Integer, RankProgress> steps = queue.ranks(ParameterIds.of(model).first());
-      return SspBarrier.base(spec, rank, steps, roster.of(model.getId()).keySet());
+      return SspBarrier.base(spec, rank, steps, roster.of(model.getId()));
     }
     int known = spec.getConsistency() == Consistency.BSP ? 0 : rank;
     return known < spec.getMadeStepsCount() ? spec.getMadeSteps(known) : 0;

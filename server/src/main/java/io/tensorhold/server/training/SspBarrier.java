@@ -216,9 +216,16 @@ final class SspBarrier {
    * without the rank, it begins beside the slowest live one, which would wait until it has caught
    * up; without live ones, beside the one that came furthest, as the others will.
    *
-   * @param live ranks that have workers
+   * @param workers by rank. Only those count as live that have claimed their ranks here: the
+   *     workers of a job join at once, and the clock of one that has yet to claim is the former
+   *     job's
    */
-  static long base(ModelSpec spec, int rank, Map<Integer, RankProgress> ranks, Set<Integer> live) {
+  static long base(
+      ModelSpec spec,
+      int rank,
+      Map<Integer, RankProgress> ranks,
+      Map<Integer, WorkerSession> workers) {
+    Set<Integer> live = claimed(ranks, workers);
     Set<Integer> others = new TreeSet<>(ranks.keySet());
     others.remove(rank);
     boolean alone = Collections.disjoint(others, live);
@@ -238,24 +245,18 @@ final class SspBarrier {
     return left ? beside : made(spec, rank);
   }
 
-  /**
-   * The same among workers, of which only those count that have claimed their ranks here. The
-   * workers of a job join at once, and the clock of one that has yet to claim is the former job's.
-   */
-  static long base(
-      ModelSpec spec,
-      int rank,
-      Map<Integer, RankProgress> ranks,
-      Map<Integer, WorkerSession> live) {
+  /** The ranks whose present workers have claimed them here. */
+  private static Set<Integer> claimed(
+      Map<Integer, RankProgress> ranks, Map<Integer, WorkerSession> workers) {
     Set<Integer> claimed = new TreeSet<>();
-    live.forEach(
-        (other, worker) -> {
-          RankProgress progress = ranks.get(other);
+    workers.forEach(
+        (rank, worker) -> {
+          RankProgress progress = ranks.get(rank);
           if (progress != null && progress.session() == worker.getSession()) {
-            claimed.add(other);
+            claimed.add(rank);
           }
         });
-    return base(spec, rank, ranks, claimed);
+    return claimed;
   }
 
   /**

@@ -26,7 +26,6 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -188,7 +187,7 @@ class SspBarrierTest {
     sim.seq = 0;
     shard.live.put(sim.rank, WorkerSession.newBuilder().setSession(sim.session).build());
     Map<Integer, RankProgress> ranks = shard.machine.overlay().ranks(model);
-    long base = SspBarrier.base(spec, sim.rank, ranks, shard.live.keySet());
+    long base = SspBarrier.base(spec, sim.rank, ranks, shard.live);
     shard.command(EntryFormat.claim(model, sim.rank, sim.session, false, base));
     var known = shard.machine.overlay().ranks(model).get(sim.rank);
     sim.step = known == null ? 0 : known.clock();
@@ -250,12 +249,21 @@ class SspBarrierTest {
     }
   }
 
+  /** Workers of some ranks, with the sessions from 1 on. */
+  private static Map<Integer, WorkerSession> workers(int... ranks) {
+    Map<Integer, WorkerSession> workers = new HashMap<>();
+    for (int rank : ranks) {
+      workers.put(rank, WorkerSession.newBuilder().setSession(1 + rank).build());
+    }
+    return workers;
+  }
+
   @Test
   void ranksWithDifferentNumbersOfStepsBeginTheNextJobTogether() {
     Map<Integer, RankProgress> ranks =
         Map.of(0, new RankProgress(1, 5, 5), 1, new RankProgress(2, 20, 20));
-    assertThat(SspBarrier.base(TWO_WORKERS, 0, ranks, Set.of(0))).isEqualTo(20);
-    assertThat(SspBarrier.base(TWO_WORKERS, 1, ranks, Set.of(1))).isZero();
+    assertThat(SspBarrier.base(TWO_WORKERS, 0, ranks, workers(0))).isEqualTo(20);
+    assertThat(SspBarrier.base(TWO_WORKERS, 1, ranks, workers(1))).isZero();
   }
 
   @Test
@@ -277,8 +285,8 @@ class SspBarrierTest {
   void ranksOfARestoredModelThatAreFarApartMakeAllTheirSteps() {
     ModelSpec restored = TWO_WORKERS.toBuilder().addMadeSteps(20).addMadeSteps(5).build();
     Map<Integer, RankProgress> ranks = Map.of(0, new RankProgress(1, 0, 20));
-    assertThat(SspBarrier.base(restored, 1, ranks, Set.of(0, 1))).isEqualTo(5);
-    assertThat(SspBarrier.base(restored, 1, ranks, Set.of(1))).isEqualTo(5);
+    assertThat(SspBarrier.base(restored, 1, ranks, workers(0, 1))).isEqualTo(5);
+    assertThat(SspBarrier.base(restored, 1, ranks, workers(1))).isEqualTo(5);
   }
 
   @Test
