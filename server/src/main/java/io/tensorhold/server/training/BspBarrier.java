@@ -430,7 +430,7 @@ final class BspBarrier {
             continue; // a push that it had has just failed with other items
           }
           try {
-            StepBatch batch = next(step, items, brought, measured);
+            StepBatch batch = next(step, items, brought, excluded, measured);
             if (batch != null) {
               batches.add(batch);
             }
@@ -448,7 +448,7 @@ final class BspBarrier {
         if (arrival.asksForNorms()
             && !measured.containsKey(arrival)
             && step.known.isMeasured(arrival)) {
-          measure(step, arrival, measured);
+          measure(step, arrival, excluded, measured);
         }
       }
       removeIfEmpty(step);
@@ -470,6 +470,7 @@ final class BspBarrier {
       BspStep step,
       List<Item> items,
       @Nullable ScaleFactors brought,
+      Set<Integer> excluded,
       Map<Arrival, PushAck> answers) {
     List<Arrival> arrivals = BspStep.arrivals(items);
     if (BspStep.disputed(arrivals, nanos.getAsLong(), DISPUTE_NANOS)) {
@@ -487,7 +488,7 @@ final class BspBarrier {
       if (factors == null) {
         Float scale = brought == null ? null : brought.gradientScale();
         new StepNorms(kernels, sink, step).measure(items, arrivals, scale);
-        arrivals.forEach(arrival -> measure(step, arrival, answers));
+        arrivals.forEach(arrival -> measure(step, arrival, excluded, answers));
         return null;
       }
     }
@@ -507,8 +508,10 @@ final class BspBarrier {
   }
 
   /** Answers a push with the norms of what it has, if all of it is measured. */
-  private static void measure(BspStep step, Arrival arrival, Map<Arrival, PushAck> answers) {
-    PushAck.Norms norms = arrival.push.done().isDone() ? null : StepNorms.of(step, arrival);
+  private static void measure(
+      BspStep step, Arrival arrival, Set<Integer> excluded, Map<Arrival, PushAck> answers) {
+    PushAck.Norms norms =
+        arrival.push.done().isDone() ? null : StepNorms.of(step, arrival, excluded);
     if (norms != null) {
       step.known.tell(arrival);
       answers.put(arrival, new PushAck(0, step.key.term(), false, norms, null));

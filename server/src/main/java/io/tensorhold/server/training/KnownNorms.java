@@ -10,7 +10,6 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
-import java.util.Set;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -19,20 +18,20 @@ import org.jspecify.annotations.Nullable;
  */
 final class KnownNorms {
   /**
-   * Squared norms of an item's mean.
+   * Squared norms of the mean of one block or one slice of rows.
    *
    * @param scale of the gradient under which LAMB's direction was measured
    * @param block null for rows
    * @param rows their sum, as {@link SquaredNorms#addRow} makes it
    * @param of the messages that brought the gradients, by rank
-   * @param sessions of their workers
+   * @param sessions of their workers, by rank
    */
   record Measured(
       float scale,
       @Nullable SquaredNorms block,
       Map<Integer, Long> rows,
       List<Message> of,
-      Set<Long> sessions) {}
+      Map<Integer, Long> sessions) {}
 
   final long modelId;
 

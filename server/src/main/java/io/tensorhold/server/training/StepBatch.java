@@ -137,12 +137,16 @@ record StepBatch(
         numbered);
   }
 
-  /** The range of rows that consecutive slices have together. */
-  private static RowRange range(List<Item> items) {
-    ClientPush push = BspStep.arrivals(items).getFirst().push;
-    int first = items.getFirst().key.block() - push.pieces().first();
-    return new ClientPush.RowPieces(0, push.pieces().ranges().subList(first, first + items.size()))
-        .range();
+  /** The range of rows from the first of some slices to the last. */
+  private static RowRange range(List<Item> slices) {
+    RowRange first = rangeOf(slices.getFirst());
+    return new RowRange(first.table(), first.from(), rangeOf(slices.getLast()).to());
+  }
+
+  /** The range of rows of a slice. */
+  static RowRange rangeOf(Item slice) {
+    ClientPush.RowPieces pieces = slice.gradients.firstEntry().getValue().arrival().push.pieces();
+    return pieces.ranges().get(slice.key.block() - pieces.first());
   }
 
   /** The mean of the gradients; the caller releases its memory. */

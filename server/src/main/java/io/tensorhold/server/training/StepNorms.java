@@ -8,12 +8,12 @@ import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.ScaleFactors;
+import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.training.BspStep.Arrival;
 import io.tensorhold.server.training.BspStep.Item;
 import io.tensorhold.server.training.KnownNorms.Measured;
+import io.tensorhold.wire.RowRange;
 import java.util.ArrayList;
-import java.util.Collections;
-import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -45,11 +45,14 @@ final class StepNorms {
   void measure(List<Item> items, List<Arrival> arrivals, @Nullable Float asked) {
     Measured known = items.getFirst().measured;
     float scale = asked != null ? asked : known != null ? known.scale() : 1;
+    Map<Integer, Long> sessions = new TreeMap<>();
+    arrivals.forEach(arrival -> sessions.put(arrival.push.rank(), arrival.push.session()));
     if (items.stream()
         .allMatch(
             item ->
                 item.measured != null
                     && item.measured.scale() == scale
+                    && item.measured.sessions().equals(sessions)
                     && item.measured.of().equals(item.messages()))) {
       return;
     }
@@ -57,18 +60,20 @@ final class StepNorms {
     Push mean = all.mean(kernels, all.stepPart(false));
     try {
       switch (mean) {
-        case BlockPush blocks -> ofBlocks(items, arrivals, blocks, scale);
-        case RowPush rows -> {
-          Measured together = measured(items.getFirst(), scale, null, ofRows(rows));
-          items.forEach(item -> item.measured = together);
-        }
+        case BlockPush blocks -> ofBlocks(items, arrivals, blocks, scale, sessions);
+        case RowPush rows -> ofRows(items, rows, scale, sessions);
       }
     } finally {
       mean.release();
     }
   }
 
-  private void ofBlocks(List<Item> items, List<Arrival> arrivals, BlockPush mean, float scale) {
+  private void ofBlocks(
+      List<Item> items,
+      List<Arrival> arrivals,
+      BlockPush mean,
+      float scale,
+      Map<Integer, Long> sessions) {
     ScaleFactors factors = ScaleFactors.scale(scale);
     BlockPush scaled = mean.with(factors.of(step.key.model(), mean.parts()));
     Map<Long, ParameterRecord> parameters =
@@ -79,41 +84,57 @@ final class StepNorms {
     }
     for (Item item : items) {
       SquaredNorms none = new SquaredNorms(item.key.parameter(), item.key.block(), 0, 0, 0);
-      item.measured = measured(item, scale, norms.getOrDefault(item.key, none), Map.of());
+      item.measured =
+          new Measured(
+              scale, norms.getOrDefault(item.key, none), Map.of(), item.messages(), sessions);
     }
   }
 
-  private static Measured measured(
-      Item item, float scale, @Nullable SquaredNorms block, Map<Integer, Long> rows) {
-    Set<Long> sessions = new TreeSet<>();
-    item.arrivals().forEach(arrival -> sessions.add(arrival.push.session()));
-    return new Measured(scale, block, rows, item.messages(), sessions);
-  }
-
-  private Map<Integer, Long> ofRows(RowPush mean) {
-    Map<Integer, Long> sums = new TreeMap<>();
-    int rows = mean.keys().length;
-    int dim = rows == 0 ? 0 : (int) (mean.values().byteSize() / 4 / rows);
-    for (int row = 0; row < rows; row++) {
-      SquaredNorms.addRow(
-          sums, SquaredNorms.sumOfSquares(kernels, mean.values(), 4L * dim * row, dim));
+  /**
+   * Measures each slice by itself: another rank may come with some of them only.
+   *
+   * @param mean also has the rows of other slices that lie between them
+   */
+  private void ofRows(List<Item> slices, RowPush mean, float scale, Map<Integer, Long> sessions) {
+    List<RowRange> ranges = slices.stream().map(StepBatch::rangeOf).toList();
+    List<Map<Integer, Long>> sums = new ArrayList<>();
+    slices.forEach(_ -> sums.add(new TreeMap<>()));
+    long[] keys = mean.keys();
+    int dim = keys.length == 0 ? 0 : (int) (mean.values().byteSize() / 4 / keys.length);
+    for (int row = 0; row < keys.length; row++) {
+      for (int i = 0; i < ranges.size(); i++) {
+        if (ranges.get(i).contains(keys[row])) {
+          SquaredNorms.addRow(
+              sums.get(i), SquaredNorms.sumOfSquares(kernels, mean.values(), 4L * dim * row, dim));
+          break;
+        }
+      }
     }
-    return sums;
+    List<Message> messages = slices.getFirst().messages();
+    for (int i = 0; i < slices.size(); i++) {
+      slices.get(i).measured = new Measured(scale, null, sums.get(i), messages, sessions);
+    }
   }
 
   /**
    * The norms of what a push has, in its order; zeros for what is applied. Null if not all of it is
-   * measured under the same scale.
+   * measured under the same scale and with the same workers: one that has joined may have sent only
+   * some of it so far.
+   *
+   * @param excluded ranks that are not waited for, and so may be in a part of it alone
    */
-  static PushAck.@Nullable Norms of(BspStep step, Arrival arrival) {
+  static PushAck.@Nullable Norms of(BspStep step, Arrival arrival, Set<Integer> excluded) {
     float scale = Float.NaN;
-    Set<Measured> all = Collections.newSetFromMap(new IdentityHashMap<>());
+    List<Measured> all = new ArrayList<>();
     for (Item item : arrival.items) {
       if (item.measured == null || (!all.isEmpty() && item.measured.scale() != scale)) {
         return null;
       }
       scale = item.measured.scale();
       all.add(item.measured);
+    }
+    if (all.stream().map(measured -> awaited(measured, excluded)).distinct().count() > 1) {
+      return null;
     }
     List<SquaredNorms> blocks = new ArrayList<>();
     if (arrival.push.push() instanceof BlockPush push) {
@@ -133,11 +154,21 @@ final class StepNorms {
     return new PushAck.Norms(scale, blocks, rows, madeOf(arrival));
   }
 
+  /** The sessions that something was measured with, but for those of excluded ranks. */
+  private static Map<Integer, Long> awaited(Measured measured, Set<Integer> excluded) {
+    if (excluded.isEmpty()) {
+      return measured.sessions();
+    }
+    Map<Integer, Long> sessions = new TreeMap<>(measured.sessions());
+    sessions.keySet().removeAll(excluded);
+    return sessions;
+  }
+
   private static long madeOf(Arrival arrival) {
     Set<Long> sessions = new TreeSet<>();
     for (Item item : arrival.items) {
       if (!item.isPresence() && item.measured != null) {
-        sessions.addAll(item.measured.sessions());
+        sessions.addAll(item.measured.sessions().values());
       }
     }
     long hash = 0;
