@@ -69,6 +69,58 @@ def test_prefetched_rows_lack_one_step_at_most_and_lose_none(client, name):
         assert rows(batches[0]).tolist() == [[-7], [-1]]
 
 
+def test_prefetched_rows_of_an_asp_model_lack_one_step_at_most(client, name):
+    model = client.create_model(name, {"rows": TableSpec(1)}, optimizer=SGD)
+    rows = RemoteEmbedding(client, model.table("rows"))
+    batches = [torch.arange(20_000)] * 20
+    for step, ids in enumerate(prefetched(batches, lambda ids: {rows: ids})):
+        values = rows(ids)
+        assert set(values.unique().tolist()) <= {-step, 1 - step}
+        values.sum().backward()
+    rows.close()
+
+
+def test_a_refused_push_ends_prefetched_batches(client, name):
+    model = client.create_model(name, {"rows": TableSpec(1, dtype="f16")}, optimizer=SGD)
+    rows = RemoteEmbedding(client, model.table("rows"))
+
+    def train() -> None:
+        for ids in prefetched([torch.tensor([7])] * 4, lambda ids: {rows: ids}):
+            (rows(ids).sum() * torch.nan).backward()
+
+    with pytest.raises(tensorhold.InvalidError):
+        train()
+
+
+def test_texts_of_admitted_ids_are_stored_while_batches_are_prefetched(client, name):
+    tables = {"rows": TableSpec(1, texts=True, admit_count=2)}
+    model = client.create_model(name, tables, optimizer=SGD, consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        rows = RemoteEmbedding(client, model.table("rows"), worker=worker)
+        for ids in prefetched([["ann"]] * 6, lambda ids: {rows: ids}):
+            rows(ids).sum().backward()
+            worker.step({})
+        assert client.pull_texts(rows.table, [rows.table.key("ann")]) == ["ann"]
+
+
+def test_a_collection_of_bags_keeps_no_rows_of_a_refused_batch(client, name):
+    pytest.importorskip("torchrec")
+    from torchrec.modules.embedding_configs import EmbeddingBagConfig
+    from torchrec.sparse.jagged_tensor import KeyedJaggedTensor
+
+    from tensorhold.torch.rec import RemoteEmbeddingBagCollection
+
+    model = client.create_model(name, {"users": TableSpec(1)}, optimizer=SGD)
+    bags = RemoteEmbeddingBagCollection(client, model, [EmbeddingBagConfig(9, 1, "users")], True)
+    ids, lengths = torch.tensor([7]), torch.tensor([1, 0])
+    with pytest.raises(AssertionError, match="weights"):
+        bags(KeyedJaggedTensor(["users"], ids, None, lengths))
+    assert not bags.embedding_bags[0]._fetched
+    empty = bags(KeyedJaggedTensor(["users"], ids[:0], torch.ones(0), lengths * 0)).values()
+    empty.sum().backward()
+    assert empty.tolist() == [[0], [0]]
+
+
 def test_a_layer_that_was_added_to_a_model_is_trained(client, name):
     net = torch.nn.ModuleDict({"body": torch.nn.Linear(1, 1)})
     groups = [{"params": [net.body.weight]}, {"params": [net.body.bias], "lr": 0.5}]

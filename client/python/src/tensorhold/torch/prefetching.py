@@ -18,7 +18,7 @@ def prefetched(
     network.
 
     Args:
-        batches: such as a DataLoader.
+        batches: such as a DataLoader. It is read one ahead, so it must not reuse their memory.
         ids: of a batch, by the RemoteEmbedding or RemoteEmbeddingBag that they will be given to.
 
     Example:
@@ -38,8 +38,17 @@ def prefetched(
                 embedding._fetched = {}
 
     for batch in batches:
-        ahead.append((batch, {one: one._fetch(some) for one, some in ids(batch).items()}))
+        ahead.append((batch, {one: _pull(one, some) for one, some in ids(batch).items()}))
         if len(ahead) > 1:
             yield from take()
     while ahead:
         yield from take()
+
+
+def _pull(embedding: Any, ids: Any) -> dict[bytes, Any]:
+    """Begins to pull rows after the pushes so far, as `forward` does for rows that it lacks.
+
+    Nothing else in the loop waits for them, reports one that failed, or stores admitted texts.
+    """
+    keys, _ = embedding._distinct(ids)
+    return {keys.tobytes(): embedding._begin_latest(keys)}

@@ -121,8 +121,17 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
     def forward(self, features: KeyedJaggedTensor) -> KeyedTensor:
         """The pooled rows of each feature, side by side."""
         ids = self.ids(features)
-        for bags, some in ids.items():
-            bags._pull_soon(some)
+        try:
+            for bags, some in ids.items():
+                bags._pull_soon(some)
+            return self._pooled(features, ids)
+        finally:  # after a failure, a later batch would get these rows, or their pull's error
+            for bags in ids:
+                bags._fetched = {}
+
+    def _pooled(
+        self, features: KeyedJaggedTensor, ids: dict[RemoteEmbeddingBag, torch.Tensor]
+    ) -> KeyedTensor:
         by_name, repeated = features.to_dict(), features.inverse_indices_or_none()
         pooled = []
         for table, (bags, some) in zip(self._tables, ids.items(), strict=True):
