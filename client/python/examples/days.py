@@ -43,7 +43,7 @@ def loss(net, tables, users, items, clicks):
 
 
 def embeddings(client, model, worker=None):
-    return [RemoteEmbedding(client, one, worker=worker) for one in model.tables.values()]
+    return [RemoteEmbedding(client, model.table(one), worker=worker) for one in ("users", "items")]
 
 
 def train(client, name, day, steps, rate=0.3, broken=False):

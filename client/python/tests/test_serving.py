@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import time
 
 import numpy as np
 import pytest
+from conftest import Server
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec
@@ -90,7 +92,7 @@ def test_a_rollback_that_is_refused_leaves_nothing(client, model, name, aside):
     with pytest.raises((tensorhold.InvalidError, tensorhold.ExistsError)):
         client.roll_back(name, "v1", aside=taken)
     assert client.model(name).id == model.id
-    assert client.list_models("next-") == []
+    assert not [one for one in client.list_models(name) if "-next-" in one.name]
 
 
 def step(client, name: str, tensors: list[str], rows: dict[str, int]) -> int:
@@ -127,7 +129,7 @@ def test_a_model_in_training_gets_a_tensor_a_table_and_other_dims(client, name):
         "wider": [-2, -2, 6],
         "narrower": [-2],
     }
-    assert client.list_models("next-") == []
+    assert not [one for one in client.list_models(name) if "-next-" in one.name]
     with pytest.raises(tensorhold.InvalidError, match="w is a parameter of"):
         client.change_model(name, "monday", f"{name}-again", {"w": (3,)})
 
@@ -138,3 +140,75 @@ def test_the_only_table_of_a_model_gets_another_dim(client, name):
     client.versions(name).seal("v1")
     changed = client.change_model(name, "v1", f"{name}-before", {"rows": TableSpec(3)})
     assert (client.pull_rows(changed.table("rows"), KEYS) == [1, 1, 0]).all()
+
+
+def test_replaced_tables_keep_their_places(client, model, name):
+    seal(client, name, 1)
+    others = {"new": TableSpec(1), "small": TableSpec(3, texts=True)}
+    changed = client.change_model(name, "v1", f"{name}-before", others)
+    assert list(changed.tables) == ["small", "large", "small.texts", "new"]
+
+
+@pytest.mark.parametrize("paused", [False, True])
+def test_eviction_stays_as_it_was_after_a_rollback(server, client, name, paused):
+    client.create_model(name, {"rows": TableSpec(1, max_rows=1)})
+    client.versions(name).seal("v1")
+    if paused:
+        server.command("eviction", name, "--pause")
+    assert client.roll_back(name, "v1", f"{name}-bad").message.eviction_paused == paused
+
+
+def test_a_copy_says_that_its_tag_stayed_behind(client, model, name):
+    seal(client, name, 1)
+    seal(client, name, 2)
+    versions = client.versions(name)
+    versions.tag("v1", "live")
+    with client.serve(name, "live") as served:
+        client.roll_back(name, "v2", f"{name}-bad")
+        until(lambda: served.failure is not None)
+        assert 'no tag "live"' in str(served.failure)
+        assert values(served.snapshot) == {1}
+        client.versions(name).tag("v2", "live")
+        until(lambda: values(served.snapshot) == {2} and served.failure is None)
+
+
+def test_a_copy_says_that_its_client_is_closed(server, client, model, name):
+    seal(client, name, 1)
+    with tensorhold.connect(server.address) as own:
+        served = own.serve(name)
+    until(lambda: served.failure is not None)
+    assert values(served.snapshot) == {1}
+
+
+def test_a_forked_process_is_told_that_a_copy_does_not_follow_there(client, model, name):
+    seal(client, name, 1)
+    with client.serve(name) as served:
+        pinned = served.snapshot
+
+        def child() -> None:
+            assert values(pinned) == {1}
+            with pytest.raises(RuntimeError, match="call serve in this process"):
+                _ = served.snapshot
+
+        process = multiprocessing.get_context("fork").Process(target=child)
+        process.start()
+        process.join()
+    assert process.exitcode == 0
+
+
+@pytest.mark.long
+def test_a_team_goes_back_with_the_grants_for_its_own_names(monkeypatch):
+    server = Server().start()
+    try:
+        server.command("access", "init")
+        token = server.command("access", "token", "create", "team", "--manage=team/*").strip()
+        with tensorhold.connect(server.address, token=token) as client:
+            client.create_model("team/clicks", {"w": (1,), "rows": TableSpec(1)})
+            client.versions("team/clicks").seal("v1")
+            client.change_model("team/clicks", "v1", "team/narrow", {"rows": TableSpec(2)})
+            monkeypatch.setenv("TENSORHOLD_TOKEN", token)
+            server.command("rollback", "team/clicks@v1", "--aside", "team/bad")
+            names = [one.name for one in client.list_models()]
+        assert names == ["team/bad", "team/clicks", "team/narrow"]
+    finally:
+        server.stop()

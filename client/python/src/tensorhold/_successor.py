@@ -1,7 +1,7 @@
 """A fork of a version takes the place of its model: to go back, or to have other parameters.
 
 The fork is made whole under a name of its own first, so whoever opens the name gets the one model
-or the other.
+or the other. That name begins with the former model's new one, so that the same grant covers it.
 """
 
 from __future__ import annotations
@@ -55,7 +55,11 @@ class Successor:
 
     async def take_over(self, version: str, parameters: Mapping[str, Any]) -> Model:
         """Makes it of a version, with other parameters too, and gives it the name."""
-        base = await self._versions.get(version)
+        base, catalog = await self._versions.get(version), Catalog(self._cluster)
+        if any(one.name == self._aside for one in await catalog.list_models(self._aside, False)):
+            raise error(  # before rows are copied, which can take hours
+                "MODEL_EXISTS", f'aside: a model named "{self._aside}" exists: choose another name'
+            )
         try:
             fork = await self._forked(base, parameters)
             own = AsyncVersions(self._cluster, fork)
@@ -64,7 +68,9 @@ class Successor:
                 if tagged.id >= base.id and tag != _UNFINISHED_LOAD:
                     await own.tag(base.name, tag)
             name = self._versions.model.name
-            return await Catalog(self._cluster).rename_model(fork.id, name, self._aside)
+            if not (await catalog.model(name, False)).message.eviction_paused:
+                await self._pause_eviction(fork, False)
+            return await catalog.rename_model(fork.id, name, self._aside)
         finally:
             await uninterrupted(self._delete_unseen())
 
@@ -84,7 +90,10 @@ class Successor:
         specs = [one for one in parameter_specs(parameters) if one.name not in names]
         if resized:  # a fork shares every parameter of its base that it has the name of
             request = await self._without(request, kept)
-        _set_parameters(request, [*kept, *specs])
+        # Programs take tables in their order, so one that is replaced keeps its place.
+        places = {one.name: place for place, one in enumerate(before.spec.parameters)}
+        ordered = sorted([*kept, *specs], key=lambda one: places.get(one.name, len(places)))
+        _set_parameters(request, ordered)
         added = [one.name for one in specs if not one.HasField("table")]
         if added:
             former = json.loads(request.spec.metadata.get(ADDED, "[]"))
@@ -111,10 +120,15 @@ class Successor:
         return request
 
     async def _create(self, request: catalog_pb2.CreateModelRequest) -> Model:
-        request.spec.name, request.nonce = f"next-{secrets.token_hex(8)}", nonce()
+        request.spec.name, request.nonce = f"{self._aside}-next-{secrets.token_hex(8)}", nonce()
         made = await self._cluster.catalog("Catalog/CreateModel", request, types_pb2.Model)
         self._unseen.append(Model(made, self._cluster.map.shard_count))
+        await self._pause_eviction(self._unseen[-1], True)  # its version is to have all rows
         return self._unseen[-1]
+
+    async def _pause_eviction(self, model: Model, paused: bool) -> None:
+        request = catalog_pb2.PauseEvictionRequest(name=model.name, paused=paused)
+        await self._cluster.catalog("Catalog/PauseEviction", request, types_pb2.Model)
 
     async def _copy_rows(self, old: Table, version: Version, new: Table) -> None:
         """Rows are cut, or filled with the rest of the initial values that they have there."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -114,7 +115,16 @@ class _Name:
         """Its version, if that is another within a few seconds."""
         await self._moved()
         sealed = await self._versions._after(self._last, True, self._tag)
-        if not sealed or await self._moved():
+        if await self._moved():
+            return None
+        if not sealed:
+            if former is not None and not self._last:
+                lacking = f'tag "{self._tag}"' if self._tag else "version"
+                raise error(
+                    "VERSION_UNKNOWN",
+                    f'another model is named "{self._versions.model.name}" now, and has no '
+                    f'{lacking}: "{former.version.name}" of the former is served until it has',
+                )
             return None
         read = await ModelSnapshot._read(self._versions, sealed[-1], former)
         self._last = read.version.id
@@ -141,10 +151,11 @@ class ServingCopy:
     """
 
     def __init__(self, name: _Name, first: ModelSnapshot) -> None:
-        self.snapshot = first
-        """The version that it has now. Whoever keeps it is pinned to that version."""
+        self._snapshot = first
+        self._process: int | None = os.getpid()
+        """In which it follows; None once it is closed."""
         self.failure: Exception | None = None
-        """Why its last attempt to follow failed; it tries again."""
+        """Why its last attempt to follow failed; it tries again until its client is closed."""
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._follow(name))
 
@@ -155,12 +166,28 @@ class ServingCopy:
             first = await name.next(None)
         return cls(name, first)
 
+    @property
+    def snapshot(self) -> ModelSnapshot:
+        """The version that it has now. Whoever keeps it is pinned to that version.
+
+        Raises:
+            RuntimeError: in a forked process, where it would stay at one version for ever.
+        """
+        if self._process not in (None, os.getpid()):
+            raise RuntimeError(
+                f"this copy follows its model in process {self._process}, and process "
+                f"{os.getpid()} is a fork of it: call serve in this process; a snapshot that was "
+                f"taken before the fork can be used"
+            )
+        return self._snapshot
+
     async def _follow(self, name: _Name) -> None:
         while True:
             try:
-                self.snapshot = await name.next(self.snapshot) or self.snapshot
+                self._snapshot = await name.next(self._snapshot) or self._snapshot
                 self.failure = None
-            except ClosedError:
+            except ClosedError as why:
+                self.failure = why
                 return
             except Exception as why:
                 self.failure = why
@@ -168,8 +195,10 @@ class ServingCopy:
 
     def close(self) -> None:
         """Stops following. It keeps the version that it has."""
-        with contextlib.suppress(RuntimeError):  # the loop has been closed
-            self._loop.call_soon_threadsafe(self._task.cancel)
+        process, self._process = self._process, None
+        if process == os.getpid():
+            with contextlib.suppress(RuntimeError):  # the loop has been closed
+                self._loop.call_soon_threadsafe(self._task.cancel)
 
     def __enter__(self) -> ServingCopy:
         return self

@@ -2,7 +2,10 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.wire.LoadTags;
 import java.util.Map;
+import java.util.Set;
+import java.util.TreeSet;
 import java.util.concurrent.Callable;
 import picocli.CommandLine.Command;
 import picocli.CommandLine.Mixin;
@@ -50,7 +53,20 @@ final class RollbackCommand implements Callable<Integer> {
                   Output.line(
                       "%s is as it was in %s; the former model is named %s now",
                       back.name(), from.requireVersion(), aside));
+      sayTagsLeft(client, from.model(), back);
     }
     return 0;
+  }
+
+  /** Readers of these tags find none under the name any more. */
+  private void sayTagsLeft(TensorholdClient client, ModelHandle former, ModelHandle back) {
+    Set<String> left = new TreeSet<>(client.versions(former).tags().keySet());
+    left.removeAll(client.versions(back).tags().keySet());
+    left.remove(LoadTags.UNFINISHED);
+    if (!left.isEmpty()) {
+      Output.error(
+          "tags of earlier versions stay with %s: %s; set those that readers of %s use with tensorhold tag"
+              .formatted(aside, String.join(", ", left), back.name()));
+    }
   }
 }

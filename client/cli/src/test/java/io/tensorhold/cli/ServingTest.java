@@ -88,6 +88,7 @@ class ServingTest {
             RanCommand.of(
                 "rollback", "served@v2", "--aside", "served bad", "-s", SharedServer.address());
         assertThat(ran.status()).as(ran.err()).isZero();
+        assertThat(ran.err()).contains("tags of earlier versions stay with served bad: old");
         Replicas.until("v2 is served", () -> number(served.snapshot()) == 2);
         Replicas.until("the tag is at v2", () -> number(tagged.snapshot()) == 2);
       }
@@ -116,6 +117,32 @@ class ServingTest {
   }
 
   @Test
+  void evictionStaysAsItWasAfterARollback() {
+    ModelHandle model = create("paused");
+    seal("paused", 1);
+    ModelHandle back = client.rollBack(model, "v1", "paused first");
+    assertThat(back.model().getEvictionPaused()).isFalse();
+    client.pauseEviction("paused", true);
+    assertThat(client.rollBack(back, "v1", "paused second").model().getEvictionPaused()).isTrue();
+  }
+
+  @Test
+  void copySaysThatItsTagStayedBehind() {
+    ModelHandle model = create("behind");
+    seal("behind", 1);
+    seal("behind", 2);
+    client.versions(model).tag("v1", "live");
+    try (ServingCopy served = client.serve("behind", "live")) {
+      ModelHandle back = client.rollBack(model, "v2", "behind bad");
+      Replicas.until("it says so", () -> served.failure() != null);
+      assertThat(served.failure()).hasMessageContaining("no tag \"live\"");
+      assertThat(number(served.snapshot())).isEqualTo(1);
+      client.versions(back).tag("v2", "live");
+      Replicas.until("v2 is served", () -> number(served.snapshot()) == 2);
+    }
+  }
+
+  @Test
   void refusedRollbackLeavesNothing() {
     ModelHandle model = create("stays");
     create("stays too");
@@ -123,6 +150,6 @@ class ServingTest {
     assertThatThrownBy(() -> client.rollBack(model, "v1", "stays too"))
         .hasMessageContaining("a model named \"stays too\" exists");
     assertThat(client.model("stays").id()).isEqualTo(model.id());
-    assertThat(client.list("next-", false)).isEmpty();
+    assertThat(client.list("stays too-", false)).isEmpty();
   }
 }

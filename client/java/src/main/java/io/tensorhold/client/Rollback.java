@@ -7,7 +7,8 @@ import java.util.concurrent.ThreadLocalRandom;
 
 /**
  * Puts a fork of a version in the place of its model. The fork is made whole under a name of its
- * own first, so whoever opens the name gets the one model or the other.
+ * own first, so whoever opens the name gets the one model or the other. That name begins with the
+ * former model's new one, so that the same grant covers it.
  */
 final class Rollback {
   private Rollback() {}
@@ -22,9 +23,11 @@ final class Rollback {
     }
     ModelVersions versions = client.versions(model);
     Version base = versions.get(version);
-    String unseen = "next-" + HexFormat.of().toHexDigits(ThreadLocalRandom.current().nextLong());
+    String unseen =
+        aside + "-next-" + HexFormat.of().toHexDigits(ThreadLocalRandom.current().nextLong());
     ModelHandle fork = versions.fork(base.getName(), unseen);
     try {
+      var _ = client.pauseEviction(unseen, true); // its version is to have all rows
       ModelVersions own = client.versions(fork);
       var _ = own.seal(base.getName());
       versions
@@ -35,6 +38,9 @@ final class Rollback {
                   var _ = own.tag(base.getName(), tag);
                 }
               });
+      if (!client.model(model.name()).model().getEvictionPaused()) {
+        var _ = client.pauseEviction(unseen, false);
+      }
       return client.replace(fork, model.name(), aside);
     } catch (RuntimeException failure) {
       try {

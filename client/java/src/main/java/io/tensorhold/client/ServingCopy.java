@@ -89,7 +89,19 @@ public final class ServingCopy implements AutoCloseable {
     var _ = followName();
     ModelVersions versions = new ModelVersions(cluster, named);
     List<Version> sealed = versions.await(tag, last, Duration.ZERO);
-    if (sealed.isEmpty() || followName()) {
+    if (followName()) {
+      return null;
+    }
+    if (sealed.isEmpty()) {
+      if (former != null && last == null) {
+        throw new TensorholdException(
+            "VERSION_UNKNOWN",
+            "another model is named \"%s\" now, and has no %s: \"%s\" of the former is served until it has"
+                .formatted(
+                    name,
+                    tag.isEmpty() ? "version" : "tag \"" + tag + "\"",
+                    former.version().getName()));
+      }
       return null;
     }
     Version version = sealed.getLast();
