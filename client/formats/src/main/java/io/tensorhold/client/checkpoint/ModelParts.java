@@ -7,6 +7,7 @@ import java.util.Collection;
 import java.util.HashSet;
 import java.util.Iterator;
 import java.util.List;
+import java.util.Locale;
 import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
@@ -93,7 +94,8 @@ record ModelParts(String stem, int number, int count, int digits, String ending)
     int number = Integer.parseInt(name.group(2));
     int first = digits == 2 ? 0 : 1;
     String format = "%s%0" + digits + "d%s";
-    return format.formatted(name.group(1), number == first ? first + 1 : first, name.group(3));
+    return String.format(
+        Locale.ROOT, format, name.group(1), number == first ? first + 1 : first, name.group(3));
   }
 
   /** The parts that a file is one of; null if its name says that it is whole. */
@@ -112,7 +114,7 @@ record ModelParts(String stem, int number, int count, int digits, String ending)
 
   private String name(int part) {
     String format = "%s-%0" + digits + "d-of-%0" + digits + "d%s";
-    return format.formatted(stem, part, count, ending);
+    return String.format(Locale.ROOT, format, stem, part, count, ending);
   }
 
   /** The name without its number, which all parts have. */

@@ -9,6 +9,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.TreeMap;
 
@@ -59,7 +60,10 @@ public record SafetensorsFiles(Map<String, List<TensorSpec>> tensorsOf) {
     }
     Map<String, List<TensorSpec>> files = new LinkedHashMap<>();
     for (int i = 0; i < groups.size(); i++) {
-      String part = groups.size() == 1 ? "" : "-%05d-of-%05d".formatted(i + 1, groups.size());
+      String part =
+          groups.size() == 1
+              ? ""
+              : String.format(Locale.ROOT, "-%05d-of-%05d", i + 1, groups.size());
       files.put(weights + part + ".safetensors", groups.get(i));
     }
     return new SafetensorsFiles(files);
