@@ -678,3 +678,69 @@ def test_a_checkpoint_may_be_away_while_another_takes_its_place(client, name, tm
         updates.update("v1")
     away.rename(start)
     assert updates.version == "v1"
+
+
+def test_nothing_is_written_to_a_folder_that_was_made_again(client, name, tmp_path):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    seal(client, client.create_model(name, flat(0)), 1, "v1")
+    folder = tmp_path / "updates"
+    updates = client.versions(name).engine_folder(folder, tmp_path, "vllm")
+    updates.update("v1")
+    shutil.rmtree(folder)
+    folder.mkdir()
+    with pytest.raises(tensorhold.TensorholdError, match="deleted or replaced"):
+        updates.update("v1")
+    assert updates.version is None
+    assert not list(folder.iterdir())
+
+
+def test_a_link_that_leads_nowhere_hides_no_other_checkpoint(client, name, tmp_path):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    (tmp_path / "training_args.bin").symlink_to("nowhere")
+    seal(client, client.create_model(name, flat(0)), 0, "v1")
+    updates = client.versions(name).engine_folder(tmp_path / "updates", tmp_path, "vllm")
+    updates.update("v1")
+    save_file(flat(2), tmp_path / "model.safetensors", {"another": "size"})
+    engine = VllmReader(tmp_path / "updates", tmp_path)
+    engine.go_to(updates.update("v1"))
+    assert not engine.weights["w"].any()
+
+
+def test_the_first_checkpoint_may_come_back_before_the_first_update(client, name, tmp_path):
+    file, folder = tmp_path / "model.safetensors", tmp_path / "updates"
+    save_file(flat(0), file)
+    seal(client, client.create_model(name, flat(0)), 1, "v1")
+    client.versions(name).engine_folder(folder, tmp_path, "vllm")
+    (folder / ".weights.safetensors").write_bytes(bytes(8))  # as `watch` leaves it
+    first = file.rename(tmp_path / "first")
+    save_file(flat(1), file, {"another": "size"})
+    updates = client.versions(name).engine_folder(folder, tmp_path, "vllm")
+    first.replace(file)
+    engine = VllmReader(folder, tmp_path)
+    engine.go_to(updates.update("v1"))
+    assert (engine.weights["w"] == 1).all()
+
+
+def test_updates_are_gathered_that_have_a_tensor_of_a_former_checkpoint(client, name, tmp_path):
+    file, folder = tmp_path / "model.safetensors", tmp_path / "updates"
+    save_file({**flat(0), "head": flat(0)["w"]}, file)
+    model = client.create_model(name, flat(0), aliases={"head": "w"})
+    updates = client.versions(name).engine_folder(folder, tmp_path, "vllm")
+    updates.update(seal(client, model, 1, "v1"))
+    save_file(flat(0), file)
+    # The first update is not emptied, as if the process had been killed before that.
+    kept = (folder / f"patch-{1:012d}.safetensors").rename(tmp_path / "kept")
+    updates.update("v1")
+    kept.rename(folder / f"patch-{1:012d}.safetensors")
+    engine = VllmReader(folder, tmp_path)
+    engine.go_to(updates.update(seal(client, model, 2, "v2")))
+    assert (engine.weights["w"] == 2).all()
+
+
+@pytest.mark.parametrize("text", ['{"torch": 2}', "[1]", ""])
+def test_the_list_of_another_program_is_refused(client, name, tmp_path, text):
+    save_file(flat(0), tmp_path / "model.safetensors")
+    client.create_model(name, flat(0))
+    (tmp_path / "versions.json").write_text(text)
+    with pytest.raises(tensorhold.TensorholdError, match="is no list of updates"):
+        client.versions(name).engine_folder(tmp_path, tmp_path, "sglang")

@@ -97,7 +97,8 @@ def write_safetensors(
 
 def is_weights(file: Path) -> bool:
     """Whether a file of a checkpoint has weights, or says where they are."""
-    return file.name.endswith(WEIGHTS) and not file.name.startswith(".")
+    named = file.name.endswith(WEIGHTS) and not file.name.startswith(".")
+    return named and file.exists()  # a link may lead nowhere
 
 
 def replace(path: Path, parts: Iterable[bytes | memoryview]) -> None:
@@ -223,7 +224,8 @@ class SparseDiskFiles:
         if len(filled) < 2 if whole else few:
             return
         if not whole:
-            self.write(latest, self._patched(filled), weights)
+            patched = self._patched(filled)  # a former checkpoint may have had other tensors
+            self.write(latest, {k: at for k, at in patched.items() if k in weights}, weights)
         for number in reversed(filled):
             if 1 < number < latest:
                 self.write(number, {}, weights)

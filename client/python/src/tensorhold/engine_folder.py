@@ -92,7 +92,7 @@ class EngineFolder:
                 "FOLDER_IN_USE",
                 f"{folder} is the checkpoint, of which updates would seem a part: name another",
             )
-        model, start = versions.core.model, self._start()
+        model, state, start = versions.core.model, self._state(), self._start()
         self._check(model, start)
         self._folder.mkdir(parents=True, exist_ok=True)
         self._lock = _lock(self._folder.resolve())
@@ -102,10 +102,8 @@ class EngineFolder:
             else WeightVersionFiles(self._folder, self._checkpoint)
         )
         own = {"engine": engine.upper(), "model": model.id, "name": model.name}
-        initial: dict[str, Any] = {**own, "checkpoint": self._state(), "updates": [], "boot": ""}
-        self._ledger = initial
-        if (self._folder / "versions.json").exists():
-            self._ledger = json.loads((self._folder / "versions.json").read_bytes())
+        initial: dict[str, Any] = {**own, "checkpoint": state, "updates": [], "boot": ""}
+        self._ledger = _read_ledger(self._folder / "versions.json") or initial
         known = [self._ledger.get(key) == value for key, value in own.items()]
         continued = known[0] and any(known[1:])  # another model may have taken the name
         if self._ledger["updates"] and not continued:
@@ -140,7 +138,8 @@ class EngineFolder:
             self._save([], "")
         boot = self._ledger["boot"] if there[-1:] == self._ledger["updates"][-1:] else ""
         self._turn = self._lock.turn = object()
-        self._exact = bool(boot) and boot == _boot() if found else self._last is None
+        begins = self._last is None and state == self._ledger["checkpoint"]
+        self._exact = bool(boot) and boot == _boot() if found else begins
         self._copy: Any = None
         """A `ModelCopy`, once there was an update."""
 
@@ -178,7 +177,7 @@ class EngineFolder:
         """The sums of its files' sizes and times: any may be replaced, also by an older one."""
         try:
             files = [file.stat() for file in self._checkpoint.iterdir() if is_weights(file)]
-        except FileNotFoundError:  # as for a moment while another one takes its place
+        except (FileNotFoundError, NotADirectoryError):  # as while another one takes its place
             files = []
         changed = sum(file.st_mtime_ns // 1_000_000 for file in files)
         return f"{sum(file.st_size for file in files)} bytes, changed at {changed}"
@@ -209,12 +208,12 @@ class EngineFolder:
     def version(self) -> str | None:
         """The version that the last update leads to.
 
-        None if there is no update, that version was deleted, or the checkpoint was replaced since:
-        then an engine that starts with it needs another update.
+        None if there is no update, that version was deleted, or the checkpoint or the folder was
+        replaced since: then an engine needs another update.
         """
         if self._last is None or self._state() != self._ledger["checkpoint"]:
             return None
-        then = self._then()
+        then = self._then() if self._lock.holds(self._folder) else None
         return then.name if then else None
 
     def update(self, version: Sealed | str) -> int:
@@ -226,6 +225,12 @@ class EngineFolder:
         """
         if self._lock.turn is not self._turn:
             raise error("FOLDER_IN_USE", f"{self._folder} was opened again since: use that object")
+        if not self._lock.holds(self._folder):
+            raise error(
+                "FOLDER_IN_USE",
+                f"{self._folder} or its .lock was deleted or replaced: open it again, and start "
+                "the engine again if the updates are gone",
+            )
         to = self._versions.get(version) if isinstance(version, str) else version
         model = self._versions.model_of(to)
         start = self._state()
@@ -317,6 +322,19 @@ class EngineFolder:
     def _save(self, updates: list[dict[str, Any]], boot: str) -> None:
         self._ledger |= {"updates": updates, "boot": boot}
         replace(self._folder / "versions.json", [json.dumps(self._ledger).encode()])
+
+
+def _read_ledger(file: Path) -> dict[str, Any] | None:
+    """What a folder says of its updates; None if it is new."""
+    try:
+        found = json.loads(file.read_bytes())
+    except FileNotFoundError:
+        return None
+    except ValueError:
+        found = None
+    if isinstance(found, dict) and found.keys() >= {"engine", "checkpoint", "updates", "boot"}:
+        return found
+    raise error("FOLDER_IN_USE", f"{file} is no list of updates: name another folder")
 
 
 def _identity(version: Sealed) -> dict[str, int]:

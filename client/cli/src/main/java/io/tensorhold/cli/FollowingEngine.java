@@ -46,6 +46,9 @@ final class FollowingEngine implements FollowingCopy {
                 + " not there.")
     private @Nullable Path checkpoint;
 
+    /** Whether the folder was opened before, for a former model of the name or a former upload. */
+    private boolean begun;
+
     private Engine engine() {
       try {
         return Engine.valueOf(String.valueOf(engine).toUpperCase(Locale.ROOT));
@@ -91,6 +94,19 @@ final class FollowingEngine implements FollowingCopy {
     FollowingCopy open(ModelAt named, ModelVersions versions, @Nullable Version first)
         throws IOException {
       Path updates = Objects.requireNonNull(folder);
+      if (begun && !Files.exists(updates.resolve("versions.json"))) {
+        throw new IOException(
+            "%s was deleted, and engines would take new updates for old ones: start this program and the engine again"
+                .formatted(updates));
+      }
+      FollowingCopy opened = open(updates, named, versions, first);
+      begun = true;
+      return opened;
+    }
+
+    private FollowingCopy open(
+        Path updates, ModelAt named, ModelVersions versions, @Nullable Version first)
+        throws IOException {
       Path own = checkpoint == null ? updates.resolve("checkpoint") : checkpoint;
       if (checkpoint != null || Files.exists(own)) {
         return new FollowingEngine(updates, versions.engineFolder(updates, own, engine()), null);

@@ -12,6 +12,7 @@ import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.checkpoint.SafetensorsFiles;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
 import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.checkpoint.TensorSpec;
@@ -34,6 +35,7 @@ import java.nio.file.attribute.PosixFilePermission;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Semaphore;
@@ -708,5 +710,121 @@ class EngineFolderTest {
       assertThat(opened.update(version).number()).isEqualTo(2);
     }
     assertThat(new Running().goTo(2)).containsOnly(1);
+  }
+
+  @Test
+  void nothingIsWrittenToAFolderThatAnotherHasTakenOver() throws IOException {
+    ModelHandle model = client.create(spec("displaced").build());
+    startWith(0, model);
+    Version first = sealed(model, 1, "v1");
+    Path ledger = folder.resolve("updates/versions.json");
+    EngineFolder closed = open(model, Engine.VLLM);
+    closed.update(first);
+    closed.close();
+    try (EngineFolder former = open(model, Engine.VLLM)) {
+      former.update(sealed(model, 2, "v2"));
+      String listed = Files.readString(ledger);
+      assertThatThrownBy(() -> closed.update(first)).hasMessageContaining("was closed");
+      assertThat(ledger).hasContent(listed);
+
+      Files.move(folder.resolve("updates"), folder.resolve("aside"));
+      try (EngineFolder next = open(model, Engine.VLLM)) {
+        next.update(first);
+        assertThatThrownBy(() -> former.update(first)).hasMessageContaining("deleted or replaced");
+        assertThat(former.versionName()).isNull();
+        assertThat(former.version()).isNull();
+        assertThat(folder.resolve("updates/patch-000000000003.safetensors")).doesNotExist();
+      }
+    }
+  }
+
+  @Test
+  void aNewTieReachesEnginesAlsoIfItsFirstUpdateFails() throws IOException {
+    ModelHandle before = untied("knotted");
+    startWith(0, before);
+    try (EngineFolder opened = open(before, Engine.VLLM)) {
+      opened.update(sealed(before, 1, "v1")); // and x is 0
+    }
+    client.replace(tied("knotted-next"), "knotted", "knotted-before");
+    ModelHandle model = client.model("knotted");
+    Version version = sealed(model, 1, "v2");
+    Path full = Files.createDirectory(folder.resolve("updates/.versions.json"));
+    try (EngineFolder opened = open(model, Engine.VLLM)) {
+      assertThatThrownBy(() -> opened.update(version)).isInstanceOf(IOException.class);
+    }
+    Files.delete(full);
+    try (EngineFolder opened = open(model, Engine.VLLM)) {
+      opened.update(version);
+    }
+    assertThat(floats(folder.resolve("updates/patch-000000000002.safetensors"), "0.values"))
+        .hasSize(2 * ELEMENTS)
+        .containsOnly(1);
+  }
+
+  @Test
+  void filesAreNumberedAlikeInEveryLanguage() throws IOException {
+    ModelHandle model = untied("persian");
+    List<TensorSpec> tensors =
+        model.tensors().stream()
+            .map(one -> new TensorSpec(one.name(), one.dtype(), one.shape()))
+            .toList();
+    Files.createDirectories(checkpoint());
+    for (int part = 1; part <= 2; part++) {
+      Path file = checkpoint().resolve("model-0000" + part + "-of-00002.safetensors");
+      List<TensorSpec> one = tensors.subList(part - 1, part);
+      try (SafetensorsWriter writer = SafetensorsWriter.create(file, one, Map.of())) {
+        writer.write(one.getFirst().name(), 0, ByteBuffer.allocate(4 * ELEMENTS));
+        writer.finish();
+      }
+    }
+    Version version = client.versions(model).seal("v1");
+    Locale usual = Locale.getDefault(Locale.Category.FORMAT);
+    Locale.setDefault(Locale.Category.FORMAT, Locale.of("fa", "IR"));
+    try {
+      for (Engine engine : Engine.values()) {
+        try (EngineFolder opened =
+            client
+                .versions(model)
+                .engineFolder(folder.resolve(engine.name()), checkpoint(), engine)) {
+          opened.update(version);
+        }
+      }
+      assertThat(SafetensorsFiles.divide(folder, tensors, 1).toString())
+          .contains("model-00002-of-00002.safetensors");
+    } finally {
+      Locale.setDefault(Locale.Category.FORMAT, usual);
+    }
+    assertThat(folder.resolve("VLLM/patch-000000000001.safetensors")).exists();
+    assertThat(folder.resolve("SGLANG/weight_v000001/model.safetensors.index.json"))
+        .content()
+        .contains("\"000000\"", "\"000001\"");
+    try (EngineFolder opened =
+        client.versions(model).engineFolder(folder.resolve("VLLM"), checkpoint(), Engine.VLLM)) {
+      assertThat(opened.versionName()).isEqualTo("v1");
+    }
+  }
+
+  @Test
+  void aCheckpointMayHaveALinkThatLeadsNowhere() throws IOException {
+    ModelHandle model = client.create(spec("dangling").build());
+    startWith(0, model);
+    Files.createSymbolicLink(checkpoint().resolve("training_args.bin"), Path.of("nowhere"));
+    try (EngineFolder opened = open(model, Engine.VLLM)) {
+      assertThat(new Running().goTo(opened.update(sealed(model, 1, "v1")).number()))
+          .containsOnly(1);
+    }
+  }
+
+  @Test
+  void theListOfAnotherProgramIsRefused() throws IOException {
+    ModelHandle model = client.create(spec("foreign").build());
+    startWith(0, model);
+    Path list = Files.createDirectory(folder.resolve("updates")).resolve("versions.json");
+    for (String text : List.of("{\"torch\": 2}", "[1]", "null", "")) {
+      Files.writeString(list, text);
+      assertThatThrownBy(() -> open(model, Engine.VLLM).close())
+          .hasMessageContaining("is no list of updates");
+      assertThat(list).hasContent(text);
+    }
   }
 }

@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
@@ -262,5 +263,22 @@ class FollowingEngineTest {
         .contains("name another folder")
         .doesNotContain("start the engine");
     assertThat(folder.resolve("checkpoint")).doesNotExist();
+  }
+
+  @Test
+  void updatesAreNotNumberedAnewWhenAnUploadFindsTheFolderGone() throws IOException {
+    ModelVersions versions = model("cleaned");
+    Version version = versions.seal("v1");
+    ModelAt named = ModelAt.of(client, "cleaned");
+    Path updates = folder.resolve("updates");
+    FollowingEngine.Options options = new FollowingEngine.Options();
+    new CommandLine(options).parseArgs("--deltas", updates.toString(), "--for", "vllm");
+    try (FollowingCopy copy = options.open(named, versions, null)) {
+      copy.update(version);
+    }
+    Files.move(updates, folder.resolve("aside"));
+    assertThatThrownBy(() -> options.open(named, versions, null).close())
+        .hasMessageContaining("was deleted");
+    assertThat(updates).doesNotExist();
   }
 }

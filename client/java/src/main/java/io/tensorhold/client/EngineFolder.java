@@ -232,20 +232,20 @@ public final class EngineFolder implements AutoCloseable {
 
   /**
    * The version that the last update leads to; null if there is none, it was deleted, or the
-   * checkpoint was replaced since: then an engine that starts with it needs another update.
+   * checkpoint or the folder was replaced since: then an engine needs another update.
    */
   public @Nullable Version version() {
-    return last == null || checkpointReplaced() ? null : leadsTo(last);
+    return last == null || outdated() ? null : leadsTo(last);
   }
 
   /** The name of that version, also if it was deleted: the update still leads to its weights. */
   public @Nullable String versionName() {
-    return last == null || checkpointReplaced() ? null : last.version();
+    return last == null || outdated() ? null : last.version();
   }
 
-  private boolean checkpointReplaced() {
+  private boolean outdated() {
     try {
-      return !EngineWeights.state(checkpoint).equals(ledger.checkpoint());
+      return !weights.inPlace() || !EngineWeights.state(checkpoint).equals(ledger.checkpoint());
     } catch (IOException gone) { // as it is for a moment while another one takes its place
       return true;
     }
@@ -262,6 +262,12 @@ public final class EngineFolder implements AutoCloseable {
   public Update update(Version to) throws IOException {
     model.requireEditionOf(to);
     tidied.join();
+    weights.requireLocked();
+    if (!exact
+        && ledger.describesWeights()) { // or the next process would rely on what is begun here
+      ledger.withoutWeights().write(folder);
+      ledger = ledger.withoutWeights();
+    }
     String start = EngineWeights.state(checkpoint);
     boolean replaced = !start.equals(ledger.checkpoint());
     if (replaced || !exact) {

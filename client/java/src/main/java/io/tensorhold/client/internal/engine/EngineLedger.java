@@ -1,7 +1,10 @@
 package io.tensorhold.client.internal.engine;
 
+import com.fasterxml.jackson.core.JsonProcessingException;
 import com.fasterxml.jackson.databind.DeserializationFeature;
+import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
+import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -10,6 +13,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -57,10 +61,16 @@ public record EngineLedger(
   /** What a folder says, or what is given if it is new. */
   public static EngineLedger read(Path folder, EngineLedger initial) throws IOException {
     try {
-      return JSON.readValue(Files.readAllBytes(file(folder)), EngineLedger.class);
+      JsonNode found = JSON.readTree(Files.readAllBytes(file(folder)));
+      if (Stream.of("engine", "checkpoint", "updates", "boot").allMatch(found::hasNonNull)) {
+        return JSON.treeToValue(found, EngineLedger.class);
+      }
     } catch (NoSuchFileException e) {
       return initial;
+    } catch (JsonProcessingException e) {
+      // refused below
     }
+    throw new CheckpointException(file(folder), "is no list of updates: name another folder");
   }
 
   /** Whether the updates are for the engine of another ledger, and for its model by id or name. */
@@ -91,6 +101,11 @@ public record EngineLedger(
   /** The same where the last update is there, and the weights are as it leaves them. */
   public EngineLedger written(String start) {
     return new EngineLedger(engine, model, name, start, updates, present());
+  }
+
+  /** The same where the weights may be anything. */
+  public EngineLedger withoutWeights() {
+    return new EngineLedger(engine, model, name, checkpoint, updates, "");
   }
 
   /** Whether the weights can be relied on: the system may have lost writes when it stopped. */

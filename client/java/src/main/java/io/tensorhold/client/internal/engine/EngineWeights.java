@@ -40,8 +40,11 @@ public final class EngineWeights implements Closeable {
   /** The locks of this process, by the identity of their files. */
   private static final Map<Object, FileChannel> LOCKS = new HashMap<>();
 
+  /** A locked file, and what tells it from another one that takes its name. */
+  private record Lock(Path path, FileChannel file, Object identity) {}
+
   private final Path path;
-  private final FileChannel lock;
+  private final Lock lock;
   private final FileChannel file;
   private final Map<String, Extent> extents = new LinkedHashMap<>();
   private final ByteBuffer header;
@@ -49,7 +52,7 @@ public final class EngineWeights implements Closeable {
   private final boolean found;
 
   private EngineWeights(
-      Path path, FileChannel lock, FileChannel file, SafetensorsLayout layout, boolean found)
+      Path path, Lock lock, FileChannel file, SafetensorsLayout layout, boolean found)
       throws IOException {
     this.path = path;
     this.lock = lock;
@@ -62,16 +65,16 @@ public final class EngineWeights implements Closeable {
 
   /** Opens the file, or makes one with room for the tensors of the engine's checkpoint. */
   public static EngineWeights open(Path path, Checkpoint checkpoint) throws IOException {
-    FileChannel lock = lock(path.resolveSibling(".lock"));
+    Lock lock = lock(path.resolveSibling(".lock"));
     try {
       return open(path, lock, checkpoint);
     } catch (Throwable e) {
-      lock.close();
+      lock.file().close();
       throw e;
     }
   }
 
-  private static EngineWeights open(Path path, FileChannel lock, Checkpoint checkpoint)
+  private static EngineWeights open(Path path, Lock lock, Checkpoint checkpoint)
       throws IOException {
     SafetensorsLayout layout =
         SafetensorsLayout.of(path, tensorsOf(checkpoint), Map.of("format", "pt"));
@@ -102,7 +105,7 @@ public final class EngineWeights implements Closeable {
    * Locks a file that nothing else opens: the system releases a lock when its process closes the
    * file anywhere. So one that this process has locked is not opened again.
    */
-  private static synchronized FileChannel lock(Path path) throws IOException {
+  private static synchronized Lock lock(Path path) throws IOException {
     LOCKS.values().removeIf(file -> !file.isOpen());
     if (Files.exists(path) && LOCKS.containsKey(identity(path))) {
       throw new IOException(
@@ -112,8 +115,9 @@ public final class EngineWeights implements Closeable {
     FileChannel file = FileChannel.open(path, StandardOpenOption.CREATE, StandardOpenOption.WRITE);
     try {
       if (file.tryLock() != null) {
-        LOCKS.put(identity(path), file);
-        return file;
+        Lock lock = new Lock(path, file, identity(path));
+        LOCKS.put(lock.identity(), file);
+        return lock;
       }
     } catch (OverlappingFileLockException e) {
       // held by a copy of this class in another class loader
@@ -121,6 +125,29 @@ public final class EngineWeights implements Closeable {
     file.close();
     throw new IOException(
         "another process writes to %s: end it, or name another folder".formatted(path.getParent()));
+  }
+
+  /** Whether its folder is still the one that was locked: others may write to a new one. */
+  public boolean inPlace() {
+    try {
+      return identity(lock.path()).equals(lock.identity());
+    } catch (IOException gone) {
+      return false;
+    }
+  }
+
+  /** Refuses to go on unless nobody else can write to its folder. */
+  public void requireLocked() throws IOException {
+    if (!lock.file().isOpen() || !file.isOpen()) {
+      throw new IOException(
+          "%s was closed, or a thread that wrote to it was interrupted: close it and open it again"
+              .formatted(path.getParent()));
+    }
+    if (!inPlace()) {
+      throw new IOException(
+          "%s or its .lock was deleted or replaced: start this program again, and the engine if the updates are gone"
+              .formatted(path.getParent()));
+    }
   }
 
   private static Object identity(Path file) throws IOException {
@@ -172,12 +199,14 @@ public final class EngineWeights implements Closeable {
         changed += Files.getLastModifiedTime(file).toMillis();
       }
     }
-    return "%d bytes, changed at %d".formatted(bytes, changed);
+    return bytes + " bytes, changed at " + changed;
   }
 
   private static boolean isWeights(Path file) {
     String name = String.valueOf(file.getFileName());
-    return !name.startsWith(".") && Checkpoint.SUFFIXES.stream().anyMatch(name::endsWith);
+    return !name.startsWith(".")
+        && Checkpoint.SUFFIXES.stream().anyMatch(name::endsWith)
+        && Files.exists(file); // a link may lead nowhere
   }
 
   private static boolean begins(FileChannel file, SafetensorsLayout layout) throws IOException {
@@ -255,7 +284,7 @@ public final class EngineWeights implements Closeable {
     try {
       file.close();
     } finally {
-      lock.close();
+      lock.file().close();
     }
   }
 }

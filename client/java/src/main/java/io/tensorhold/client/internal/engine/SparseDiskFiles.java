@@ -21,6 +21,7 @@ import java.util.ArrayList;
 import java.util.EnumMap;
 import java.util.HashSet;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
@@ -100,7 +101,7 @@ public final class SparseDiskFiles implements EngineFiles {
   }
 
   private Path file(int number) {
-    return folder.resolve("patch-%012d.safetensors".formatted(number));
+    return folder.resolve(String.format(Locale.ROOT, "patch-%012d.safetensors", number));
   }
 
   @Override

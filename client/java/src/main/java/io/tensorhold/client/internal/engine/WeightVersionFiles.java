@@ -16,6 +16,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.regex.Pattern;
@@ -59,7 +60,11 @@ public final class WeightVersionFiles implements EngineFiles {
   }
 
   private Path version(int number) {
-    return folder.resolve("weight_v%06d".formatted(number));
+    return folder.resolve("weight_v" + digits(number));
+  }
+
+  private static String digits(int number) {
+    return String.format(Locale.ROOT, "%06d", number);
   }
 
   @Override
@@ -160,8 +165,8 @@ public final class WeightVersionFiles implements EngineFiles {
       file.finish();
     }
     Map<String, String> metadata = new TreeMap<>();
-    metadata.put("version", "%06d".formatted(number));
-    metadata.put("base_version", "%06d".formatted(number - 1));
+    metadata.put("version", digits(number));
+    metadata.put("base_version", digits(number - 1));
     metadata.put("delta_encoding", "overwrite");
     metadata.put("compression_format", "zstd");
     metadata.put("checksum_format", "adler32");
