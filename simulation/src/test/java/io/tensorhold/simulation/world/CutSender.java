@@ -67,11 +67,23 @@ final class CutSender implements StepSender {
             .setNonce(random.nextLong() | 1)
             .build();
     this.joined = servers.catalog(stub -> stub.joinModel(request));
+    // As the SDKs do: claims take long while a shard has no leader.
+    Host.current().start("heartbeat", this::beat);
+    try {
+      this.lastStep = claim();
+    } catch (RuntimeException e) {
+      closed = true;
+      throw e;
+    }
+  }
+
+  /** Claims the rank on all shards, and returns their last common step. */
+  private long claim() {
     long least = Long.MAX_VALUE;
     for (int shard : cut.shards()) {
       ClaimRankRequest claim =
           ClaimRankRequest.newBuilder()
-              .setModelId(model.getId())
+              .setModelId(model)
               .setShard(shard)
               .setSession(joined.getSession())
               .setCatalogIndex(joined.getCatalogIndex())
@@ -81,8 +93,7 @@ final class CutSender implements StepSender {
       terms.put(shard, answer.getTerm());
       least = Math.min(least, answer.getLastStep());
     }
-    this.lastStep = least;
-    Host.current().start("heartbeat", this::beat);
+    return least;
   }
 
   private void beat() {
