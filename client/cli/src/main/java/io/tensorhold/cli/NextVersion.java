@@ -149,7 +149,7 @@ final class NextVersion {
     Set<String> taken = named.stream().map(Version::getName).collect(Collectors.toSet());
     String former = "before-" + name;
     for (int number = 2; taken.contains(former); number++) {
-      former = "before-%s-%d".formatted(name, number);
+      former = "before-%s-%s".formatted(name, number);
     }
     return versions.seal(former);
   }

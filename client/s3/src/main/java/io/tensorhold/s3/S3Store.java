@@ -145,7 +145,7 @@ final class S3Store implements ObjectStore {
   }
 
   private void readOnce(String name, long offset, ByteBuffer target) throws IOException {
-    String range = "bytes=%d-%d".formatted(offset, offset + target.remaining() - 1);
+    String range = "bytes=" + offset + "-" + (offset + target.remaining() - 1);
     GetObjectRequest request =
         GetObjectRequest.builder().bucket(bucket).key(folder + name).range(range).build();
     try (InputStream in = clients.send(this, client -> client.getObject(request))) {

@@ -1,6 +1,8 @@
 package io.tensorhold.server.base;
 
+import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.Locale;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 
@@ -94,7 +96,16 @@ public record DataFiles(Path directory) {
   }
 
   public Replica shard(int shard) {
-    return new Replica(shards().resolve("%03d".formatted(shard)));
+    Path directory = shards().resolve(String.format(Locale.ROOT, "%03d", shard));
+    String[] present = shards().toFile().list();
+    if (present != null && !Files.exists(directory)) {
+      for (String name : present) { // earlier releases wrote the digits of their locale
+        if (name.matches("\\p{Nd}{3}") && Integer.parseInt(name) == shard) {
+          return new Replica(shards().resolve(name));
+        }
+      }
+    }
+    return new Replica(directory);
   }
 
   /** The directory of all replicas of shards. */

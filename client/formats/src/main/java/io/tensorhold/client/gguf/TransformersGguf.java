@@ -214,10 +214,10 @@ public record TransformersGguf(ByteBuffer entries, Map<String, Placed> tensors) 
     for (int layer = 0; layer < layers; layer++) {
       for (String part : PARTS.values()) {
         if (!part.matches("attn_[qk]_norm") || architecture.equals("qwen3")) {
-          names.add("blk.%d.%s.weight".formatted(layer, part));
+          names.add("blk.%s.%s.weight".formatted(layer, part));
         }
         if (part.matches("attn_[qkv]") && architecture.equals("qwen2")) {
-          names.add("blk.%d.%s.bias".formatted(layer, part));
+          names.add("blk.%s.%s.bias".formatted(layer, part));
         }
       }
     }

@@ -50,7 +50,7 @@ final class EncryptedStore implements ObjectStore {
   private static final int TAG_BYTES = 16;
   private static final int KEY_BYTES = 32;
   private static final int NONCE_BYTES = 12;
-  private static final Pattern KEY = Pattern.compile("[0-9a-fA-F]{%d}".formatted(2 * KEY_BYTES));
+  private static final Pattern KEY = Pattern.compile("[0-9a-fA-F]{" + 2 * KEY_BYTES + "}");
 
   /** What decrypts an object. */
   private record Opened(SecretKey key, long bytes) {}

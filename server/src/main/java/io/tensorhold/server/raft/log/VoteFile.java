@@ -34,7 +34,7 @@ record VoteFile(GroupLog log) {
       FileUtil.replace(
           log.vote(),
           out ->
-              out.write("term=%d\nvotedFor=\n".formatted(term).getBytes(StandardCharsets.UTF_8)));
+              out.write(("term=" + term + "\nvotedFor=\n").getBytes(StandardCharsets.UTF_8)));
       logger.warn(
           "{} was empty, as earlier releases left it when the disk was full: this replica can't"
               + " know its last vote, and continues in term {}, in which it has none",
