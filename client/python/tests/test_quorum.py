@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -121,8 +122,13 @@ def lower(outer: DiLoCo, by: float = 1) -> None:
     outer.step()
 
 
+@pytest.mark.parametrize("withdrawn", [True, False])
 @pytest.mark.parametrize("goes_on", [True, False])
-def test_diloco_counts_an_interrupted_outer_step_once(client, name, goes_on):
+def test_diloco_counts_an_interrupted_outer_step_once(
+    client, name, goes_on, withdrawn, monkeypatch
+):
+    if not withdrawn:  # as if no server answered in time
+        monkeypatch.setattr("tensorhold.session.WITHDRAW_SECONDS", 0)
     net = line()
     create_from_module(client, name, net, optimizer=SGD, quorum=2, straggler_timeout=DAY)
     with client.join(name) as worker:
@@ -143,7 +149,8 @@ def test_diloco_counts_an_interrupted_outer_step_once(client, name, goes_on):
             lower(outer)
         else:
             outer.sync()
-    assert client.pull(name)["weight"].item() == (-2 if goes_on else -1)
+        net.weight.detach().sub_(10)  # sent when the worker leaves
+    assert client.pull(name)["weight"].item() == (-12 if goes_on else -11)
 
 
 def test_diloco_that_was_left_out_of_a_step_goes_on_with_the_stored_values(client, name):
@@ -179,3 +186,20 @@ def test_dilocos_of_two_parts_of_a_module_send_each_step_once(client, name):
             lower(outer)
         client.versions(name).seal("v1")  # sends what the store does not train
     assert [one.item() for one in client.pull(name).values()] == [-3, -3]
+
+
+def test_diloco_ends_the_failed_step_of_one_part_before_that_of_another(client, name):
+    net = nn.Sequential(line(), line())
+    options = {"consistency": "bsp", "workers": 2, "on_straggler": "fail"}
+    create_from_module(client, name, net, optimizer=SGD, straggler_timeout=0.05, **options)
+    with client.join(name) as worker:
+        first, second = diloco(net[0], worker, 1), diloco(net[1], worker, 1)
+        with pytest.raises(tensorhold.StepError):
+            lower(first)
+        client.join(name).close()
+        net[1].weight.detach().sub_(1)
+        while worker.last_step < 2:
+            with contextlib.suppress(tensorhold.StepError):  # until the other rank counts as gone
+                second.sync()
+        first.sync()
+    assert [one.item() for one in client.pull(name).values()] == [-1, -1]

@@ -262,6 +262,18 @@ class WorkerCore:
                 self.encoder.made()
         self._begun = self.unfinished = None
 
+    async def _is_made(self, number: int) -> bool:
+        """Whether a step that has failed or was interrupted is made all the same.
+
+        If so, it counts as failed no longer. If not, it is `unfinished`, or the next step has its
+        number.
+        """
+        if number > self.last_step and self.unfinished is None:
+            await self.break_off()  # no server may have answered when it was to be withdrawn
+        if number <= self.last_step and self._begun is None:
+            self.failed = False
+        return number <= self.last_step
+
     def begin(
         self, plan: StepPlan, targets: Mapping[str, Array] | None, hyper: Hyper | None = None
     ) -> StepCore:

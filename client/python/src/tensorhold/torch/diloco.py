@@ -69,6 +69,7 @@ class DiLoCo:
         """Those that the model can train, and that are trained once they are thawed."""
         known = worker.core.before_leaving
         parts = known if isinstance(known, _Parts) else _Parts()
+        self._parts = parts
         self._trained = parts.trained
         self._trained.update(self._tensors)
         self._buffers = (
@@ -186,19 +187,33 @@ class DiLoCo:
             StepError: with STEP_CLOSED, the step was made without this rank. Its values are taken
                 over all the same, and training can go on.
         """
+        for other in self._parts.all:
+            if other is not self:  # this step would take the number of its pending one
+                other._end_pending()
+        if self._pending is not None and (self._end_pending() or not self._unsent_steps):
+            return
+        self._begin()
+        self._send()
+
+    def _end_pending(self) -> bool:
+        """Takes over the values of the pending step; True if that had to be sent again."""
+        if self._pending is None:
+            return False
         worker = self._worker
-        if self._made_unseen():
+        if worker._loop.run(worker.core._is_made(self._pending)):
             worker._loop.run(self._catch_up())
-            if not self._unsent_steps:
-                return
+            return False
+        self._send(again=True)
+        return True
+
+    def _send(self, again: bool = False) -> None:
+        """Makes the pending step, and takes over its values."""
+        worker = self._worker
         try:
-            if self._pending is None:
-                self._begin()
-                worker.step_and_pull(*self._arrays())
-            elif worker.unfinished is None:
-                worker.step_and_pull(*self._arrays())
-            else:
+            if again and worker.unfinished is not None:
                 worker.retry()
+            else:
+                worker.step_and_pull(*self._arrays())
         except InvalidError:
             self._pending = None  # the next one has this work too
             raise
@@ -269,18 +284,18 @@ class _Parts:
     def __init__(self) -> None:
         self.trained: set[str] = set()
         """Names that any of them trains, and that none may assign as a buffer."""
-        self._all: list[DiLoCo] = []
+        self.all: list[DiLoCo] = []
 
     def add(self, new: DiLoCo) -> None:
         """Adds one in place of those that train any of its tensors."""
-        others = [one for one in self._all if one._tensors.keys().isdisjoint(new._tensors)]
-        self._all = [*others, new]
+        others = [one for one in self.all if one._tensors.keys().isdisjoint(new._tensors)]
+        self.all = [*others, new]
 
     def pulled(self, filled: Filled) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
-        for one in self._all:
+        for one in self.all:
             one._pulled(filled)
 
     async def __call__(self) -> None:
-        for one in self._all:
+        for one in self.all:
             await one._sync_rest()
