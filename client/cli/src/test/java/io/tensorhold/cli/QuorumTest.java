@@ -577,6 +577,19 @@ class QuorumTest {
     outer.afterInnerStep();
   }
 
+  @Test
+  void diLoCoWithErrorFeedbackGoesOnWhenValuesAreFiniteAgain() {
+    model(1, spec -> {});
+    Worker worker = join(0);
+    worker.session().encodeGradients(GradientCodec.of(Codec.BF16).withErrorFeedback());
+    float[] values = new float[BLOCKS * BLOCK];
+    DiLoCo outer = outerOf(worker, values);
+    assertThatThrownBy(() -> innerStep(outer, values, Float.NaN, 0)).hasMessageContaining("NaN");
+    Arrays.fill(values, 0);
+    innerStep(outer, values, 1, 2);
+    assertMovedBy(client.pullFloats(worker.model().parameter("w")), 1, 2);
+  }
+
   private static void asBsp(ModelSpec.Builder spec, int ranks) {
     spec.clearQuorum().setConsistency(Consistency.BSP).setWorkers(ranks);
   }

@@ -301,7 +301,11 @@ public final class DiLoCo {
     Map<Parameter, MemorySegment> targets = new HashMap<>();
     step.updated.forEach(
         (parameter, target) -> targets.put(parameter, MemorySegment.ofArray(target)));
-    return worker.stepAndPull(step.number, step.gradients, targets);
+    try {
+      return worker.stepAndPull(step.number, step.gradients, targets);
+    } catch (TensorholdException e) { // error feedback and clipping refuse values at once
+      throw failed(step, e);
+    }
   }
 
   private static void join(CompletableFuture<PushResult> step) {
@@ -322,14 +326,19 @@ public final class DiLoCo {
     try {
       join(awaited);
     } catch (TensorholdException e) {
-      switch (e.reason()) {
-        case "STEP_CLOSED", "STEP_CONFLICT" -> catchUp(step);
-        case "NONFINITE" -> sent = null; // no shard has it, and none would take it
-        default -> {}
-      }
-      throw e;
+      throw failed(step, e);
     }
     apply(step);
+  }
+
+  /** Ends an outer step that can't be sent again; returns its failure. */
+  private TensorholdException failed(Sent step, TensorholdException why) {
+    switch (why.reason()) {
+      case "STEP_CLOSED", "STEP_CONFLICT" -> catchUp(step);
+      case "NONFINITE" -> sent = null; // no shard has it, and none would take it
+      default -> {}
+    }
+    return why;
   }
 
   /** Applies the stored values in place of a step's answer, and skips the steps that are made. */
