@@ -270,7 +270,10 @@ public final class Worker implements AutoCloseable {
     return session.workerStep(this, step, gradients, rows, null);
   }
 
-  /** The same, and brings the updated values back as f32 in the same round trip. */
+  /**
+   * The same, and brings the updated values back as f32 in the same round trip: those of the
+   * tensors that {@code gradients} names, be it with null.
+   */
   public CompletableFuture<PushResult> stepAndPull(
       long step,
       Map<Parameter, @Nullable MemorySegment> gradients,
