@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from typing import Any
 
 import torch
@@ -34,11 +34,22 @@ def parameters_of(
         yield name.replace("_checkpoint_wrapped_module.", ""), one
 
 
+def params_of(group: Mapping[str, Any]) -> Any:
+    """The "params" of a group. A generator there becomes a list, as torch.optim makes it one.
+
+    Otherwise whoever is given the group next would find it empty.
+    """
+    if isinstance(group["params"], Iterator) and isinstance(group, MutableMapping):
+        group["params"] = list(group["params"])
+    return group["params"]
+
+
 def _hyper(options: Mapping[str, Any], kind: str) -> dict[str, float]:
     """The options of a parameter group as hyper-parameters of the servers."""
     hyper: dict[str, float] = {}
     for name, value in options.items():
-        if name in LOCAL or value is None or (name, kind) == ("decoupled_weight_decay", "adamw"):
+        decoupled = (name, kind) == ("decoupled_weight_decay", "adamw")
+        if name in (*LOCAL, "name") or value is None or decoupled:
             continue
         if name == "betas":
             hyper["beta1"], hyper["beta2"] = map(float, value)
@@ -65,6 +76,9 @@ def optimizers(
                 f"optimizer: value={type(optimizer).__name__} of PyTorch allowed={allowed}; "
                 f"tensorhold.Optimizer has more",
             )
+        decoupled = (one.get("decoupled_weight_decay") for one in optimizer.param_groups)
+        if kind == "adam" and all(decoupled) and optimizer.defaults.get("decoupled_weight_decay"):
+            kind = "adamw"
         # What others write to its groups, such as schedules, is theirs.
         own_options = {"params", *optimizer.defaults}
         kept = [
@@ -88,7 +102,7 @@ def optimizers(
         if whole is None:
             raise error("OPTIMIZER_INVALID", "groups need an optimizer, of which they differ")
         hyper = _hyper(group, whole.kind)
-        params = group["params"]
+        params = params_of(group)
         for given in [params] if isinstance(params, (str, torch.Tensor)) else params:
             one: Any = given[1] if isinstance(given, tuple) else given
             name = one if isinstance(one, str) else names.get(id(one), "")

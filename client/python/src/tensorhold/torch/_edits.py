@@ -1,22 +1,35 @@
-"""Weights that the program itself changes between two steps."""
+"""Weights and optimizer state that the program itself changes between two steps."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import Mapping
+from typing import Protocol
 
 import torch
 
 from tensorhold import aio
 from tensorhold._arrays import Array
 from tensorhold._loop import in_thread
+from tensorhold.errors import InvalidError
 from tensorhold.model import Model
 from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.worker import Worker
 
 Named = tuple[torch.nn.Module, Mapping[str, str]]
 """A module, and what its tensors are called in the model where that differs."""
+
+
+class PulledState(Protocol):
+    """An optimizer's state that the program has looked at, and may have changed."""
+
+    def edited(self) -> bool: ...
+
+    async def store(self) -> None: ...
+
+    def forget(self) -> None: ...
 
 
 class Edits:
@@ -42,6 +55,10 @@ class Edits:
         """Those of the optimizers, the latest last, without such as a later one replaces."""
         self.told: set[str] = set()
         """Names of tensors that are not kept in the store, of which the program was warned."""
+        self.states: dict[int, PulledState] = {}
+        """Those that were pulled since the last step, by id; they outlive their optimizers."""
+        self.states_stored = 0
+        """How often a state was stored: one that was read before may be the store's no more."""
         self._latest: dict[str, torch.Tensor] = {}
         """What the store gave last, on the host."""
         self._lock, self._turn = threading.Lock(), asyncio.Lock()
@@ -68,7 +85,7 @@ class Edits:
         Raises:
             TensorholdError: why they were not sent; there is no step.
         """
-        if self._changes():
+        if self.any():
             self._loop.run(self.send_all())
         with self._lock:
             self._in_step = True
@@ -78,6 +95,8 @@ class Edits:
         with self._lock:
             if self._counts:
                 self._latest.update(latest)
+            for state in list(self.states.values()):
+                state.forget()
             self._in_step = False
 
     def cancel_step(self) -> None:
@@ -94,10 +113,32 @@ class Edits:
             changes = await in_thread(self._changes)
             if changes:
                 await self._send(changes)
+        await self._send_states(self._edited_states())
+
+    def send_states(self, but: PulledState | None = None) -> None:
+        """Sends the changes of all optimizers' states, before one of them is read or replaced."""
+        if edited := self._edited_states(but):
+            self._loop.run(self._send_states(edited))
+
+    async def _send_states(self, states: list[PulledState]) -> None:
+        for state in states:
+            with contextlib.suppress(InvalidError):  # the next step of its optimizer raises it
+                await self.send_state(state)
+
+    async def send_state(self, state: PulledState) -> None:
+        """Has the store take over a state of rank 0, if the program has changed it."""
+        async with self._turn:
+            if self._counts and state.edited():
+                self.states_stored += 1
+                await state.store()
+
+    def _edited_states(self, but: PulledState | None = None) -> list[PulledState]:
+        states = list(self.states.values()) if self._counts and not self._in_step else []
+        return [one for one in states if one is not but and one.edited()]
 
     def any(self) -> bool:
         """Whether there are changes that were not sent."""
-        return bool(self._changes())
+        return bool(self._changes() or self._edited_states())
 
     def _changes(self) -> dict[str, torch.Tensor]:
         """Copies of the values that have changed, by name."""

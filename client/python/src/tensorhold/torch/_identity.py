@@ -19,7 +19,7 @@ import torch
 
 from tensorhold.errors import error
 from tensorhold.model import Model
-from tensorhold.torch._creation import parameters_of
+from tensorhold.torch._creation import parameters_of, params_of
 from tensorhold.torch._parts import require_place
 from tensorhold.torch.state import require_values
 
@@ -57,7 +57,7 @@ def groups_of(params: Any) -> list[Group]:
     """
     given: list[Any] = [params] if isinstance(params, torch.Tensor) else list(params)
     if given and isinstance(given[0], dict):
-        return [{**one, "params": _members(one["params"])} for one in given]
+        return [{**one, "params": _members(params_of(one))} for one in given]
     return [{"params": _members(params if isinstance(params, (Mapping, set)) else given)}]
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import numpy as np
@@ -15,6 +15,7 @@ from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
 from tensorhold.torch._buffers import checksum
+from tensorhold.torch._edits import Edits
 from tensorhold.torch.state import Array, _to_stored
 from tensorhold.worker import Worker
 
@@ -26,27 +27,43 @@ class StoredState(defaultdict[torch.Tensor, Any]):
     """The state of an optimizer whose state is in the store: it is pulled when somebody looks.
 
     It is never empty: PyTorch's checkpoints would have such an optimizer make a step.
+
+    Args:
+        tensors: that the optimizer trains, also later, by their names in the worker's model.
     """
 
-    def __init__(self, pull: Callable[[], States]) -> None:
+    def __init__(self, worker: Worker, tensors: Mapping[str, torch.Tensor]) -> None:
         super().__init__(dict)
-        self._pull = pull
+        self._worker, self._tensors = worker, tensors
+        self._edits = Edits.of(worker)
         self._pulled: Origin | None = None
 
     def forget(self) -> None:
         """Frees what was pulled, because the store has another state now."""
-        super().clear()
         self._pulled = None
+        self._edits.states.pop(id(self), None)
+        super().clear()
 
     def edited(self) -> bool:
         """Whether the program has changed what was pulled."""
-        return self._pulled is not None and not self._pulled.is_of(dict(self))
+        now, pulled = dict(super().items()), self._pulled
+        return pulled is not None and not pulled.is_of(now)
+
+    async def store(self) -> None:
+        """Has the store take it over, without the weights: others may have made steps."""
+        now = dict(super().items())
+        sent = Origin(now)
+        await store_states(self._worker, self._tensors, now, with_values=False)
+        if self._pulled is not None:
+            self._pulled = sent
 
     def _look(self) -> StoredState:
         if self._pulled is None:
-            pulled = self._pull()
-            self._pulled = Origin(pulled)
+            self._edits.send_states()  # another optimizer may have the same tensors
+            pulled = states_of(self._worker, self._tensors)
             super().update(pulled)
+            self._pulled = Origin(pulled)
+            self._edits.states[id(self)] = self
         return self
 
     def __bool__(self) -> bool:
@@ -175,7 +192,7 @@ def states_of(worker: Worker, tensors: Mapping[str, torch.Tensor]) -> States:
     return states
 
 
-def store_states(
+async def store_states(
     worker: Worker, tensors: Mapping[str, torch.Tensor], states: States, with_values: bool
 ) -> None:
     """Gives tensors in the store a state, and if asked the values that they have here.
@@ -185,20 +202,16 @@ def store_states(
     """
     model = worker.model
     made = {name: _state(model[name], states.get(one, {})) for name, one in tensors.items()}
-
-    async def store() -> None:
-        client = aio.AsyncClient(worker.core.cluster, aio.ROOM)
-        # Another Model, because the worker's remembers what its gradients are computed at.
-        some = tensors if with_values else {}
-        values = await client.pull(Model(model.message, model.shard_count), some) if some else {}
-        changed = {
-            name: _to_stored(model[name], one)
-            for name, one in some.items()
-            if not _same(one, values[name])
-        }
-        await _push(client, model, changed, made)
-
-    worker._loop.run(store())
+    client = aio.AsyncClient(worker.core.cluster, aio.ROOM)
+    # Another Model, because the worker's remembers what its gradients are computed at.
+    some = tensors if with_values else {}
+    values = await client.pull(Model(model.message, model.shard_count), some) if some else {}
+    changed = {
+        name: _to_stored(model[name], one)
+        for name, one in some.items()
+        if not _same(one, values[name])
+    }
+    await _push(client, model, changed, made)
 
 
 def create_states(client: Client, model: Model, states: Mapping[str, Mapping[str, Any]]) -> None:

@@ -37,7 +37,6 @@ from tensorhold.torch._optimizer_state import (
     Origin,
     States,
     StoredState,
-    states_of,
     store_states,
 )
 from tensorhold.torch._overlap import Overlap
@@ -127,6 +126,13 @@ class RemoteOptimizer(torch.optim.Optimizer):
             groups = groups_of(given)
         members = [one for group in groups for one in group["params"]]
         tensors = tensors_of(members)
+        stepped = any(one.optimizer for one in worker.model.values())
+        if stepped and not tensors and not isinstance(given, torch.nn.Module):
+            warnings.warn(
+                f'the optimizer was given no parameters, and trains none of "{worker.model.name}": '
+                f"a generator or filter() is empty after its first use; make a list of it",
+                stacklevel=2,
+            )
         self.worker = worker
         if module is None:
             module, own = whole_module(given, members, worker.model, own)
@@ -152,21 +158,24 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._known: set[torch.Tensor] = set()
         """Those of the groups, trained or not, as they were when they were last looked at."""
         self._keep = keep_gradients
+        self._loading = False
+        """Whether `load_state_dict` is under way, which stores the state itself."""
         self._freed: list[torch.Tensor] = []
         """Those whose gradients the last step has freed, which torch.optim would have kept."""
         self._overlap: Overlap | None = None
         if overlap:
             self._overlap = Overlap(self._exchange, weakref.WeakMethod(self._hyper), self._keep)
             weakref.finalize(self, self._overlap.close)
-        self._read: tuple[int, Origin] | None = None
-        """What `state_dict` gave last, and after which step of the worker."""
+        self._read: tuple[tuple[int, int], Origin] | None = None
+        """What `state_dict` gave last, and at which `_moment`."""
         trained_here = self._exchange.tensors  # a cycle would keep the hooks of an old optimizer
-        self._stored_state = StoredState(lambda: states_of(worker, trained_here))
+        self._stored_state = StoredState(worker, trained_here)
         self._plain: list[torch.Tensor] | None = None
         """The first tensor, if any, of a group that began with the model's own options."""
         self._buffers: Buffers | None = None
         kind, hyper = worker.model.spec.optimizer.kind, worker.model.hyper
-        super().__init__(groups, torch_options(kind, hyper))
+        self._first_defaults = torch_options(kind, hyper)
+        super().__init__(groups, {**self._first_defaults})
         if said := names_given(named_parameters, given, members):
             for group in self.param_groups:
                 group["param_names"] = [said[one] for one in group["params"]]
@@ -190,7 +199,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
         Tensors for which the model has different options become several groups.
         """
         model = self.worker.model
-        options = {key: value for key, value in param_group.items() if key != "params"}
+        first = self._first_defaults
+        options = {key: one for key, one in self.defaults.items() if first.get(key, one) != one}
+        options |= {key: value for key, value in param_group.items() if key != "params"}
         warn_of_rows([param_group])
         self._follow_groups()
         given = self._named(groups_of([param_group])[0]["params"])
@@ -270,8 +281,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
     @state.setter
     def state(self, _: Any) -> None:
         if self._buffers is not None:  # the base class sets it when it begins
+            given = dict(_)  # it may be this very state
             self._stored_state.clear()
-            self._stored_state.update(_)
+            self._stored_state.update(given)
 
     @property
     def _step_supports_amp_scaling(self) -> bool:
@@ -342,7 +354,6 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._freed = [one for one in had if one.grad is None]
         self._overwritten = {}
         self._read = None
-        self._stored_state.forget()
         if self._buffers is not None:
             self._buffers.stepped()
         return loss
@@ -386,8 +397,12 @@ class RemoteOptimizer(torch.optim.Optimizer):
             state = super().state_dict()
         finally:
             self._stored_state.forget()
-        self._read = self.worker.last_step, Origin(state["state"])
+        self._read = self._moment(), Origin(state["state"])
         return state
+
+    def _moment(self) -> tuple[int, int]:
+        """Changes with everything that this worker does to the state in the store."""
+        return self.worker.last_step, self._exchange.edits.states_stored
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         """Goes on from a state of this class, or of torch.optim's optimizer of the model's kind.
@@ -404,13 +419,16 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._follow_groups()
         before = self.param_groups
         last_hook = self.register_load_state_dict_pre_hook(take_state)
+        self._loading = True
         try:
             super().load_state_dict(state_dict)
         finally:
+            self._loading = False
             last_hook.remove()
         # Accelerate loads what it has just read. Other workers may have made steps meanwhile.
-        step, read = self._read or (-1, Origin({}))
-        stored = step == self.worker.last_step and read.is_of(loaded["state"])
+        self._exchange.edits.send_states(but=self._stored_state)  # or they would follow this one
+        moment, read = self._read or (None, Origin({}))
+        stored = moment == self._moment() and read.is_of(loaded["state"])
         ids = (one for group in loaded["param_groups"] for one in group["params"])
         tensors = (one for group in self.param_groups for one in group["params"])
         given = {one: loaded["state"].get(i, {}) for i, one in zip(ids, tensors, strict=True)}
@@ -419,7 +437,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 self._stored_state.forget()  # with what was changed there since
             else:
                 self._warn_of_overwritten()
-                self._store(given, with_values=True)
+                self._store(given)
         except BaseException:
             self.param_groups = before
             raise
@@ -444,14 +462,18 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Stores what the program has changed of the state."""
         self._follow_groups()
         if self._stored_state.edited():
-            self._store(dict(self._stored_state), with_values=False)  # others may have stepped
+            self.worker._loop.run(self._exchange.edits.send_state(self._stored_state))
+            self._read = None
+            self._stored_state.forget()
 
-    def _store(self, states: States, with_values: bool) -> None:
-        """Has the store take over rank 0's state of the tensors, and if asked their values."""
+    def _store(self, states: States) -> None:
+        """Has the store take over rank 0's state of the tensors, and their values."""
         if self.worker.rank == 0:
-            store_states(self.worker, self._exchange.tensors, states, with_values)
-            for name, tensor in self._exchange.tensors.items() if with_values else ():
-                self._exchange.edits.watch(name, tensor)
+            edits, tensors = self._exchange.edits, self._exchange.tensors
+            edits.states_stored += 1
+            self.worker._loop.run(store_states(self.worker, tensors, states, with_values=True))
+            for name, tensor in tensors.items():
+                edits.watch(name, tensor)
         self._read = None
         self._stored_state.forget()
 
@@ -468,6 +490,12 @@ class RemoteOptimizer(torch.optim.Optimizer):
         raise TypeError(
             "a RemoteOptimizer can't be pickled, since its worker can't: save its state_dict()"
         )
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        # The base class writes to `__dict__`, past the property.
+        super().__setstate__({key: one for key, one in state.items() if key != "state"})
+        if "state" in state and not self._loading:
+            self.state = state["state"]
 
     def close(self) -> None:
         """Takes its hooks off the parameters; the worker stays."""
