@@ -236,6 +236,30 @@ class ReplicaReadsTest {
     assertThat(violations).hasValue(0);
   }
 
+  /** The catalog is another log: it may have a fork before the follower has its version. */
+  @Test
+  void forkIsNotReadFromAReplicaThatMayBeOlderThanIt() throws Exception {
+    int alone = follower();
+    ManagedChannel channel = channel(alone);
+    try {
+      Replicas.until("an answer", () -> refusal(channel, counter, BOUND_MILLIS).isEmpty());
+      client.versions(counter.model()).seal("v");
+      Parameter fork = client.versions(counter.model()).fork("v", "counted fork").parameter("c");
+      assertThat(refusal(channel, fork, 0)).isEqualTo("NOT_LEADER"); // its catalog has the fork
+      processes.pause((alone + 1) % 3);
+      processes.pause((alone + 2) % 3);
+      String cutOff = refusal(channel, fork, 3_600_000);
+      processes.resume((alone + 1) % 3);
+      processes.resume((alone + 2) % 3);
+
+      assertThat(cutOff).isEqualTo("REPLICA_STALE");
+      Replicas.until("an answer", () -> refusal(channel, fork, 3_600_000).isEmpty());
+      assertThat(pull(channel, fork, 3_600_000)).isEqualTo(1);
+    } finally {
+      channel.shutdownNow();
+    }
+  }
+
   @Test
   void followerThatIsCutOffRefusesOnceTheBoundHasPassed() throws Exception {
     int alone = follower();

@@ -9,6 +9,7 @@ import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.wire.RowShards;
 import io.tensorhold.wire.StepNeeds;
+import java.time.Duration;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
 
@@ -18,9 +19,20 @@ import org.jspecify.annotations.Nullable;
  *
  * @param model with the hyper-parameters that it was created with
  * @param hyper its present hyper-parameters
+ * @param knownAt a time at which the catalog had the model so, in {@link System#nanoTime}
  */
 public record CachedModel(
-    Model model, Map<Long, ParameterRecord> records, StepNeeds needs, ModelHyper hyper) {
+    Model model,
+    Map<Long, ParameterRecord> records,
+    StepNeeds needs,
+    ModelHyper hyper,
+    long knownAt) {
+  /** A model that the catalog has now. */
+  public CachedModel(
+      Model model, Map<Long, ParameterRecord> records, StepNeeds needs, ModelHyper hyper) {
+    this(model, records, needs, hyper, System.nanoTime());
+  }
+
   static CachedModel of(StoredModel stored) {
     Model.Builder slim = stored.created().toBuilder();
     slim.getSpecBuilder().clearMetadata().clearAliases().clearFiles();
@@ -30,6 +42,16 @@ public record CachedModel(
         ParameterRecords.of(model),
         StepNeeds.of(model.getSpec()),
         ModelHyper.of(model.getSpec(), stored.hyper()));
+  }
+
+  /**
+   * How old a replica may be that serves this model: as allowed, and no older than the model. An
+   * older one may lack what the catalog says is there, and would read zeros in its place: the
+   * version that a fork began with, what a flattened fork has copied, or the end of a load.
+   */
+  public Duration staleness(Duration allowed) {
+    Duration age = Duration.ofNanos(System.nanoTime() - knownAt);
+    return age.compareTo(allowed) < 0 ? age : allowed;
   }
 
   /**

@@ -182,7 +182,8 @@ public final class RequestedBlocks {
       throw leadership.notLeader();
     }
     follower = true;
-    return log.within(Duration.ofMillis(Integer.toUnsignedLong(request.getMaxStalenessMs())))
+    Duration allowed = Duration.ofMillis(Integer.toUnsignedLong(request.getMaxStalenessMs()));
+    return log.within(cached.staleness(allowed))
         .thenAccept(replica -> replicas.put(shard, replica));
   }
 
