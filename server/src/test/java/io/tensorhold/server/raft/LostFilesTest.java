@@ -103,6 +103,20 @@ class LostFilesTest {
     }
   }
 
+  /** Ratis deletes a segment without entries as it starts; the process ends before it has one. */
+  @Test
+  void logWhoseOnlySegmentHadNoEntriesIsNoLoss() throws IOException {
+    deleteSegments(SHARD);
+    Files.createFile(log(SHARD).openSegment(100));
+    GroupLogs logs = new GroupLogs(new DataFiles(directory));
+    logs.requireSegments(SHARD, "shard 0", "any");
+    deleteSegments(SHARD);
+
+    try (SingleServerNode server = start()) {
+      assertThat(server.append(0, 1).join()).isPositive();
+    }
+  }
+
   @Test
   void filesOfAReplicaThatWasLeavingAreDeleted() throws IOException {
     DataFiles files = new DataFiles(directory);

@@ -207,7 +207,11 @@ public record GroupLogs(DataFiles files) {
   public void requireSegments(RaftGroupId group, String name, String server) throws IOException {
     GroupLog log = files.log(group.getUuid());
     if (!RatisSegment.list(log).isEmpty()) {
-      Files.deleteIfExists(log.emptied());
+      if (isEmpty(log)) { // Ratis deletes a segment without entries as it starts
+        markEmptied(log);
+      } else {
+        Files.deleteIfExists(log.emptied());
+      }
       return;
     }
     MembershipFile members = MembershipFile.last(log);
@@ -223,6 +227,12 @@ public record GroupLogs(DataFiles files) {
         "{} has no log files in {}. Unless it has just been copied to this server, they were deleted: keep the other servers running until it has caught up",
         name,
         log.segments());
+  }
+
+  /** Tells the next start that this server itself deletes the last segment of a log. */
+  static void markEmptied(GroupLog log) throws IOException {
+    Files.write(log.emptied(), new byte[0]);
+    FileUtil.force(log.directory());
   }
 
   /**
@@ -267,8 +277,7 @@ public record GroupLogs(DataFiles files) {
         differs || covered ? segments : segments.subList(0, purged(segments));
     if (!obsolete.isEmpty()) {
       if (obsolete.size() == segments.size()) {
-        Files.write(log.emptied(), new byte[0]);
-        FileUtil.force(log.directory());
+        markEmptied(log);
       }
       for (RatisSegment segment : obsolete) {
         MembershipFile members = differs ? null : segment.members();

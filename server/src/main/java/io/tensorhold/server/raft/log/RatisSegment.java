@@ -188,6 +188,9 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
       }
     }
     if (entry.index == segment.first) {
+      if (list(group).size() == 1) {
+        GroupLogs.markEmptied(group);
+      }
       Files.delete(segment.file);
     } else {
       // Renamed first: under the name of a closed segment, a short one would look whole to the next

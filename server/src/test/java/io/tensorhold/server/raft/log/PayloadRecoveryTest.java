@@ -140,6 +140,18 @@ class PayloadRecoveryTest {
   }
 
   @Test
+  void logThatLosesItsOnlySegmentIsMarkedAsEmptied() throws IOException {
+    Files.createDirectories(group().payloads());
+    entries();
+    check(7);
+    assertThat(group().emptied()).doesNotExist();
+
+    check(4);
+    assertThat(RatisSegment.list(group())).isEmpty();
+    assertThat(group().emptied()).exists();
+  }
+
+  @Test
   void whatTheDatabaseHoldsNeedsNoPayload() throws IOException {
     log(FsyncPolicy.ALWAYS);
     damage(7, 2000);
