@@ -33,8 +33,7 @@ record VoteFile(GroupLog log) {
       long term = lastTerm() + SKIPPED_TERMS;
       FileUtil.replace(
           log.vote(),
-          out ->
-              out.write(("term=" + term + "\nvotedFor=\n").getBytes(StandardCharsets.UTF_8)));
+          out -> out.write(("term=" + term + "\nvotedFor=\n").getBytes(StandardCharsets.UTF_8)));
       logger.warn(
           "{} was empty, as earlier releases left it when the disk was full: this replica can't"
               + " know its last vote, and continues in term {}, in which it has none",
