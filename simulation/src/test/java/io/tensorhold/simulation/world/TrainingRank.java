@@ -107,6 +107,10 @@ final class TrainingRank {
           clients.pause(300);
         }
       }
+    } catch (TensorholdException unseen) {
+      if (phase.killed() != rank) { // its client reports the step that it was killed in
+        throw unseen;
+      }
     }
   }
 
