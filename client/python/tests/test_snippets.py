@@ -91,6 +91,12 @@ def following(client: tensorhold.Client) -> Names:
     return {"net": net, "evaluate": evaluate}
 
 
+def recommender(client: tensorhold.Client) -> Names:
+    client.create_model("clicks", {"top.weight": (1, 4), "users": tensorhold.TableSpec(4)})
+    client.versions("clicks").seal("monday")
+    return {}
+
+
 GIVEN: dict[str, Callable[[tensorhold.Client], Names]] = {
     'client.create_model("m"': arrays,
     "tensorhold.TableSpec(64": rows,
@@ -98,6 +104,7 @@ GIVEN: dict[str, Callable[[tensorhold.Client], Names]] = {
     "saved = schedule.state_dict()": schedules,
     "versions.watch()": versions,
     "evaluate(net)": following,
+    '"clicks", "monday"': recommender,
 }
 """What a snippet takes as given, by a part of its text."""
 

@@ -40,6 +40,7 @@ class SnippetsTest {
           "session.pushRows(", Given.RowSteps.class,
           "client.changes(", Given.RowChanges.class,
           "versions.changes(", Given.SealedRows.class,
+          "client.serve(", Given.Served.class,
           "versions.seal(", Given.Sealed.class);
 
   @TempDir private Path folder;

@@ -271,6 +271,34 @@ public abstract class Given implements AutoCloseable {
     }
   }
 
+  /** A sealed model of a tensor and a table. */
+  public abstract static class Served extends Given {
+    public final long[] keys = {3};
+    public final float[] rows = new float[DIM];
+
+    public Served(TensorholdClient client) {
+      super(client);
+      ModelSpec.Builder spec = ModelSpec.newBuilder().setName("ranker");
+      spec.addParametersBuilder().setName("top.weight").setDtype(DType.F32).addDims(ELEMENTS);
+      spec.addParametersBuilder()
+          .setName("users")
+          .setDtype(DType.F32)
+          .getTableBuilder()
+          .setDim(DIM);
+      ModelHandle model = client.create(spec.build());
+      try (Session session = client.openSession("snippet")) {
+        float[] values = {1, 2, 3, 4};
+        session.pushRows(model.table("users"), Operation.ASSIGN, keys, values).join();
+      }
+      client.versions(model).seal("day-1");
+    }
+
+    @Override
+    public void check() {
+      require(rows[DIM - 1] == 4, "the row as of day-1");
+    }
+  }
+
   /** Versions of a model, of which another program seals the next. */
   public abstract static class Sealed extends Given {
     private final Thread other;
