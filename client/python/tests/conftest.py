@@ -23,6 +23,9 @@ from tensorhold._server import free_port
 # Small networks take PyTorch's threads longer than one of them: they wait for each other.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
+# Tests press Ctrl-C, which a process ignores that a script has started in the background.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
 ROOT = Path(__file__).resolve().parents[3]
 sys.path.append(str(ROOT / "deploy/lab"))
 import power  # noqa: E402

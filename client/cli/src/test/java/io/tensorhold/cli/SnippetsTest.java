@@ -105,6 +105,7 @@ class SnippetsTest {
       import io.tensorhold.numerics.Codec;
       import io.tensorhold.proto.v1.Operation;
       import io.tensorhold.proto.v1.Version;
+      import java.lang.foreign.MemorySegment;
       import java.time.Duration;
       import java.util.*;
       %s
