@@ -342,10 +342,13 @@ def test_experts_of_a_part_may_be_others_than_their_numbers_say(client, name):
 def test_modules_that_the_garbage_collector_does_not_show(client, name):
     layers = [nn.Linear(4, 4) for _ in range(2)]
     net = nn.Sequential(*layers)
-    create_from_module(client, name, net, optimizer="sgd")
+    create_from_module(client, f"{name}-own", net, optimizer="sgd")
+    create_from_module(client, name, copy.deepcopy(net), optimizer="sgd")
     part = nn.Sequential(layers[1])
     gc.freeze()
     try:
+        with client.join(f"{name}-own", 0, 1) as worker:  # the module that it was made of is known
+            assert RemoteOptimizer(part, worker)._stored[layers[1].weight] == "1.weight"
         with client.join(name, 0, 1) as worker:
             for given in (net, net.parameters()):
                 assert RemoteOptimizer(given, worker)._stored[layers[1].weight] == "1.weight"
