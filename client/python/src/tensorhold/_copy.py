@@ -171,6 +171,19 @@ async def read_rows(
     return await asyncio.to_thread(merge)  # the loop has other things to do
 
 
+async def read_changed_rows(
+    cluster: Cluster, table: Table, version: int, before: CopiedRows, since: int
+) -> CopiedRows:
+    """The rows of a version, given those of another: by the changes, if the servers have them."""
+    if since <= version:
+        try:
+            return await read_rows(cluster, table, version, before, since)
+        except TensorholdError as why:
+            if why.reason not in ("CHANGES_GONE", "VERSION_UNKNOWN"):
+                raise
+    return await read_rows(cluster, table, version)
+
+
 def _write(
     header: data_pb2.BlockHeader, payload: memoryview, block: memoryview, elements: int
 ) -> None:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Protocol
 
 from tensorhold._catalog import Catalog
 from tensorhold._cluster import Cluster
-from tensorhold._copy import CopiedRows, read_rows
+from tensorhold._copy import CopiedRows, read_changed_rows, read_rows
 from tensorhold._model import Model, Table
 from tensorhold.errors import ClosedError, TensorholdError, error
 
@@ -130,15 +130,10 @@ class Followers:
                 f"{table.name} of {self._versions.model.name} has rows of {table.dim} values now, "
                 f"not of {former.table.dim}: follow it anew",
             )
-        if table.id == former.table.id and version.id >= former.version.id:
-            try:
-                since = former.version.id
-                rows = await read_rows(cluster, table, version.id, former.rows, since)
-                return State(table, version, rows)
-            except TensorholdError as why:
-                if why.reason not in ("CHANGES_GONE", "VERSION_UNKNOWN"):
-                    raise
-        return State(table, version, await read_rows(cluster, table, version.id))
+        if table.id != former.table.id:
+            return State(table, version, await read_rows(cluster, table, version.id))
+        rows = await read_changed_rows(cluster, table, version.id, former.rows, former.version.id)
+        return State(table, version, rows)
 
     async def _found_again(self) -> bool:
         """Goes on with the model that now has the name of the deleted one, if there is one."""

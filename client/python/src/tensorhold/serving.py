@@ -11,9 +11,9 @@ from typing import Any
 from tensorhold._arrays import Array
 from tensorhold._catalog import Catalog
 from tensorhold._cluster import Cluster
-from tensorhold._copy import CopiedRows, read_rows
+from tensorhold._copy import CopiedRows, read_changed_rows, read_rows
 from tensorhold._tensors import pull_tensors
-from tensorhold.errors import ClosedError, TensorholdError, error
+from tensorhold.errors import ClosedError, error
 from tensorhold.model import Model
 from tensorhold.tables import Table
 from tensorhold.versions import AsyncVersions, Version
@@ -59,14 +59,10 @@ class ModelSnapshot(Mapping[str, Array]):
     async def _read_rows(
         cluster: Cluster, table: Table, version: Version, former: ModelSnapshot | None
     ) -> CopiedRows:
-        if former and former.model.id == table.model.id and former.version.id <= version.id:
-            try:
-                before = former._rows[table.name]
-                return await read_rows(cluster, table, version.id, before, former.version.id)
-            except TensorholdError as why:
-                if why.reason not in ("CHANGES_GONE", "VERSION_UNKNOWN"):
-                    raise
-        return await read_rows(cluster, table, version.id)
+        if former is None or former.model.id != table.model.id:
+            return await read_rows(cluster, table, version.id)
+        before = former._rows[table.name]
+        return await read_changed_rows(cluster, table, version.id, before, former.version.id)
 
     def lookup(self, table: str, keys: Any, default: Any = 0.0) -> Array:
         """Rows of a table, as f32 of the keys' shape and the table's dim.
