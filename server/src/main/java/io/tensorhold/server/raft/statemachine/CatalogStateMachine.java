@@ -1,8 +1,6 @@
 package io.tensorhold.server.raft.statemachine;
 
-import com.google.protobuf.CodedInputStream;
 import com.google.protobuf.InvalidProtocolBufferException;
-import com.google.protobuf.WireFormat;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
@@ -15,7 +13,6 @@ import io.tensorhold.server.raft.log.WriteBuffer;
 import io.tensorhold.server.raft.snapshot.ReplicaSnapshot;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import java.io.IOException;
-import java.io.InputStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
@@ -43,7 +40,7 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   /** Least replay cost at which a snapshot is written. */
   private static final long MIN_COST = 256 * ENTRY_COST;
 
-  private final Path file;
+  private final CatalogSnapshotFile file;
   private final CatalogState state;
   private final Runnable onChange;
   private volatile @Nullable TermIndex saved;
@@ -60,7 +57,7 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   public CatalogStateMachine(
       DataFiles.Replica files, CatalogState state, SnapshotFetcher fetcher, Runnable onChange) {
     super(ReplicaSnapshot.CATALOG, files, fetcher);
-    this.file = files.snapshot();
+    this.file = new CatalogSnapshotFile(files.snapshot());
     this.state = state;
     this.onChange = onChange;
   }
@@ -82,51 +79,33 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   }
 
   /**
-   * Prepares the snapshot before the group starts, so that the log can be made to fit it.
+   * Prepares and verifies the snapshot before the group starts, so that the log can be made to fit
+   * it.
    *
    * @return the entry up to which it holds all; of index −1 without a snapshot
    */
   public TermIndex inspect() throws IOException {
     adoptReceived();
-    return Files.exists(file) ? endOf(file) : TermIndex.INITIAL_VALUE;
+    if (file.exists()) {
+      var _ = file.read();
+    }
+    return file.end();
   }
 
   /** Ids of the cluster's servers as of the last snapshot; empty without one. */
   public List<String> savedServers() throws IOException {
-    if (!Files.exists(file)) {
-      return List.of();
-    }
-    try (InputStream in = Files.newInputStream(file)) {
-      return CatalogSnapshot.parseFrom(in).getServersList().stream().map(Server::getId).toList();
-    }
+    return file.exists()
+        ? file.read().getServersList().stream().map(Server::getId).toList()
+        : List.of();
   }
 
   /** Replaces the snapshot by a received one that is newer. */
   private void adoptReceived() throws IOException {
-    Path received = files().received().resolve(file.getFileName());
-    if (Files.exists(received)
-        && (!Files.exists(file) || endOf(received).getIndex() > endOf(file).getIndex())) {
-      FileUtil.move(received, file);
+    var received = new CatalogSnapshotFile(files().received().resolve(file.path().getFileName()));
+    if (received.end().getIndex() > file.end().getIndex()) {
+      FileUtil.move(received.path(), file.path());
     }
     FileUtil.delete(files().received());
-  }
-
-  /** The entry that a snapshot ends with. */
-  private static TermIndex endOf(Path file) throws IOException {
-    try (InputStream in = Files.newInputStream(file)) {
-      CodedInputStream fields = CodedInputStream.newInstance(in);
-      long term = 0;
-      for (int tag = fields.readTag(); tag != 0; tag = fields.readTag()) {
-        switch (WireFormat.getTagFieldNumber(tag)) {
-          case CatalogSnapshot.TERM_FIELD_NUMBER -> term = fields.readUInt64();
-          case CatalogSnapshot.INDEX_FIELD_NUMBER -> { // written behind the term
-            return TermIndex.valueOf(term, fields.readUInt64());
-          }
-          default -> fields.skipField(tag);
-        }
-      }
-      return TermIndex.valueOf(term, 0);
-    }
   }
 
   /** Not during a {@link #save}, which would put the former state over the received snapshot. */
@@ -137,11 +116,8 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   }
 
   private void load() throws IOException {
-    if (Files.exists(file)) {
-      CatalogSnapshot snapshot;
-      try (InputStream in = Files.newInputStream(file)) { // an array of it would be one more copy
-        snapshot = CatalogSnapshot.parseFrom(in);
-      }
+    if (file.exists()) {
+      CatalogSnapshot snapshot = file.read();
       state.restore(snapshot);
       TermIndex at = TermIndex.valueOf(snapshot.getTerm(), snapshot.getIndex());
       setLastAppliedTermIndex(at);
@@ -181,24 +157,30 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   /** Writes a snapshot first if one is due. */
   @Override
   public long purgeableIndex() throws IOException {
-    if (replayCost.get() >= Math.max(MIN_COST, Files.exists(file) ? Files.size(file) : 0)) {
+    if (replayCost.get() >= Math.max(MIN_COST, file.exists() ? Files.size(file.path()) : 0)) {
       var _ = save();
     }
     snapshots().expire();
     return super.purgeableIndex();
   }
 
-  /** Writes a snapshot of the state as it is now, for the next start. */
+  /**
+   * Writes a snapshot of the state as it is now, for the next start. A later one stays: it was
+   * received and is not loaded yet, and the log may already begin behind it.
+   *
+   * @return the entry that the snapshot on disk ends with
+   */
   public synchronized TermIndex save() throws IOException {
     long cost = replayCost.get();
     CatalogSnapshot snapshot = state.snapshot();
-    TermIndex at = TermIndex.valueOf(snapshot.getTerm(), snapshot.getIndex());
-    if (snapshot.getIndex() >= 0) {
-      FileUtil.createDirectories(files().directory());
-      FileUtil.replace(file, snapshot::writeTo);
-      saved = at;
-      replayCost.addAndGet(-cost);
+    if (snapshot.getIndex() < 0 || file.endsAfter(snapshot.getIndex())) {
+      return file.end();
     }
+    FileUtil.createDirectories(files().directory());
+    file.write(snapshot);
+    TermIndex at = TermIndex.valueOf(snapshot.getTerm(), snapshot.getIndex());
+    saved = at;
+    replayCost.addAndGet(-cost);
     return at;
   }
 
@@ -207,7 +189,7 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
     TermIndex at = save();
     if (at.getIndex() >= 0) {
       Files.createDirectory(directory);
-      Files.createLink(directory.resolve(file.getFileName()), file);
+      Files.createLink(directory.resolve(file.path().getFileName()), file.path());
     }
     return at;
   }
