@@ -56,13 +56,19 @@ public final class RowEvictor implements AutoCloseable {
             .filter(model -> model.evicting() && !model.evictionPaused())
             .toList();
     for (int shard = 0; !models.isEmpty() && shard < node.shardCount() && !closed; shard++) {
-      try {
-        evict(node.shard(shard), models);
-      } catch (Refusal | CompletionException e) {
-        log.info("shard {}: its rows are evicted later: {}", shard, e.getMessage());
-      } catch (RuntimeException e) {
-        log.error("the rows of shard {} could not be evicted", shard, e);
-      }
+      ShardLog one = node.shard(shard);
+      attempt(one, "its rows", () -> evict(one, models));
+    }
+  }
+
+  /** Logs a failure, which must not keep other tables and shards from their turn. */
+  private static void attempt(ShardLog shard, String rows, Runnable eviction) {
+    try {
+      eviction.run();
+    } catch (Refusal | CompletionException e) {
+      log.info("shard {}: {} are evicted later: {}", shard.shard(), rows, e.getMessage());
+    } catch (RuntimeException e) {
+      log.error("shard {}: {} could not be evicted", shard.shard(), rows, e);
     }
   }
 
@@ -79,9 +85,10 @@ public final class RowEvictor implements AutoCloseable {
     for (StoredModel model : models) {
       boolean hiding = node.catalog().state().hidesRows(model);
       for (ParameterSpec table : model.decode().getSpec().getParametersList()) {
-        if (evicts(table)) {
+        if (evicts(table) && shard.leadership().leads()) {
           EvictionPass pass = new EvictionPass(shard, table, node.shardCount(), now, hiding);
-          pass.run(() -> closed || paused(model.id()));
+          String rows = "the rows of table " + table.getId();
+          attempt(shard, rows, () -> pass.run(() -> closed || paused(model.id())));
         }
       }
     }

@@ -1,5 +1,6 @@
 package io.tensorhold.server.admin;
 
+import static java.util.concurrent.CompletableFuture.failedFuture;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.numerics.Codec;
@@ -9,6 +10,7 @@ import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
+import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.ParameterRecords;
 import io.tensorhold.server.raft.ShardLog;
@@ -24,8 +26,12 @@ import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.row.RowScan;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.nio.file.Path;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.LongSupplier;
+import java.util.function.Supplier;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -109,10 +115,52 @@ class RowEvictorTest {
           SingleServerNode.until("some passes", () -> minutes.get() > 5);
         }
       }
-      ParameterRecord table = shard.machine().parameter(table(second).id());
-      try (RowScan rows = shard.machine().rows().scan(table, Long.MIN_VALUE)) {
-        assertThat(rows.next()).isZero();
-      }
+      assertThat(rows(shard, second)).isZero();
     }
+  }
+
+  @Test
+  void tableThatFailsDoesNotKeepLaterOnesFromTheirTurn(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model failing = create(node, "a", 0, 0);
+      Model later = create(node, "b", 0, 0);
+      push(node, failing, Operation.ASSIGN, 0);
+      push(node, later, Operation.ASSIGN, 0);
+      AtomicLong appends = new AtomicLong(); // of a pass: the time, then one for each table
+      ShardLog shard =
+          intercepted(
+              ShardLog.class,
+              node.shard(0),
+              "append",
+              () -> appends.incrementAndGet() == 2 ? failedFuture(new IOException("EIO")) : null);
+      ClusterLogs logs = intercepted(ClusterLogs.class, node, "shard", () -> shard);
+      LongSupplier clock =
+          () -> {
+            appends.set(0);
+            return 1000;
+          };
+      try (RowEvictor _ = new RowEvictor(logs, 1, clock)) {
+        SingleServerNode.until("the later table is empty", () -> rows(shard, later) == 0);
+      }
+      assertThat(rows(shard, failing)).isOne();
+    }
+  }
+
+  private static int rows(ShardLog shard, Model model) {
+    ParameterRecord table = shard.machine().parameter(table(model).id());
+    try (RowScan rows = shard.machine().rows().scan(table, Long.MIN_VALUE)) {
+      return rows.next();
+    }
+  }
+
+  /** The real thing, but for calls of a method for which there is another result than null. */
+  private static <T> T intercepted(Class<T> type, T real, String name, Supplier<?> results) {
+    InvocationHandler calls =
+        (_, method, arguments) -> {
+          Object result = method.getName().equals(name) ? results.get() : null;
+          return result == null ? method.invoke(real, arguments) : result;
+        };
+    return type.cast(Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, calls));
   }
 }
