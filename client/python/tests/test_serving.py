@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import multiprocessing
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
@@ -212,3 +213,15 @@ def test_a_team_goes_back_with_the_grants_for_its_own_names(monkeypatch):
         assert names == ["team/bad", "team/clicks", "team/narrow"]
     finally:
         server.stop()
+
+
+def test_serve_says_that_it_waits_for_a_tag(client, model, name, caplog):
+    client.versions(model).seal("only")
+    with ThreadPoolExecutor(1) as pool:
+        opening = pool.submit(client.serve, name, "late")
+        try:
+            until(lambda: 'has no tag "late" yet' in caplog.text)
+        finally:
+            client.versions(model).tag("only", "late")
+        with opening.result() as served:
+            assert served.snapshot.version.name == "only"

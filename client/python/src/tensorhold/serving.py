@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -17,6 +18,8 @@ from tensorhold.errors import ClosedError, error
 from tensorhold.model import Model
 from tensorhold.tables import Table
 from tensorhold.versions import AsyncVersions, Version
+
+logger = logging.getLogger("tensorhold")
 
 RETRY_SECONDS = 0.5
 """Between attempts to follow."""
@@ -158,6 +161,9 @@ class ServingCopy:
     @classmethod
     async def _open(cls, cluster: Cluster, model: Model, tag: str) -> ServingCopy:
         name, first = _Name(cluster, model, tag), None
+        if not await AsyncVersions(cluster, model)._after(0, False, tag):
+            lacking = f'tag "{tag}"' if tag else "version"
+            logger.warning('model "%s" has no %s yet: serve waits for it', model.name, lacking)
         while first is None:
             first = await name.next(None)
         return cls(name, first)

@@ -5,6 +5,8 @@ import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.locks.LockSupport;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * A whole model in this process's memory, for serving. It follows a name: the latest version of the
@@ -24,6 +26,7 @@ import org.jspecify.annotations.Nullable;
  * follows as long as its client lives.
  */
 public final class ServingCopy implements AutoCloseable {
+  private static final Logger logger = LoggerFactory.getLogger(ServingCopy.class);
   private static final long PAUSE_NANOS = Duration.ofMillis(500).toNanos();
 
   private final ClusterConnection cluster;
@@ -45,7 +48,10 @@ public final class ServingCopy implements AutoCloseable {
     this.name = name;
     this.tag = tag;
     this.named = ModelHandle.describe(cluster, name, false);
-    ModelSnapshot first = null;
+    ModelSnapshot first = next(null);
+    if (first == null) {
+      logger.warn("model \"{}\" has no {} yet: serve waits for it", name, awaited());
+    }
     while (first == null) {
       first = next(null);
     }
@@ -97,10 +103,7 @@ public final class ServingCopy implements AutoCloseable {
         throw new TensorholdException(
             "VERSION_UNKNOWN",
             "another model is named \"%s\" now, and has no %s: \"%s\" of the former is served until it has"
-                .formatted(
-                    name,
-                    tag.isEmpty() ? "version" : "tag \"" + tag + "\"",
-                    former.version().getName()));
+                .formatted(name, awaited(), former.version().getName()));
       }
       return null;
     }
@@ -108,6 +111,10 @@ public final class ServingCopy implements AutoCloseable {
     ModelSnapshot read = new ModelSnapshot(cluster, versions.model(version), version, former);
     last = version;
     return read;
+  }
+
+  private String awaited() {
+    return tag.isEmpty() ? "version" : "tag \"" + tag + "\"";
   }
 
   /** Goes on with the model that has the name now; returns whether that is another. */
