@@ -31,8 +31,8 @@ final class OpenRound {
   /** The ranks that are in it. */
   BitSet ranks = new BitSet();
 
-  /** How many of them were on time. */
-  int onTime;
+  /** Those of them that were on time. */
+  BitSet onTime = new BitSet();
 
   /** Whether the command that closes it is on its way to the log. */
   boolean closing;
@@ -73,7 +73,8 @@ final class OpenRound {
    * ranks counted, they would close rounds of stale gradients alone, and make the others late.
    */
   boolean hasQuorum(BitSet live, long now) {
-    if (!quorum && (onTime >= spec().getQuorum().getSize() || missing(live).isEmpty())) {
+    if (!quorum
+        && (onTime.cardinality() >= spec().getQuorum().getSize() || missing(live).isEmpty())) {
       quorum = true;
       quorumSince = now;
     }
@@ -83,6 +84,9 @@ final class OpenRound {
   /**
    * The live ranks that it waits for. In the grace these include ranks that were late and have gone
    * on: they may come on time now, and so get back in step with the others.
+   *
+   * <p>A rank that was on time without a gradient may have gone on, too. Waiting for its next step
+   * would leave the workers taking turns; that is done only where its gradient would be dropped.
    */
   BitSet awaited(BitSet live, long now) {
     if (!hasQuorum(live, now)) {
@@ -90,6 +94,9 @@ final class OpenRound {
     }
     BitSet working = (BitSet) live.clone();
     answers.forEach(answer -> working.clear(answer.push.rank()));
+    if (!spec().getQuorum().getDropLate()) {
+      working.andNot(onTime);
+    }
     return working;
   }
 

@@ -81,7 +81,7 @@ final class QuorumBarrier {
   }
 
   /** The round that a block has: its number, whether it is without gradients, and its ranks. */
-  private record Stored(long number, boolean empty, BitSet ranks, int onTime) {
+  private record Stored(long number, boolean empty, BitSet ranks, BitSet onTime) {
     boolean endsRound(OpenRound known) {
       return empty || number != known.number;
     }
@@ -177,7 +177,7 @@ final class QuorumBarrier {
           BlockLayout.step(buffer.memory()),
           RoundLayout.weight(round) == 0,
           RoundLayout.ranks(round),
-          RoundLayout.onTime(round).cardinality());
+          RoundLayout.onTime(round));
     } finally {
       buffer.release();
     }
