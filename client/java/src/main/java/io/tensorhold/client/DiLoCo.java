@@ -66,6 +66,7 @@ public final class DiLoCo {
   /** A fragment whose new values have not been applied yet. */
   private record Sent(
       long number,
+      PushMessage.Work work,
       List<Parameter> fragment,
       Map<Parameter, @Nullable MemorySegment> gradients,
       Map<Parameter, float[]> then,
@@ -104,7 +105,7 @@ public final class DiLoCo {
     this.overlap = overlap;
     this.sentSteps = new long[count];
     this.sentSamples = new long[count];
-    this.outerSteps = Math.max(worker.lastStep(), worker.progress().highest());
+    this.outerSteps = stepsOfWorker();
     ModelHandle model = worker.model();
     if (model.hasRounds() && count > 1) {
       // Ranks count their own steps. Workers that wait at different fragments would never meet.
@@ -121,6 +122,10 @@ public final class DiLoCo {
         received.put(parameter, own.clone());
       }
     }
+  }
+
+  private long stepsOfWorker() {
+    return Math.max(worker.lastStep(), worker.progress().highest());
   }
 
   private float[] valuesOf(Parameter parameter) {
@@ -288,11 +293,12 @@ public final class DiLoCo {
       gradients.put(parameter, changed ? MemorySegment.ofArray(gradient) : null);
     }
     int index = (int) (outerSteps % fragments.size());
-    worker.setWork(
-        Math.max(1, innerSteps - sentSteps[index]), Math.max(1, samples - sentSamples[index]));
+    PushMessage.Work work =
+        new PushMessage.Work(
+            Math.max(1, innerSteps - sentSteps[index]), Math.max(1, samples - sentSamples[index]));
     sentSteps[index] = innerSteps;
     sentSamples[index] = samples;
-    Sent next = new Sent(++outerSteps, fragment, gradients, then, updated);
+    Sent next = new Sent(++outerSteps, work, fragment, gradients, then, updated);
     sent = next;
     return next;
   }
@@ -301,10 +307,26 @@ public final class DiLoCo {
     Map<Parameter, MemorySegment> targets = new HashMap<>();
     step.updated.forEach(
         (parameter, target) -> targets.put(parameter, MemorySegment.ofArray(target)));
+    PushMessage.Work ofPlainSteps = worker.swapWork(step.work);
     try {
+      if (worker.model().hasRounds()) {
+        makeSkippedSteps(step.number);
+      }
       return worker.stepAndPull(step.number, step.gradients, targets);
     } catch (TensorholdException e) { // error feedback and clipping refuse values at once
       throw failed(step, e);
+    } finally {
+      var _ = worker.swapWork(ofPlainSteps);
+    }
+  }
+
+  /**
+   * Makes the steps that were left out before one, without gradients. If the worker is then killed,
+   * no shard is past the step that its successor begins with, which it would refuse or ignore.
+   */
+  private void makeSkippedSteps(long before) {
+    for (long skipped = stepsOfWorker() + 1; skipped < before; skipped++) {
+      join(worker.step(skipped, Map.of()));
     }
   }
 

@@ -217,7 +217,7 @@ public final class Worker implements AutoCloseable {
   /**
    * Says how much work the gradients of each step from now on stand for, from which a QUORUM model
    * makes their weight; other models do not read it. At first it is one step of one sample. {@link
-   * DiLoCo} sets it by itself.
+   * DiLoCo} counts the work of its own steps.
    *
    * @param steps of this worker's own, such as batches whose gradients are accumulated; from 1
    * @param samples or tokens in all of them; from 1
@@ -228,6 +228,13 @@ public final class Worker implements AutoCloseable {
           "work: steps=%d samples=%d allowed=from 1".formatted(steps, samples));
     }
     work = new PushMessage.Work(steps, samples);
+  }
+
+  /** Sets the work of the steps from now on; returns the former. */
+  PushMessage.Work swapWork(PushMessage.Work next) {
+    PushMessage.Work former = work;
+    work = next;
+    return former;
   }
 
   /**
