@@ -16,7 +16,7 @@ from torch import nn
 import tensorhold
 from tensorhold import Optimizer, Quorum
 from tensorhold._waits import training_status, waits
-from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
+from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module, pull_state_dict
 
 SGD = Optimizer("sgd", {"lr": 1.0})
 DAY = 86_400
@@ -203,3 +203,44 @@ def test_diloco_ends_the_failed_step_of_one_part_before_that_of_another(client, 
                 second.sync()
         first.sync()
     assert [one.item() for one in client.pull(name).values()] == [-1, -1]
+
+
+def test_the_step_after_a_loaded_state_is_not_late(client, name):
+    ours, theirs = line(), line()
+    local = torch.optim.Adam(theirs.parameters(), lr=0.1)
+    theirs.weight.grad = torch.ones(1, 1)
+    local.step()
+    adam = Optimizer("adam", {"lr": 0.1})
+    create_from_module(client, name, ours, optimizer=adam, quorum=Quorum(1, drop_late=True))
+    with client.join(name) as worker:
+        remote = RemoteOptimizer(ours, worker)
+        ours.load_state_dict(theirs.state_dict())
+        remote.load_state_dict(local.state_dict())
+        ours.weight.grad = torch.ones(1, 1)
+        remote.step()
+    assert ours.weight.item() == pytest.approx(-0.2)
+
+
+def test_buffers_are_those_of_the_lowest_live_rank(client, name):
+    net = line()
+    net.register_buffer("seen", torch.zeros(1))
+    create_from_module(client, name, net, optimizer=SGD, quorum=1)
+    with client.join(name) as lower_rank, client.join(name) as worker:
+        outer = diloco(net, worker, 1)
+        net.seen += 1
+        lower(outer)
+        assert pull_state_dict(client, name)["seen"].item() == 0
+        lower_rank.close()
+    assert client.pull(name)["seen"].item() == 1
+
+
+def test_a_plain_gradient_after_diloco_has_its_own_weight(client, name):
+    net = line()
+    create_from_module(client, name, net, optimizer=SGD, quorum=2, straggler_timeout=DAY)
+    with client.join(name) as a, ThreadPoolExecutor() as threads:
+        diloco(net, a, 1).step(samples=3)
+        with client.join(name) as b:
+            first = threads.submit(a.step, {"weight": np.ones((1, 1), np.float32)})
+            b.step({"weight": np.zeros((1, 1), np.float32)})
+            first.result()
+    assert client.pull(name)["weight"].item() == -0.5

@@ -299,6 +299,12 @@ class Model(Mapping[str, Parameter]):
         if self._pulled is not None:
             self._pulled[block.parameter_id, block.block] = block.step
 
+    def _forget_pulls(self, parameter: Parameter) -> None:
+        """Has a tensor count as never pulled."""
+        if self._pulled is not None:
+            for block in range(parameter.blocks):
+                self._pulled.pop((parameter.id, block), None)
+
     def computed_at(self, parameter_id: int, block: int) -> int | None:
         """The step of the values that a gradient is computed at now; None if it is not sent."""
         if self._pulled is None:

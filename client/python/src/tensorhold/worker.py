@@ -128,7 +128,7 @@ class Worker(Closing):
         """Says how much work the gradients of each step from now on stand for.
 
         A quorum model makes their weight of it; other models do not read it. At first it is one
-        step of one sample. DiLoCo sets it by itself.
+        step of one sample. DiLoCo counts the work of its own steps.
 
         Args:
             steps: of this worker's own, such as batches whose gradients are accumulated; from 1.

@@ -1,7 +1,8 @@
 """What a module holds besides the parameters that are trained, kept up to date in the store.
 
 BatchNorm's statistics, averages of weights and counters change in the trainer's process, and no
-gradient says so. As with DistributedDataParallel, those of rank 0 count.
+gradient says so. As with DistributedDataParallel, those of rank 0 count. A model with a quorum
+goes on without any one rank: there, those of the lowest live rank count.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from tensorhold import aio
 from tensorhold._calls import crc32c
 from tensorhold._copy import differing
 from tensorhold._loop import Started, in_thread
+from tensorhold._waits import training_status
 from tensorhold.errors import SessionExpiredError, StaleError, UnknownError, error
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named
@@ -50,9 +52,9 @@ class Buffers:
     """What the store does not train of a module: buffers, and parameters that the program changes.
 
     When one is made, the module takes the model's values: those of its parameters too, as each rank
-    does with DistributedDataParallel. From then on rank 0 sends what has changed: once a second
-    while steps are made, and before this process seals a version, makes a checkpoint, pulls the
-    state dict or leaves the model.
+    does with DistributedDataParallel. From then on the rank that counts sends what has changed:
+    once a second while steps are made, and before this process seals a version, makes a checkpoint,
+    pulls the state dict or leaves the model.
 
     A worker's optimizers may have modules of their own, such as a generator and a discriminator:
     the last one that is made sends what all of them have.
@@ -94,7 +96,8 @@ class Buffers:
         self._lock, self._turn = threading.Lock(), asyncio.Lock()
         self._next = 0.0
         self._sending: Started[None] | None = None
-        if worker.rank == 0:
+        self._may_count = worker.rank == 0 or worker.model.consistency == "quorum"
+        if self._may_count:
             self._changed()
             add_holder(worker, self)
             worker.core.cluster.local_state[worker.core] = worker.model.id, self.send_all
@@ -143,7 +146,7 @@ class Buffers:
     def stepped(self) -> None:
         """Begins to send what has changed, unless that was done lately."""
         idle = self._sending is None or self._sending.done()
-        if self._core.joined.rank == 0 and idle and time.monotonic() >= self._next:
+        if self._may_count and idle and time.monotonic() >= self._next:
             began = time.monotonic()
             self._sending = self._loop.start(self._push(self._changed(), began))
 
@@ -182,17 +185,30 @@ class Buffers:
     async def _push(self, changed: Changes, began: float) -> None:
         try:
             async with self._turn:
-                if changed:
+                if changed and await self._counts():
                     await self._core.change(await self._unrounded(changed))
+                else:
+                    self._send_later(changed)
         except BaseException as failure:
-            for key in self._marks:
-                lost = isinstance(failure, StaleError) and key in self._sent
-                if lost or key[0] in changed:
-                    self._marks[key] = None  # to be sent again
+            self._send_later(changed, lost=isinstance(failure, StaleError))
             raise
         finally:
             now = time.monotonic()
             self._next = now + max(PERIOD_SECONDS, SHARE * (now - began))
+
+    async def _counts(self) -> bool:
+        """Whether this worker is rank 0, or else known to have the lowest live rank."""
+        core = self._core
+        if core.joined.rank == 0:
+            return True
+        live = (await training_status(core.cluster, core.model.id)).sessions
+        return bool(live) and min(live, key=lambda one: one.rank).session == core.joined.session
+
+    def _send_later(self, changed: Changes, lost: bool = False) -> None:
+        """Has changes found again at the next look; with `lost`, also all that were sent."""
+        for key in list(self._marks):
+            if key[0] in changed or (lost and key in self._sent):
+                self._marks[key] = None
 
     async def _unrounded(self, changed: Changes) -> dict[str, Array]:
         """The changes without those of a conversion: it takes no digits from what is stored."""

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 import torch
@@ -31,7 +32,7 @@ class DiLoCo:
 
     Args:
         named_parameters: the module, or its `named_parameters()`: it takes over the model's values,
-            and rank 0's buffers are kept in the store, as by a RemoteOptimizer.
+            and its buffers are kept in the store, as by a RemoteOptimizer.
         optimizer: the inner one, of this worker alone.
         every: H, inner steps between two outer ones.
 
@@ -213,7 +214,8 @@ class DiLoCo:
             if again and worker.unfinished is not None:
                 worker.retry()
             else:
-                worker.step_and_pull(*self._arrays())
+                with self._weighted():
+                    worker.step_and_pull(*self._arrays())
         except InvalidError:
             self._pending = None  # the next one has this work too
             raise
@@ -240,19 +242,30 @@ class DiLoCo:
             not one.cpu().equal(received[name].to(one.dtype)) for name, one in self._tensors.items()
         ):
             self._begin()
-            await self._worker.core.step(*self._arrays())
+            with self._weighted():
+                await self._worker.core.step(*self._arrays())
             self._take_over()
 
     def _begin(self) -> None:
         """Notes what the next outer step sends."""
         self._sent_work = self._unsent_steps, self._unsent_samples
-        self._worker.set_work(max(1, self._unsent_steps), max(1, self._unsent_samples))
         self._sent = {
             name: one.detach().to("cpu", torch.float32, copy=True)
             for name, one in self._tensors.items()
         }
         self._updated = {name: torch.empty_like(one) for name, one in self._received.items()}
         self._pending = self._worker.last_step + 1
+
+    @contextmanager
+    def _weighted(self) -> Iterator[None]:
+        """Gives the pending step its work; other steps of the worker keep theirs."""
+        core = self._worker.core
+        former = core._work
+        core.set_work(*(max(1, count) for count in self._sent_work))
+        try:
+            yield
+        finally:
+            core._work = former
 
     def _arrays(self) -> tuple[dict[str, Any], dict[str, Any]]:
         """The pseudo-gradients by name, and memory for the values that are made of them."""

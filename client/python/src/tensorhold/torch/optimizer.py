@@ -474,6 +474,10 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self.worker._loop.run(store_states(self.worker, tensors, states, with_values=True))
             for name, tensor in tensors.items():
                 edits.watch(name, tensor)
+        model = self.worker.model
+        if model.consistency == "quorum":  # the state's step count is no number of missed rounds
+            for name in self._exchange.tensors:
+                model._forget_pulls(model[name])
         self._read = None
         self._stored_state.forget()
 
