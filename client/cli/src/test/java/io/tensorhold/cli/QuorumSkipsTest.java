@@ -109,6 +109,21 @@ class QuorumSkipsTest {
   }
 
   @Test
+  void rankGoesOnThatWasKilledInAStepAfterOneThatItHadLeftOut() {
+    create("skipped-step", 1, Duration.ZERO, "w");
+    Worker killed = join(0);
+    Parameter w = killed.model().parameter("w");
+    StepPieces.pushHalfOfAShard(SharedServer.address(), killed, w, 2, filled(1));
+    killed.abandon();
+
+    Worker again = join(0);
+    assertThat(again.lastStep()).isZero();
+    send(again, 1, 0).join();
+    send(again, 2, 1).join();
+    assertThat(weights()).containsOnly(-1);
+  }
+
+  @Test
   void graceDoesNotWaitForARankThatHasNoGradient() {
     create("skipped-tensor", 2, DAY, "w");
     Worker with = join(0);

@@ -130,6 +130,9 @@ public final class ModelSteps {
     if (!holds && own.inProgress(step.step()) && own.hasNumbered(message)) {
       return Outcome.DUPLICATE;
     }
+    if (!step.together() && !step.numbered() && own.skippedByFormer(step.step())) {
+      return Outcome.DUPLICATE; // its successor begins after the last whole step, and comes by here
+    }
     if (step.step() > made(rank, step.together())) {
       if (!again || !step.together() || !closed.inProgress(step.step())) {
         return null;

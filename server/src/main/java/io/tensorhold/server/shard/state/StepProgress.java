@@ -48,6 +48,11 @@ final class StepProgress {
     return step == latest && latest != whole;
   }
 
+  /** Whether a former session has left a step out, and ended in the middle of a later one. */
+  boolean skippedByFormer(long step) {
+    return whole < step && step < latest && crcs.isEmpty();
+  }
+
   /** Whether the latest step has a message of the present session. */
   boolean has(Message message) {
     return message.parts() == parts && crcs.containsKey(message.part());
