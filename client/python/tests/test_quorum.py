@@ -244,3 +244,15 @@ def test_a_plain_gradient_after_diloco_has_its_own_weight(client, name):
             b.step({"weight": np.zeros((1, 1), np.float32)})
             first.result()
     assert client.pull(name)["weight"].item() == -0.5
+
+
+def test_values_that_were_pulled_into_the_module_are_not_late(client, name):
+    net = line()
+    create_from_module(client, name, net, optimizer=SGD, quorum=Quorum(1, drop_late=True))
+    with client.join(name) as worker, client.join(name) as other:
+        remote = RemoteOptimizer(net, worker)
+        other.step({"weight": np.ones((1, 1), np.float32)})
+        pull_state_dict(client, name, into=net)
+        net.weight.grad = torch.ones(1, 1)
+        remote.step()
+    assert net.weight.item() == -2

@@ -209,7 +209,7 @@ class Model(Mapping[str, Parameter]):
         self._by_id = {one.id: one for one in all_dense.values()}
         stale = self.spec.staleness_aware_rate or self.spec.HasField("delay_compensation")
         stale = stale or self.spec.HasField("quorum")
-        self._pulled: dict[tuple[int, int], int] | None = {} if stale else None
+        self._pulled: dict[tuple[int, int], int | None] | None = {} if stale else None
 
     @property
     def name(self) -> str:
@@ -299,11 +299,12 @@ class Model(Mapping[str, Parameter]):
         if self._pulled is not None:
             self._pulled[block.parameter_id, block.block] = block.step
 
-    def _forget_pulls(self, parameter: Parameter) -> None:
-        """Has a tensor count as never pulled."""
+    def _renew_pulls(self, parameter: Parameter, through: Model | None = None) -> None:
+        """Has a tensor count as pulled when it was through another handle; without one, as new."""
         if self._pulled is not None:
             for block in range(parameter.blocks):
-                self._pulled.pop((parameter.id, block), None)
+                step = None if through is None else through.computed_at(parameter.id, block)
+                self._pulled[parameter.id, block] = step
 
     def computed_at(self, parameter_id: int, block: int) -> int | None:
         """The step of the values that a gradient is computed at now; None if it is not sent."""

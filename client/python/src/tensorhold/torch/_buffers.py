@@ -128,7 +128,7 @@ class Buffers:
         tell_pulled(self._core.cluster, model, values.tensors())  # earlier optimizers train some
         return list(wrong)
 
-    def pulled(self, filled: Filled) -> None:
+    def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
         model = self._core.model
         with self._lock:

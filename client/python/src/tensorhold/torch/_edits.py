@@ -170,12 +170,13 @@ class Edits:
         with self._lock:
             self._latest.update(changes)  # in their own dtype, which may have more digits
 
-    def pulled(self, filled: Filled) -> None:
+    def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
         with self._lock:
             for name, tensor in self.tensors.items() if not self._in_step else ():
                 if filled(tensor):
                     self.watch(name, tensor)
+                    self._core.model._renew_pulls(through[name], through)
 
 
 def _same(one: torch.Tensor, other: torch.Tensor) -> bool:

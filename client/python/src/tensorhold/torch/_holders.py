@@ -25,7 +25,7 @@ Filled = Callable[[torch.Tensor], bool]
 
 
 class Holder(Protocol):
-    def pulled(self, filled: Filled) -> None:
+    def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's, and not for work of the program."""
 
 
@@ -58,7 +58,7 @@ def tell_pulled(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor])
     with _lock():
         holders = [holder for holder, of in _HOLDERS.items() if of == key]
     for holder in holders if places else ():
-        holder.pulled(lambda one: _place(one) in places)
+        holder.pulled(lambda one: _place(one) in places, model)
 
 
 def _place(tensor: torch.Tensor) -> object:

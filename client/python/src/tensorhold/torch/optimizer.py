@@ -475,9 +475,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
             for name, tensor in tensors.items():
                 edits.watch(name, tensor)
         model = self.worker.model
-        if model.consistency == "quorum":  # the state's step count is no number of missed rounds
-            for name in self._exchange.tensors:
-                model._forget_pulls(model[name])
+        for name in self._exchange.tensors:  # the state's step count is no number of missed steps
+            model._renew_pulls(model[name])
         self._read = None
         self._stored_state.forget()
 
