@@ -80,7 +80,7 @@ final class FolderExport {
         continue;
       }
       if (!uploaded
-          && (name.startsWith(".") || (!name.contains("/") && name.contains("safetensors")))) {
+          && (name.startsWith(".") || name.matches("[^/]*\\.safetensors(\\.index\\.json)?"))) {
         throw notBeside(name);
       }
       batch.add(name, ByteString.EMPTY, List.of(attachment.getValue()), _ -> {});

@@ -4,8 +4,10 @@ import static io.tensorhold.cli.UploadedFiles.assertSame;
 import static io.tensorhold.cli.UploadedFiles.text;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import io.tensorhold.cli.UploadedFiles.Tensor;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
 
@@ -71,5 +73,19 @@ class ExportedFoldersTest extends Uploading {
     assertThat(UploadedFiles.in(folder))
         .containsKeys(first.keySet().toArray(String[]::new))
         .doesNotContainKey("unet/diffusion_pytorch_model.safetensors");
+  }
+
+  @Test
+  void filesThatAreNamedAfterTheWeightsComeBack() throws Exception {
+    Path loaded = Files.createDirectory(folder.resolve("loaded"));
+    Files.write(loaded.resolve(WEIGHTS), UploadedFiles.safetensors(new Tensor("w", "I32", 1, 1)));
+    for (String file :
+        List.of("config.json", WEIGHTS + ".sha256.txt", WEIGHTS + ".sig", "to_safetensors.py")) {
+      Files.writeString(loaded.resolve(file), file);
+    }
+    done("load", loaded.toString(), "--name=team/signed");
+    done("export", "team/signed", folder + "/again/");
+    assertThat(UploadedFiles.in(folder.resolve("again")))
+        .containsOnlyKeys(UploadedFiles.in(loaded).keySet());
   }
 }

@@ -82,7 +82,7 @@ final class FolderCheckpoint implements Checkpoint {
             Pattern.quote(checkpoint.replaceFirst("(-\\d+-of-\\d+)?\\..*", ""))
                 + "(-\\d+-of-\\d+)?"
                 + Pattern.quote(checkpoint.replaceFirst("^[^.]*", "").replace(".index.json", ""))
-                + ".*|.*\\.distcp");
+                + "(\\.index\\.json|[._]data.*)?|.*\\.distcp");
     OtherFiles others =
         OtherFiles.of(
             folder,

@@ -70,7 +70,6 @@ record OtherFiles(List<String> small, List<String> leftOut) {
       Path file = folder.resolve(path);
       return FileNames.isInside(path)
           && !ModelFolder.isWeights(path)
-          && !path.contains("safetensors")
           && Files.isRegularFile(file)
           && Files.size(file) <= SMALL_BYTES;
     } catch (IOException e) {
