@@ -270,4 +270,28 @@ class UploadRequestsTest extends Uploading {
     assertSame("tag", hub.download(name, "refs%2Ftags%2Fcommit-1"), model(1));
     assertSame("branch", hub.download(name, "refs%2Fheads%2Fmain"), model(2));
   }
+
+  @Test
+  void clientsLeaveOutWhatTheGitignoreOfTheirUploadOrOfMainNames() throws Exception {
+    String name = created("team/ignoring");
+    String url = "/api/models/" + name + "/preupload/main";
+    List<Map<String, String>> files = List.of(Map.of("path", ".env"), Map.of("path", "logs/a"));
+    hub.commit(name, Map.of(".gitignore", text("logs/\n"))).json();
+    assertThat(hub.post(url, Map.of("files", files)).json().findValuesAsText("shouldIgnore"))
+        .containsExactly("false", "true");
+    JsonNode answer = hub.post(url, Map.of("files", files, "gitIgnore", ".env")).json();
+    assertThat(answer.findValuesAsText("shouldIgnore")).containsExactly("true", "false");
+  }
+
+  @Test
+  void listingsHaveTheFieldsThatPipelinesAndListsOfRefsRead() throws Exception {
+    String name = created("team/task");
+    String card = "---\npipeline_tag: fill-mask\nlibrary_name: transformers\n---\n";
+    hub.commit(name, Map.of("README.md", text(card))).json();
+    JsonNode info = hub.get("/api/models/" + name).json();
+    assertThat(info.path("pipeline_tag").asText()).isEqualTo("fill-mask");
+    assertThat(info.path("library_name").asText()).isEqualTo("transformers");
+    assertThat(hub.get("/api/models/" + name + "/refs?include_prs=1").json().has("pullRequests"))
+        .isTrue();
+  }
 }

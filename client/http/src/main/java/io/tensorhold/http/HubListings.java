@@ -111,17 +111,14 @@ final class HubListings {
   /** None for a model that is no repository, or no longer there. */
   private List<String> tags(TensorholdClient client, String name) {
     try {
-      return tags(revisions.main(client, revisions.model(client, name)));
+      Revision main = revisions.main(client, revisions.model(client, name));
+      return ModelCard.of(main).tags(main.snapshot().files().keySet());
     } catch (TensorholdException e) {
       if (!e.is(Reason.MODEL_UNKNOWN) && !e.is(Reason.REQUEST_INVALID)) {
         throw e;
       }
       return List.of();
     }
-  }
-
-  private static List<String> tags(Revision found) {
-    return ModelCard.of(found).tags(found.snapshot().files().keySet());
   }
 
   private static Map<String, Object> named(String model, List<String> tags) {
@@ -137,7 +134,11 @@ final class HubListings {
 
   private Map<String, Object> info(Exchange exchange, ModelHandle model, Revision found)
       throws IOException {
-    Map<String, Object> info = named(model.name(), tags(found));
+    ModelCard card = ModelCard.of(found);
+    Map<String, Object> info = named(model.name(), card.tags(found.snapshot().files().keySet()));
+    for (String field : List.of("pipeline_tag", "library_name")) {
+      card.values(field).stream().findFirst().ifPresent(value -> info.put(field, value));
+    }
     info.put("sha", found.commit());
     info.put("lastModified", date(found.unixMillis()));
     Collection<ModelFile> files = found.snapshot().files().values();
@@ -219,6 +220,7 @@ final class HubListings {
     return Map.of(
         "branches", List.of(reference("heads", Revisions.MAIN, present)),
         "converts", List.of(),
+        "pullRequests", List.of(),
         "tags", tags);
   }
 

@@ -264,16 +264,25 @@ final class HubUploads {
     return main == null || !main.hasCommit() ? null : revisions.of(client, model, main);
   }
 
-  /** How each file is to be sent, and the hash of what is there, so that equal ones are not. */
+  /**
+   * Whether and how each file is to be sent, and the hash of what is there, so that equal ones are
+   * not.
+   */
   private void modes(TensorholdClient client, Exchange exchange, ModelHandle model)
       throws IOException {
     Revision main = uploaded(client, model);
     List<Map<String, Object>> files = new ArrayList<>();
-    for (JsonNode asked : json(exchange).path("files")) {
+    JsonNode body = json(exchange);
+    GitIgnore ignore =
+        body.hasNonNull("gitIgnore")
+            ? new GitIgnore(body.get("gitIgnore").asText())
+            : GitIgnore.of(main);
+    for (JsonNode asked : body.path("files")) {
       String path = CommitRequest.checked(asked.path("path").asText(""));
       String mode = asked.path("size").asLong() > FileHashes.GIT_BYTES ? "lfs" : "regular";
       Map<String, Object> file =
-          new HashMap<>(Map.of("path", path, "uploadMode", mode, "shouldIgnore", false));
+          new HashMap<>(
+              Map.of("path", path, "uploadMode", mode, "shouldIgnore", ignore.ignores(path)));
       ModelFile there = main == null ? null : main.snapshot().files().get(path);
       if (main != null && there != null && !FileHashes.oid(main.hashes(there)).isEmpty()) {
         file.put("oid", FileHashes.oid(main.hashes(there)));

@@ -1,0 +1,133 @@
+package io.tensorhold.http;
+
+import io.tensorhold.http.Revisions.Revision;
+import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.function.BiPredicate;
+import java.util.regex.MatchResult;
+import java.util.regex.Pattern;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The rules of a .gitignore at the top of a repository, without classes such as {@code [:digit:]}.
+ * The Hub's clients leave it to the server to apply them. Patterns are not translated to regular
+ * expressions, whose time would grow exponentially with the number of stars.
+ */
+final class GitIgnore {
+  private static final String FILE = ".gitignore";
+
+  /** The rest of a stored file is not read. */
+  private static final int MAX_BYTES = 64 << 10;
+
+  /** An escaped character, a set in brackets, or a single character. */
+  private static final Pattern TOKEN =
+      Pattern.compile("\\\\.|\\[[!^]?+.[^\\]]*+]|.", Pattern.DOTALL);
+
+  private static final List<String> ANY_FOLDERS = List.of("*", "*");
+
+  /** A line, with the tokens of each part of its path. */
+  private record Rule(List<List<String>> parts, boolean negated, boolean onlyFolders) {}
+
+  private final List<Rule> rules;
+
+  GitIgnore(String text) {
+    rules =
+        text.replaceFirst("^\ufeff", "")
+            .lines()
+            .map(line -> line.replaceFirst("(?<![\\\\ ]) ++$", ""))
+            .filter(line -> !line.isBlank() && !line.startsWith("#"))
+            .map(GitIgnore::rule)
+            .toList();
+  }
+
+  /** The rules that a revision has stored; none if it is null. */
+  static GitIgnore of(@Nullable Revision revision) {
+    ModelFile file = revision == null ? null : revision.snapshot().files().get(FILE);
+    if (revision == null || file == null) {
+      return new GitIgnore("");
+    }
+    ByteBuffer head = ByteBuffer.allocate((int) Math.min(MAX_BYTES, file.bytes()));
+    revision.snapshot().read(revision.reader(), file, 0, head);
+    String text = new String(head.array(), StandardCharsets.UTF_8);
+    // A line that is cut off would be another pattern.
+    return new GitIgnore(
+        file.bytes() > MAX_BYTES ? text.substring(0, text.lastIndexOf('\n') + 1) : text);
+  }
+
+  private static Rule rule(String line) {
+    boolean negated = line.startsWith("!");
+    String path = line.substring(negated ? 1 : 0).replaceFirst("/$", "");
+    String anchored = path.contains("/") ? path.replaceFirst("^/", "") : "**/" + path;
+    List<List<String>> parts = new ArrayList<>();
+    for (String part : anchored.replaceFirst("/\\*\\*$", "/*/**").split("/", -1)) {
+      parts.add(TOKEN.matcher(part).results().map(MatchResult::group).toList());
+    }
+    return new Rule(parts, negated, line.endsWith("/"));
+  }
+
+  /** Whether a file is ignored, itself or with one of its folders. */
+  boolean ignores(String path) {
+    List<String> names = List.of(path.split("/", -1));
+    for (int depth = 1; depth <= names.size(); depth++) {
+      if (ignores(names.subList(0, depth), depth < names.size())) {
+        return true;
+      }
+    }
+    return false;
+  }
+
+  private boolean ignores(List<String> names, boolean folder) {
+    return rules.reversed().stream()
+        .filter(rule -> folder || !rule.onlyFolders())
+        .filter(rule -> matches(rule.parts(), ANY_FOLDERS, names, GitIgnore::matchesName))
+        .findFirst()
+        .map(rule -> !rule.negated())
+        .orElse(false);
+  }
+
+  private static boolean matchesName(List<String> tokens, String name) {
+    return matches(tokens, "*", name.codePoints().boxed().toList(), GitIgnore::matchesCharacter);
+  }
+
+  private static boolean matchesCharacter(String token, int character) {
+    int[] set = token.codePoints().toArray();
+    if (set.length < 3) {
+      return token.equals("?") || set[set.length - 1] == character;
+    }
+    boolean negated = set[1] == '!' || set[1] == '^';
+    boolean found = false;
+    int at = negated ? 2 : 1;
+    while (at < set.length - 1) {
+      int last = set[at + 1] == '-' && at + 3 < set.length ? at + 2 : at;
+      found |= set[at] <= character && character <= set[last];
+      at = last + 1;
+    }
+    return found != negated;
+  }
+
+  /** Wildcard matching that backtracks to the latest star only; a star takes any run of items. */
+  private static <P, T> boolean matches(
+      List<P> pattern, P star, List<T> items, BiPredicate<P, T> fits) {
+    int next = 0;
+    int afterStar = -1;
+    int taken = 0;
+    int item = 0;
+    while (item < items.size()) {
+      if (next < pattern.size() && pattern.get(next).equals(star)) {
+        afterStar = ++next;
+        taken = item;
+      } else if (next < pattern.size() && fits.test(pattern.get(next), items.get(item))) {
+        next++;
+        item++;
+      } else if (afterStar >= 0) {
+        next = afterStar;
+        item = ++taken;
+      } else {
+        return false;
+      }
+    }
+    return pattern.subList(next, pattern.size()).stream().allMatch(star::equals);
+  }
+}

@@ -1,0 +1,32 @@
+package io.tensorhold.http;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import org.junit.jupiter.api.Test;
+
+class GitIgnoreTest {
+  /** Rules have | between them, and paths spaces. */
+  private static void check(String rules, String ignored, String kept) {
+    GitIgnore parsed = new GitIgnore(rules.replace("|", "\r\n"));
+    assertThat(ignored.split(" ")).as(rules).allMatch(parsed::ignores);
+    assertThat(kept.split(" ")).as(rules).noneMatch(parsed::ignores);
+  }
+
+  @Test
+  void patternsMatchAtAnyDepthUnlessTheyHaveASlash() {
+    check(".env  |#a||\\#b", ".env a/.env .env/x #b", "a.env #a");
+    check("/top|a/b", "top top/x a/b a/b/c", "x/top x/a/b");
+    check("checkpoint-*/", "checkpoint-5/a x/checkpoint-/a", "checkpoint-5");
+  }
+
+  @Test
+  void wildcardsStayWithinANameUnlessTheyAreDoubled() {
+    check("*.py[cod]|v?|[!a-c]x", "a/b.pyc v1 dx", "b.py v12 bx");
+    check("a/*.log|b/**/c|d/**", "a/1.log b/c b/1/2/c d/1/2", "a/1/2.log b/cc d");
+  }
+
+  @Test
+  void theLastRuleDecidesButNotWithinAnIgnoredFolder() {
+    check("*.bin|!keep.bin|out/|!out/a", "x.bin out/a", "keep.bin a/keep.bin");
+  }
+}
