@@ -250,4 +250,36 @@ class UploadTest extends Uploading {
     }
     assertSame("main", hub.download("team/spin-off", "main"), files);
   }
+
+  @Test
+  void forksRefuseNaNUnlessTheUploadedWeightsHaveOne() throws Exception {
+    String name = created("team/finite");
+    byte[] weights = safetensors(head(0));
+    Arrays.fill(weights, weights.length - 16, weights.length, (byte) -1);
+    hub.commit(name, Map.of(WEIGHTS, weights)).json();
+    hub.commit(name, Map.of("README.md", text("card"))).json();
+    assertThat(hub.download(name, "commit-2").get(WEIGHTS)).isEqualTo(weights);
+    assertThat(client.model(name).model().getSpec().getAllowNonfinite()).isTrue();
+
+    Arrays.fill(weights, weights.length - 16, weights.length, (byte) 60);
+    hub.commit(name, Map.of(WEIGHTS, weights)).json();
+    ModelHandle fork = client.versions(client.model(name)).fork("commit-3", "team/finite-fork");
+    MemorySegment nan = MemorySegment.ofArray(new float[] {0, 0, 0, Float.NaN});
+    try (Session session = client.openSession("pusher")) {
+      assertThatThrownBy(
+              () -> session.push(fork.parameter("head"), Operation.ADD, Codec.F32, nan).join())
+          .hasMessageContaining("NaN");
+    }
+  }
+
+  @Test
+  void largeFilesOfALoadedModelCanBeCopied() throws Exception {
+    byte[] large = random(10 * MIB + 1, 0);
+    Files.write(folder.resolve("tokenizer.json"), large);
+    Files.write(folder.resolve(WEIGHTS), safetensors(new Tensor("w", "I32", 1, 1)));
+    done("load", folder.toString(), "--name=team/copied");
+    List<Map<String, Object>> copy = List.of(HubClient.large("copy.json", large));
+    hub.commit("team/copied", Map.of("summary", "Copy"), copy).json();
+    assertThat(hub.get("/team/copied/resolve/main/copy.json").bytes()).isEqualTo(large);
+  }
 }

@@ -89,8 +89,7 @@ final class CommitPlan {
     this.request = request;
     this.spool = spool;
     this.kept = new HashMap<>(before.snapshot().files());
-    // The Hub takes any numbers, and nothing computes with these.
-    this.spec = ModelSpec.newBuilder().setName(name).setAllowNonfinite(true);
+    this.spec = ModelSpec.newBuilder().setName(name);
     for (Change change : request.changes()) {
       apply(change);
     }
@@ -172,7 +171,11 @@ final class CommitPlan {
         ByteString sha256 = known.sha256();
         Revision from = before.withSha256(sha256, path) == null ? history.with(sha256) : before;
         ModelFile same = from == null ? null : from.withSha256(sha256, path);
-        if (from == null || same == null) {
+        if (from == null) {
+          from = before;
+          same = unhashedWith(sha256);
+        }
+        if (same == null) {
           throw new TensorholdException(
               "REQUEST_INVALID",
               ("%s is in no commit, and was not sent to this server within the last hour: upload it"
@@ -204,6 +207,20 @@ final class CommitPlan {
         }
       }
     }
+  }
+
+  /** Finds a large file that was loaded or forked: listings have its hash, the catalog has not. */
+  private @Nullable ModelFile unhashedWith(ByteString sha256) throws IOException {
+    for (ModelFile file : before.snapshot().files().values()) {
+      if (file.bytes() > FileHashes.GIT_BYTES
+          && before.hashes(file).getSha256().isEmpty()
+          && FileHashes.of(file.bytes(), out -> before.writeTo(file, out))
+              .getSha256()
+              .equals(sha256)) {
+        return file;
+      }
+    }
+    return null;
   }
 
   /**
@@ -305,6 +322,9 @@ final class CommitPlan {
       file.parts().forEach(part -> listed.addTensors(part.name()));
     }
     ModelSpec had = model().model().getSpec();
+    if (hasTensors(file) && had.getAllowNonfinite()) {
+      spec.setAllowNonfinite(true); // its values are not pushed again, and so not checked
+    }
     for (ModelFile.Part part : file.parts()) {
       if (model().aliases().containsKey(part.name())) {
         had.getAliasesList().stream()

@@ -219,27 +219,37 @@ final class Committer {
     ModelSpec spec = plan.spec();
     Version tuned = model.tensors().isEmpty() ? baseModel(client, plan.card(), spec) : null;
     ModelVersions versions = client.versions(model);
-    NextEdition next = versions.nextEdition(spec, tuned == null ? former : tuned);
-    try {
-      if (present != null) {
-        requireUnchanged(versions, model, present);
-      }
-      try (EditionWriter writer = new EditionWriter(client, next.model(), before.reader())) {
-        for (Parameter parameter : EditionWriter.all(next.model())) {
-          CommitPlan.Source source = plan.source(parameter);
-          if (tuned != null || source instanceof CommitPlan.Spooled || !next.inherits(parameter)) {
-            writer.write(parameter, source);
-          }
-        }
-        writer.finish();
-      }
-      String name = unusedName(versions, "commit-" + next.model().model().getEditions());
-      return next.publish(name, request.commit(), main);
-    } finally {
+    while (true) {
+      NextEdition next = versions.nextEdition(spec, tuned == null ? former : tuned);
       try {
-        next.close();
-      } catch (TensorholdException e) { // the next commit replaces it
-        log.info("a commit of {} is not cleaned up: {}", model.name(), e.getMessage());
+        if (present != null) {
+          requireUnchanged(versions, model, present);
+        }
+        try (EditionWriter writer = new EditionWriter(client, next.model(), before.reader())) {
+          for (Parameter parameter : EditionWriter.all(next.model())) {
+            CommitPlan.Source source = plan.source(parameter);
+            if (tuned != null
+                || source instanceof CommitPlan.Spooled
+                || !next.inherits(parameter)) {
+              writer.write(parameter, source);
+            }
+          }
+          writer.finish();
+        }
+        String name = unusedName(versions, "commit-" + next.model().model().getEditions());
+        return next.publish(name, request.commit(), main);
+      } catch (TensorholdException e) {
+        if (!e.is(Reason.NONFINITE) || spec.getAllowNonfinite()) {
+          throw e;
+        }
+        // The Hub takes any numbers. Forks inherit the setting, so it is not the default.
+        spec = spec.toBuilder().setAllowNonfinite(true).build();
+      } finally {
+        try {
+          next.close();
+        } catch (TensorholdException e) { // the next commit replaces it
+          log.info("a commit of {} is not cleaned up: {}", model.name(), e.getMessage());
+        }
       }
     }
   }
