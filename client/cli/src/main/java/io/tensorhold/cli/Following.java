@@ -99,13 +99,13 @@ final class Following implements Closeable {
         updated = update(told ? LOOK : PassingFailures.AGAIN);
         failures.passed();
       } catch (TensorholdException e) {
-        boolean deleted = e.is(Reason.MODEL_UNKNOWN);
-        if (!deleted && !PassingFailures.mayPass(e)) {
+        boolean unnamed = e.is(Reason.MODEL_UNKNOWN);
+        if (!unnamed && !PassingFailures.mayPass(e)) {
           throw e;
         }
         failures.await(
-            deleted
-                ? "%s was deleted; waiting for a version of a model that takes its name"
+            unnamed
+                ? "%s was deleted or renamed; waiting for a version of a model that takes its name"
                     .formatted(named.model().name())
                 : Main.text(e) + "; trying again");
       } catch (IOException e) {
@@ -175,11 +175,13 @@ final class Following implements Closeable {
    * Goes on with the model that has taken the name, such as a fork to go back with the training,
    * and returns whether there is one. It need not have a version: the former model may still be
    * trained, and its versions are no longer those of the name.
+   *
+   * @throws TensorholdException MODEL_UNKNOWN while no model has the name
    */
   private boolean replaced() {
     String name = named.model().name();
     if (client.list(name, false).stream()
-        .noneMatch(one -> one.getName().equals(name) && one.getId() != named.model().id())) {
+        .anyMatch(one -> one.getName().equals(name) && one.getId() == named.model().id())) {
       return false;
     }
     ModelHandle model = client.model(name);

@@ -74,6 +74,44 @@ class FollowingFileTest {
   }
 
   @Test
+  @Timeout(60)
+  void versionsOfAModelThatHasLostTheNameAreNotFollowed() throws Exception {
+    ModelHandle withdrawn = sealed("withdrawn", 3, "v1");
+    Path told = folder.resolve("told");
+    Path answer = folder.resolve("answer");
+    Process pipes = new ProcessBuilder("mkfifo", told.toString(), answer.toString()).start();
+    assertThat(pipes.waitFor()).isZero();
+    String command = // runs again after each look at the name, until it is told of v2
+        "cd %s; test $TENSORHOLD_VERSION != v1 || { echo > told; cat answer; false; }"
+            .formatted(folder);
+    List<Runnable> steps =
+        List.of(
+            () -> {
+              client.replace(withdrawn, "withdrawn-experiment", "");
+              client.versions(withdrawn).seal("experiment");
+            },
+            () -> sealed("withdrawn", 3, "v2"));
+    var _ =
+        CompletableFuture.runAsync(
+            () -> {
+              try {
+                for (Runnable step : steps) {
+                  Files.readString(told);
+                  step.run();
+                  Files.writeString(answer, "");
+                }
+              } catch (IOException e) {
+                throw new UncheckedIOException(e);
+              }
+            },
+            Thread::startVirtualThread);
+    Path out = folder.resolve("out.safetensors");
+    RanCommand ran = run("watch", "withdrawn", "--out", out, "--count", 2, "--run", command);
+    assertThat(ran.out()).as(ran.err()).isEqualTo("v1\nv2\n");
+    assertThat(ran.err()).contains("renamed");
+  }
+
+  @Test
   void folderOfAnotherModelStaysAsItIs() throws IOException {
     sealed("resident", 3, "v1");
     Path served = Files.createDirectory(folder.resolve("served"));
