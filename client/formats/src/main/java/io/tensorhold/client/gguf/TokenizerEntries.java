@@ -1,5 +1,7 @@
 package io.tensorhold.client.gguf;
 
+import static io.tensorhold.client.checkpoint.CheckpointException.quote;
+
 import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonProcessingException;
 import com.fasterxml.jackson.core.JsonToken;
@@ -112,6 +114,12 @@ final class TokenizerEntries {
     return parts.getOrDefault(key, MissingNode.getInstance());
   }
 
+  /** The steps of a part, which is one step or has a list of them. */
+  private Iterable<JsonNode> steps(String key, String list) {
+    JsonNode part = parts.get(key);
+    return part == null ? List.of() : part.has(list) ? part.path(list) : List.of(part);
+  }
+
   private CheckpointException unknown(String what) {
     return new CheckpointException(
         target,
@@ -127,18 +135,31 @@ final class TokenizerEntries {
       throw unknown(
           type.equals("BPE") ? "is one of SentencePiece" : "has the type \"" + type + "\"");
     }
+    for (JsonNode step : steps("normalizer", "normalizers")) {
+      String rule = step.path("type").asText("NFC");
+      if (!rule.equals("NFC")) { // Qwen's, which leaves nearly all texts as they are
+        throw unknown("rewrites texts with the normalizer " + quote(rule));
+      }
+    }
     entries.text("tokenizer.ggml.model", "gpt2");
     entries.text("tokenizer.ggml.pre", split());
     tokens(entries, rows);
     entries.texts("tokenizer.ggml.merges", merges);
     ConfigFile settings = ConfigFile.of(target, "tokenizer_config.json", files);
     special(entries, "bos", "bos", settings, config);
-    special(entries, "eos", "eos", settings, config);
+    Integer eos = special(entries, "eos", "eos", settings, config);
     special(entries, "pad", "padding", settings, config);
     JsonNode begins = settings.get("add_bos_token");
     entries.flag(
         "tokenizer.ggml.add_bos_token",
-        begins.isBoolean() ? begins.asBoolean() : beginsWithToken());
+        begins.isBoolean() ? begins.asBoolean() : tokenAt(true) != null);
+    String last = tokenAt(false);
+    if (last != null) {
+      if (eos == null || !eos.equals(ids.get(last))) {
+        throw unknown("ends each text with %s, which is not its eos_token".formatted(quote(last)));
+      }
+      entries.flag("tokenizer.ggml.add_eos_token", true);
+    }
     byte @Nullable [] template = files.get("chat_template.jinja");
     if (template != null) {
       entries.text("tokenizer.chat_template", new String(template, StandardCharsets.UTF_8));
@@ -149,10 +170,9 @@ final class TokenizerEntries {
 
   /** The name of the rule by which texts are split before tokens are merged. */
   private String split() throws CheckpointException {
-    JsonNode rule = part("pre_tokenizer");
     String expression = "";
     boolean words = false;
-    for (JsonNode step : rule.has("pretokenizers") ? rule.path("pretokenizers") : List.of(rule)) {
+    for (JsonNode step : steps("pre_tokenizer", "pretokenizers")) {
       switch (step.path("type").asText()) {
         case "Split" -> expression += step.path("pattern").path("Regex").asText("?");
         case "ByteLevel" -> {
@@ -202,7 +222,7 @@ final class TokenizerEntries {
   }
 
   /** Adds the id of a special token: the one that the tokenizer names, else the configuration's. */
-  private void special(
+  private @Nullable Integer special(
       GgufEntries entries, String name, String key, ConfigFile settings, ConfigFile config) {
     JsonNode token = settings.get(name + "_token");
     Integer id = ids.get(token.isObject() ? token.path("content").asText() : token.asText());
@@ -213,16 +233,18 @@ final class TokenizerEntries {
     if (id != null && id >= 0) {
       entries.number("tokenizer.ggml." + key + "_token_id", id);
     }
+    return id;
   }
 
-  /** Whether each text begins with a special token. */
-  private boolean beginsWithToken() {
-    JsonNode last = part("post_processor");
-    for (JsonNode step : last.has("processors") ? last.path("processors") : List.of(last)) {
-      if (step.path("single").path(0).has("SpecialToken")) {
-        return true;
+  /** The special token that each text begins or ends with; null if there is none. */
+  private @Nullable String tokenAt(boolean beginning) {
+    for (JsonNode step : steps("post_processor", "processors")) {
+      JsonNode template = step.path("single");
+      JsonNode piece = template.path(beginning ? 0 : template.size() - 1);
+      if (piece.has("SpecialToken")) {
+        return piece.path("SpecialToken").path("id").asText();
       }
     }
-    return false;
+    return null;
   }
 }
