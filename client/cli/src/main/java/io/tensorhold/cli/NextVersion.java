@@ -235,13 +235,16 @@ final class NextVersion {
     List<String> kept = new ArrayList<>();
     for (Parameter file : model.attachments().values()) {
       TensorEntry now = read.get(file.name());
-      boolean optional =
-          checkpoint.attachments().isEmpty()
-              || FolderLayout.isOptional(file.name())
-              || TRAINING_LOG.matcher(file.name()).matches();
-      if (optional && (now == null || !now.shape().equals(file.shape()))) {
+      if (now != null && now.shape().equals(file.shape())) {
+        continue;
+      }
+      if (checkpoint.attachments().isEmpty() || !isNeeded(file.name())) {
         read.remove(file.name());
         kept.add(file.name());
+      } else if (now != null) {
+        throw other(
+            "has %s of %d bytes, and the model of %d, which can't change"
+                .formatted(file.name(), now.bytes(), file.bytes()));
       }
     }
     Stream.of(model.parameters(), model.attachments().values())
@@ -267,6 +270,15 @@ final class NextVersion {
     if (!added.isEmpty()) { // of a model that was loaded without them
       Output.error("left out: files that the model has not: " + String.join(", ", added));
     }
+  }
+
+  /** Whether what the model computes may depend on one of its files. */
+  private boolean isNeeded(String file) {
+    if (file.endsWith(".py")) { // code for trust_remote_code imports modules of any name
+      return model.attachments().keySet().stream()
+          .anyMatch(one -> one.endsWith(".py") && !FolderLayout.isOptional(one));
+    }
+    return !FolderLayout.isOptional(file) && !TRAINING_LOG.matcher(file).matches();
   }
 
   /** Says which tensors get another dtype, since a model's dtypes never change. */

@@ -1,5 +1,6 @@
 package io.tensorhold.cli;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowableOfType;
@@ -298,6 +299,46 @@ class NextVersionTest {
     ModelVersions versions = client.versions(model);
     assertThat(versions.reader("s1000").pullFloats(model.parameter("t0"))).containsOnly(1000);
     assertThat(versions.reader("main").pullFloats(model.parameter("t0"))).containsOnly(7);
+  }
+
+  /** A GGUF file of one tensor, whose only entry is an architecture. */
+  private String gguf(String architecture) throws IOException {
+    ByteBuffer file = ByteBuffer.allocate(256).order(ByteOrder.LITTLE_ENDIAN);
+    file.put("GGUF".getBytes(UTF_8)).putInt(3).putLong(1).putLong(1);
+    file.putLong(20).put("general.architecture".getBytes(UTF_8)).putInt(8);
+    file.putLong(architecture.length()).put(architecture.getBytes(UTF_8));
+    file.putLong(1).put((byte) 'w').putInt(1).putLong(8).putInt(0).putLong(0);
+    int end = Math.ceilDiv(file.position(), 32) * 32 + 8 * Float.BYTES;
+    Path path = folder.resolve(architecture + ".gguf");
+    return Files.write(path, Arrays.copyOf(file.array(), end)).toString();
+  }
+
+  @Test
+  void weightsOfAGgufFileDoNotGetTheEntriesOfAnother() throws IOException {
+    done("load", gguf("llama"), "--name=of engines", "--seal=v1");
+    RanCommand ran = run("load", gguf("mistral3"), "--name=of engines", "--seal=v2");
+    assertThat(ran.status()).isOne();
+    assertThat(ran.err()).contains("entries.gguf of 72 bytes, and the model of 69");
+    done("load", gguf("qwen2"), "--name=of engines", "--seal=v2");
+    Path exported = folder.resolve("exported.gguf");
+    done("export", "of engines@v2", exported.toString());
+    assertThat(exported).hasSameBinaryContentAs(Path.of(gguf("qwen2")));
+  }
+
+  @Test
+  void weightsDoNotGetFormerModulesOfTheirCode() throws IOException {
+    Path saved = Files.createDirectory(folder.resolve("saved"));
+    Files.copy(Path.of(file(1)), saved.resolve("model.safetensors"));
+    Files.writeString(saved.resolve("config.json"), "{}");
+    Files.writeString(saved.resolve("rotary.py"), "BASE = 10000");
+    done("load", saved.toString(), "--name=with a script", "--seal=v1");
+    Files.writeString(saved.resolve("modeling_own.py"), "from .rotary import BASE");
+    done("load", saved.toString(), "--name=with code", "--seal=v1");
+    Files.writeString(saved.resolve("rotary.py"), "BASE = 500000");
+    done("load", saved.toString(), "--name=with a script", "--seal=v2");
+    RanCommand ran = run("load", saved.toString(), "--name=with code", "--seal=v2");
+    assertThat(ran.status()).isOne();
+    assertThat(ran.err()).contains("rotary.py");
   }
 
   @Test

@@ -65,7 +65,8 @@ public record FolderLayout(String weights, Map<String, String> metadata) {
 
   /** Whether a model computes the same without a file that travels along, by its name. */
   public static boolean isOptional(String file) {
-    return isDocumentation(file) || !FolderFiles.isRead(file);
+    return isDocumentation(file)
+        || !(FolderFiles.isRead(file) || file.equals(GgufCheckpoint.ENTRIES));
   }
 
   /** Whether a file that travels along is for people alone, by its name. */
