@@ -1,12 +1,17 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.Reason;
 import io.tensorhold.client.SharedBytes;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.ModelState;
+import io.tensorhold.proto.v1.Parent;
 import io.tensorhold.proto.v1.Version;
 import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -54,6 +59,12 @@ final class RmCommand implements Callable<Integer> {
 
   @Option(names = "--dry-run", description = "Only say what would go.")
   private boolean dryRun;
+
+  /** Ids of versions that are deleted, or go with the names so far. */
+  private final Set<Long> gone = new HashSet<>();
+
+  /** By the id of a fork: the versions that its parameters read, the nearest first. */
+  private final Map<Long, Set<List<Long>>> ancestries = new HashMap<>();
 
   @Override
   public Integer call() {
@@ -150,14 +161,48 @@ final class RmCommand implements Callable<Integer> {
       versions.put(name, all.stream().map(Version::getName).toList());
     }
     Set<Long> ids = all.stream().map(Version::getId).collect(Collectors.toSet());
+    List<ListModelsResponse.Entry> models = client.list("", true);
+    Set<Long> present = models.stream().map(one -> one.getId()).collect(Collectors.toSet());
+    models.stream() // of deleted models, whose forks may not have taken over yet
+        .filter(one -> !present.contains(one.getBase().getModelId()))
+        .forEach(one -> gone.add(one.getBase().getVersion()));
+    // Without these options the servers name indirect forks, which hold no commit of an upload.
+    boolean indirect =
+        (dryRun || flatten) && (named.version() == null || !FolderExport.isUploaded(named.model()));
     forks.put(
         name,
-        client.list("", true).stream()
-            .filter(one -> ids.contains(one.getBase().getVersion()))
+        models.stream()
             .filter(one -> one.getState() != ModelState.DELETING)
+            .filter(one -> !one.getName().equals(named.model().name()))
             .filter(one -> !names.subList(0, names.indexOf(name)).contains(one.getName()))
+            .filter(
+                one ->
+                    ids.contains(one.getBase().getVersion())
+                        || (indirect && readsNext(client, one, ids)))
             .map(ListModelsResponse.Entry::getName)
             .toList());
+    gone.addAll(ids);
+  }
+
+  /** Whether a fork reads one of some versions directly, once those that are gone are left out. */
+  private boolean readsNext(TensorholdClient client, ListModelsResponse.Entry fork, Set<Long> ids) {
+    return fork.hasBase()
+        && ancestries.computeIfAbsent(fork.getId(), _ -> ancestry(client, fork.getName())).stream()
+            .flatMap(parents -> parents.stream().filter(id -> !gone.contains(id)).limit(1))
+            .anyMatch(ids::contains);
+  }
+
+  private static Set<List<Long>> ancestry(TensorholdClient client, String fork) {
+    try {
+      return client.loadingModel(fork).model().getSpec().getParametersList().stream()
+          .map(one -> one.getParentsList().stream().map(Parent::getVersion).toList())
+          .collect(Collectors.toSet());
+    } catch (TensorholdException e) {
+      if (!e.is(Reason.MODEL_UNKNOWN)) {
+        throw e;
+      }
+      return Set.of(); // deleted since it was listed
+    }
   }
 
   /** Bytes that forks read of others now, at most: each gets them for itself. */
@@ -167,7 +212,7 @@ final class RmCommand implements Callable<Integer> {
     }
     SharedBytes shared = client.sharedBytes();
     return forks.stream()
-        .mapToLong(fork -> client.model(fork).id())
+        .mapToLong(fork -> client.loadingModel(fork).id())
         .map(
             id -> {
               SharedBytes.Reached all = shared.states().get(new SharedBytes.State(id, 0));

@@ -342,6 +342,18 @@ class NextVersionTest {
   }
 
   @Test
+  void rmNamesForksOfAForkThatIsDeleted() throws IOException {
+    done("load", file(1, 1), "--name=eldest", "--seal=v1");
+    done("load", file(1, 2), "--name=middle", "--base=eldest@v1", "--seal=v1");
+    done("fork", "middle@v1", "youngest");
+    assertThat(done("rm", "middle", "eldest", "--flatten", "--dry-run").out().lines())
+        .hasSize(2)
+        .allMatch(line -> line.contains("what they read there: youngest"));
+    done("rm", "middle", "--flatten");
+    assertThat(done("rm", "eldest", "--dry-run").out()).contains("needs --flatten: youngest");
+  }
+
+  @Test
   void commandsForSeveralModelsSayWhatTheyDidBeforeTheyFailed() throws IOException {
     String archive = folder.resolve("archive").toString();
     done("load", file(1), "--name=first of two");
