@@ -7,6 +7,7 @@ import math
 import os
 import re
 import shutil
+import stat
 import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -27,7 +28,7 @@ ZSTD_BLOCK = 1 << 17
 PART_ELEMENTS = 1 << 22
 WEIGHTS = (".safetensors", ".index.json", ".pt", ".pth", ".bin", ".gguf", ".onnx")
 NO_SAFETENSORS = (ValueError, OverflowError, MemoryError, KeyError)
-"""What reading a file of another format raises."""
+"""What reading a file raises that has another format, or is cut short."""
 
 
 class Stored(NamedTuple):
@@ -37,14 +38,6 @@ class Stored(NamedTuple):
     shape: tuple[int, ...]
     values: Array
     """Flat; of unsigned integers where NumPy has no such dtype."""
-
-
-def has_header(path: Path) -> bool:
-    """Whether a file is there, and not just begun: `tensorhold watch` writes the header last."""
-    if not path.exists():
-        return False
-    with path.open("rb") as file:
-        return any(file.read(8))
 
 
 def read_safetensors(path: Path, mode: str = "r") -> dict[str, Stored]:
@@ -65,6 +58,8 @@ def _open_safetensors(path: Path, mode: str = "r") -> tuple[dict[str, Stored], d
             raise error("DTYPE_INVALID", f"{path}: {name} is {entry['dtype']}: use watch --out")
         begin, end = (8 + size + at for at in entry["data_offsets"])
         values = data[begin:end].view(_integers(NUMPY[entry["dtype"]]))
+        if values.size != (elements := math.prod(entry["shape"])):
+            raise ValueError(f"{path.name}: {name} has {values.size} of {elements} elements")
         tensors[name] = Stored(entry["dtype"], tuple(entry["shape"]), values)
     return tensors, metadata
 
@@ -257,17 +252,21 @@ class WeightVersionFiles:
     """Updates for SGLang's `/pull_weights`: folders, each a checkpoint with an index."""
 
     SHARD = "model-00001-of-00001.safetensors"
+    LEFT_OUT = (*WEIGHTS, ".h5", ".msgpack")
+    """Files of the checkpoint that a whole model does not get."""
 
     def __init__(self, folder: Path, checkpoint: Path) -> None:
         self._folder, self._checkpoint = folder, checkpoint
 
     def takes_changes(self, names: Iterable[str]) -> bool:
-        """Whether SGLang can change its copy of the checkpoint.
+        """Whether SGLang can change its copy of the checkpoint, which has the same permissions.
 
         It looks for a tensor in all .safetensors files, also in those that it does not load, and
         changes the last that it finds.
         """
-        return _has_each_once(self._checkpoint, names)
+        files = self._checkpoint.glob("[!.]*.safetensors")
+        writable = all(file.stat().st_mode & stat.S_IWUSR for file in files)
+        return writable and _has_each_once(self._checkpoint, names)
 
     def _version(self, number: int) -> Path:
         return self._folder / f"weight_v{number:06d}"
@@ -289,7 +288,7 @@ class WeightVersionFiles:
             write_safetensors(written / "model.safetensors", weights, {"format": "pt"})
             for file in self._checkpoint.iterdir():
                 hidden = file.name.startswith(".")
-                if file.is_file() and not hidden and not file.name.endswith(WEIGHTS):
+                if file.is_file() and not hidden and not file.name.endswith(self.LEFT_OUT):
                     _sync(shutil.copyfile(file, written / file.name))
             _sync(written)
         else:

@@ -21,7 +21,6 @@ from tensorhold._engine_files import (
     Stored,
     WeightVersionFiles,
     differing,
-    has_header,
     is_weights,
     read_safetensors,
     replace,
@@ -114,7 +113,10 @@ class EngineFolder:
             )
         self._ledger |= own
         weights = self._folder / WEIGHTS_FILE
-        found = has_header(weights) and _specs(read_safetensors(weights)) == _specs(start)
+        try:
+            found = _specs(read_safetensors(weights)) == _specs(start)
+        except (FileNotFoundError, *NO_SAFETENSORS):  # `tensorhold watch` writes the header last
+            found = False
         if not found:
             if self._ledger["boot"]:  # which would be believed of these weights, too
                 self._save(self._ledger["updates"], "")

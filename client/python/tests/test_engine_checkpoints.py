@@ -1,0 +1,53 @@
+"""What a folder of changes makes of the files that an engine starts with."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+from safetensors.numpy import load_file, save
+
+import tensorhold
+
+WEIGHTS = {"w": np.zeros(100, np.float32)}
+
+
+@pytest.fixture
+def versions(client, name, tmp_path):
+    (tmp_path / "model.safetensors").write_bytes(save(WEIGHTS))
+    client.create_model(name, WEIGHTS)
+    client.versions(name).seal("v1")
+    return client.versions(name)
+
+
+def test_a_checkpoint_that_is_cut_short_is_refused(versions, tmp_path):
+    (tmp_path / "model.safetensors").write_bytes(save(WEIGHTS)[:-40])
+    with pytest.raises(tensorhold.TensorholdError, match="w has 90 of 100 elements"):
+        versions.engine_folder(tmp_path / "updates", tmp_path, "vllm")
+    assert not (tmp_path / "updates").exists()
+
+
+def test_a_copy_of_the_weights_that_is_cut_short_is_made_again(versions, tmp_path):
+    folder = tmp_path / "updates"
+    versions.engine_folder(folder, tmp_path, "vllm").update("v1")
+    copy = folder / ".weights.safetensors"
+    copy.write_bytes(copy.read_bytes()[:-40])
+    assert versions.engine_folder(folder, tmp_path, "vllm").update("v1") == 2
+    assert load_file(copy)["w"].shape == (100,)
+
+
+def test_sglang_gets_a_whole_model_in_place_of_a_read_only_checkpoint(versions, tmp_path):
+    (tmp_path / "model.safetensors").chmod(0o444)
+    updates = versions.engine_folder(tmp_path / "updates", tmp_path, "sglang")
+    for number, whole in ((1, True), (2, False)):
+        updates.update("v1")
+        assert (tmp_path / f"updates/weight_v{number:06d}/model.safetensors").exists() == whole
+
+
+def test_a_whole_model_has_no_weights_of_other_frameworks(versions, tmp_path):
+    for file in ("config.json", "tf_model.h5", "flax_model.msgpack"):
+        (tmp_path / file).write_text("{}")
+    updates = versions.engine_folder(tmp_path / "updates", tmp_path, "sglang")
+    (tmp_path / "model.safetensors").write_bytes(save(WEIGHTS, {"another": "size"}))
+    updates.update("v1")
+    whole = tmp_path / "updates/weight_v000001"
+    assert {file.name for file in whole.iterdir()} == {"config.json", "model.safetensors"}
