@@ -285,7 +285,9 @@ public final class EngineFolder implements AutoCloseable {
     ledger.write(folder);
     weights.keep();
     try (ChangedUnits changes = ChangedUnits.create(folder.resolve(".changes"), files.byBytes())) {
-      long since = last == null || leadsTo(last) == null ? 0 : last.id();
+      Version then = last == null ? null : leadsTo(last);
+      // Servers know no changes since another upload, and would send every block.
+      long since = then != null && then.getModelId() == model.id() ? then.getId() : 0;
       BlockUpdate update =
           new BlockUpdate(cluster, model, new Copy(names, changes), since, to.getId(), bytes -> {});
       final UpdatedFile cost = (known ? update.ofExactCopy() : update).run();

@@ -11,8 +11,11 @@ import java.io.InputStream;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.file.DirectoryStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.PosixFileAttributeView;
+import java.nio.file.attribute.PosixFilePermission;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -38,7 +41,7 @@ public final class WeightVersionFiles implements EngineFiles {
   private static final ObjectMapper JSON = new ObjectMapper();
 
   private static final Pattern WEIGHTS =
-      Pattern.compile(".*\\.(?:safetensors|index\\.json|pt|pth|bin|gguf|onnx)|\\..*");
+      Pattern.compile(".*\\.(?:safetensors|index\\.json|pt|pth|bin|gguf|onnx|h5|msgpack)|\\..*");
 
   private final Path folder;
   private final Path checkpoint;
@@ -111,8 +114,9 @@ public final class WeightVersionFiles implements EngineFiles {
   }
 
   /**
-   * SGLang changes a copy of the checkpoint. It looks for a tensor in all .safetensors files, also
-   * in those that it does not load, and changes the last that it finds.
+   * SGLang changes a copy of the checkpoint, which has the same permissions. It looks for a tensor
+   * in all .safetensors files, also in those that it does not load, and changes the last that it
+   * finds.
    */
   @Override
   public String unchangeable(EngineWeights weights) throws IOException {
@@ -132,7 +136,21 @@ public final class WeightVersionFiles implements EngineFiles {
             .formatted(checkpoint, tensor.name(), count);
       }
     }
+    try (DirectoryStream<Path> files = Files.newDirectoryStream(checkpoint, "[!.]*.safetensors")) {
+      for (Path file : files) {
+        if (isReadOnly(file)) {
+          return "%s is read-only, as SGLang's copy of it would be".formatted(file);
+        }
+      }
+    }
     return "";
+  }
+
+  /** For its owner, whoever asks. */
+  private static boolean isReadOnly(Path file) throws IOException {
+    PosixFileAttributeView posix = Files.getFileAttributeView(file, PosixFileAttributeView.class);
+    return posix != null
+        && !posix.readAttributes().permissions().contains(PosixFilePermission.OWNER_WRITE);
   }
 
   private boolean isChanges(int number) {

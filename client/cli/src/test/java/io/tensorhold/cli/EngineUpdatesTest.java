@@ -1,0 +1,84 @@
+package io.tensorhold.cli;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.cli.UploadedFiles.Tensor;
+import io.tensorhold.client.EngineFolder;
+import io.tensorhold.client.EngineFolder.Engine;
+import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.proto.v1.Version;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermissions;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.io.TempDir;
+
+/** What is fetched for an engine's update, and which files it has. */
+@ExtendWith(SharedServer.class)
+class EngineUpdatesTest {
+  private static final int ELEMENTS = 10_000;
+  private final TensorholdClient client = SharedServer.client();
+  private final HubClient hub = new HubClient(SharedServer.http(), "");
+  private final byte[] weights =
+      UploadedFiles.safetensors(
+          new Tensor("frozen", "F32", ELEMENTS, 0), new Tensor("trained", "F32", 4, 1));
+  @TempDir private Path checkpoint;
+  @TempDir private Path updates;
+
+  private void create(String name) throws Exception {
+    hub.create(name).json();
+    Files.write(checkpoint.resolve("model.safetensors"), weights);
+    upload(name);
+  }
+
+  private void upload(String name) throws Exception {
+    hub.commit(name, Map.of("model.safetensors", weights)).json();
+  }
+
+  private EngineFolder.Update update(String name) throws IOException {
+    ModelVersions versions = client.versions(client.model(name));
+    Version latest = versions.get("main");
+    try (EngineFolder folder = versions.engineFolder(updates, checkpoint, Engine.SGLANG)) {
+      return folder.update(latest);
+    }
+  }
+
+  @Test
+  void blocksThatAnUploadLeavesAsTheyAreDoNotTravel() throws Exception {
+    create("engine/frozen");
+    update("engine/frozen");
+    weights[weights.length - 4]++;
+    upload("engine/frozen");
+    assertThat(update("engine/frozen").received()).isLessThan(ELEMENTS);
+    assertThat(updates.resolve("weight_v000002/model.safetensors.index.json"))
+        .content()
+        .contains("trained")
+        .doesNotContain("frozen");
+  }
+
+  @Test
+  void sglangGetsAWholeModelInPlaceOfAReadOnlyCheckpoint() throws Exception {
+    create("engine/protected");
+    Files.setPosixFilePermissions(
+        checkpoint.resolve("model.safetensors"), PosixFilePermissions.fromString("r--r--r--"));
+    assertThat(update("engine/protected").whole()).contains("read-only");
+    assertThat(update("engine/protected").whole()).isEmpty();
+  }
+
+  @Test
+  void aWholeModelHasNoWeightsOfOtherFrameworks() throws Exception {
+    create("engine/published");
+    update("engine/published");
+    for (String file : new String[] {"config.json", "tf_model.h5", "flax_model.msgpack"}) {
+      Files.writeString(checkpoint.resolve(file), "{}");
+    }
+    Files.write(checkpoint.resolve("pytorch_model.bin"), weights); // so it is another checkpoint
+    update("engine/published");
+    assertThat(updates.resolve("weight_v000002").toFile().list())
+        .containsExactlyInAnyOrder("config.json", "model.safetensors");
+  }
+}
