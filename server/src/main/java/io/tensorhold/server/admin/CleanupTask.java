@@ -115,7 +115,7 @@ interface CleanupTask {
 
     @Override
     public String describe() {
-      return "free the blocks of the deleted version %s (id %d)".formatted(title, version);
+      return "free the blocks of the deleted version %s (version id %d)".formatted(title, version);
     }
 
     @Override

@@ -153,7 +153,7 @@ final class ConfigSource {
       int equals = args[i].indexOf('=');
       String key = args[i].substring(2, equals > 0 ? equals : args[i].length());
       if (!keys.contains(key) && !key.equals("config")) {
-        throw unknown("flag --" + key, key);
+        throw unknown("flag --" + key, key, "--");
       }
       if (equals > 0) {
         flags.put(key, args[i].substring(equals + 1));
@@ -239,7 +239,7 @@ final class ConfigSource {
                     file,
                     keys.stream().filter(k -> k.startsWith(key + ".")).findFirst().orElseThrow()));
       } else if (!section && !keys.contains(key)) {
-        throw unknown("key %s in %s".formatted(key, file), key);
+        throw unknown("key %s in %s".formatted(key, file), key, "");
       } else if (!value.isNull()) {
         if (!found.add(key)) {
           throw new StartFailure("%s is set twice in %s: keep one".formatted(key, file));
@@ -275,7 +275,7 @@ final class ConfigSource {
     return environment.getOrDefault("HOME", System.getProperty("user.home")) + path.substring(1);
   }
 
-  private StartFailure unknown(String what, String key) {
+  private StartFailure unknown(String what, String key, String dashes) {
     String nearest = nearest(key);
     return new StartFailure(
         "unknown %s%s"
@@ -283,7 +283,7 @@ final class ConfigSource {
                 what,
                 nearest == null
                     ? "; known are " + String.join(", ", keys)
-                    : "; did you mean " + nearest + "?"));
+                    : "; did you mean " + dashes + nearest + "?"));
   }
 
   private @Nullable String nearest(String key) {

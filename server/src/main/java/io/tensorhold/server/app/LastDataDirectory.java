@@ -26,7 +26,8 @@ final class LastDataDirectory {
    * Notes the directory of a server that has started.
    *
    * @param isNew whether no server had run there
-   * @return the latest other directory of that name that is still there; for the default, of any
+   * @return the latest other directory of that name that is still there; of any name if either has
+   *     the default's
    */
   static Optional<Path> note(Path given, boolean isNew, Map<String, String> environment) {
     String home = environment.getOrDefault("HOME", "");
@@ -44,14 +45,18 @@ final class LastDataDirectory {
       Files.write(
           file,
           Stream.concat(Stream.of(now), others.stream()).limit(KEPT).map(Path::toString).toList());
-      // Clients that find no server suggest a start without flags.
-      boolean unnamed = given.equals(Path.of(ServerConfig.DEFAULTS.dataDir()));
-      return others.stream()
-          .filter(one -> isNew && (unnamed || Objects.equals(one.getFileName(), now.getFileName())))
-          .findFirst();
+      return others.stream().filter(one -> isNew && mayBeMeant(one, now)).findFirst();
     } catch (IOException | InvalidPathException e) {
       return Optional.empty();
     }
+  }
+
+  /** The default stands for any name: clients that find no server suggest a start without flags. */
+  private static boolean mayBeMeant(Path earlier, Path now) {
+    String standard = ServerConfig.DEFAULTS.dataDir();
+    return earlier.endsWith(standard)
+        || now.endsWith(standard)
+        || Objects.equals(earlier.getFileName(), now.getFileName());
   }
 
   private static boolean hasServer(Path directory) {

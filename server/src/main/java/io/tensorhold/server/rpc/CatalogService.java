@@ -232,6 +232,6 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
   }
 
   private static void log(String model, long id, String what, String client) {
-    log.info("model {} (id {}) is {}, by client {}", model, id, what, client);
+    log.info("model {} (id {}) is {}; client: {}", model, id, what, client);
   }
 }

@@ -50,6 +50,13 @@ class LastDataDirectoryTest {
   }
 
   @Test
+  void directoryOfAnyNameTellsOfTheDefaultOne() throws IOException {
+    Path standard = home.resolve("project").resolve(ServerConfig.DEFAULTS.dataDir());
+    assertThat(LastDataDirectory.note(Path.of("data"), true, afterAStartIn(standard)))
+        .contains(standard);
+  }
+
+  @Test
   void startsWithOtherNamesDoNotHideIt() throws IOException {
     Path elsewhere = home.resolve("project/data");
     Map<String, String> environment = afterAStartIn(elsewhere);

@@ -285,7 +285,7 @@ class StartTest {
         .hasMessageContaining("flag --budget")
         .hasMessageContaining("memory.budget");
     assertThatThrownBy(() -> ConfigSource.read(new String[] {"--data-dri=x"}, Map.of()))
-        .hasMessageEndingWith("did you mean data-dir?");
+        .hasMessageEndingWith("did you mean --data-dir?");
     Path file = Files.writeString(folder.resolve("server.yaml"), "memory:\n  bugdet: 1GiB\n");
     assertThatThrownBy(() -> ConfigSource.read(new String[] {"--config=" + file}, Map.of()))
         .hasMessageContaining("memory.bugdet")
@@ -296,7 +296,7 @@ class StartTest {
   @CsvSource({
     "--verbose --data-dir x, unknown flag --verbose",
     "--data-dir x --verbose, unknown flag --verbose",
-    "--port 7070, did you mean listen?",
+    "--port 7070, did you mean --listen?",
     "--data-dir --shards 2, flag --data-dir has no value",
     "--data-dir --shards=2, flag --data-dir has no value"
   })
