@@ -69,8 +69,8 @@ final class ChangesCommand implements Callable<Integer> {
                   "evicted", export.evicted()),
               () ->
                   Output.line(
-                      "%s: %s rows changed, %s evicted",
-                      file, Output.count(rows), Output.count(export.evicted())));
+                      "%s: %s changed, %s evicted",
+                      file, Output.count(rows, "row"), Output.count(export.evicted())));
     }
     return 0;
   }

@@ -165,11 +165,10 @@ final class CheckpointCommand implements Callable<Integer> {
             document,
             () ->
                 Output.line(
-                    "%s: %d model%s, %s blocks, %s, of which %s were new, in %.1f s",
+                    "%s: %s, %s, %s, of which %s were new, in %.1f s",
                     saved.name(),
-                    models.size(),
-                    models.size() == 1 ? "" : "s",
-                    Output.count(saved.blocks()),
+                    Output.few(models.size(), "model"),
+                    Output.count(saved.blocks(), "block"),
                     Output.bytes(saved.bytes()),
                     Output.bytes(saved.newBytes()),
                     seconds));

@@ -268,14 +268,12 @@ final class DescribeCommand implements Callable<Integer> {
         spec.getOptimizer().getKind().isEmpty() ? "" : ", " + text(spec.getOptimizer()));
     ownOptimizers(spec).forEach((name, own) -> Output.line("%s: %s", name, own));
     Output.line(
-        "%d tensors, %s elements, %s of weights a replica, %d replica%s on %d server%s",
-        model.tensors().size(),
-        Output.count(elements),
+        "%s, %s, %s of weights a replica, %s on %s",
+        Output.few(model.tensors().size(), "tensor"),
+        Output.count(elements, "element"),
         Output.bytes(weights),
-        replicas,
-        replicas == 1 ? "" : "s",
-        servers,
-        servers == 1 ? "" : "s");
+        Output.count(replicas, "replica"),
+        Output.count(servers, "server"));
     model.tables().forEach(table -> Output.line("table %s", TableText.line(table)));
     model
         .aliases()

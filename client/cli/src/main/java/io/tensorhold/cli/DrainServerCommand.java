@@ -81,7 +81,7 @@ final class DrainServerCommand implements Callable<Integer> {
     if (status != null && status.getReplicasCount() != left) {
       left = status.getReplicasCount();
       unchanged = 0;
-      say("server %s: %d replicas left".formatted(id, left));
+      say("server %s: %s left".formatted(id, Output.count(left, "replica")));
     } else if (++unchanged >= LONG) {
       List<String> now = obstacles(client.map(), answers);
       if (!now.equals(reasons)) {

@@ -153,9 +153,9 @@ final class ExportCommand implements Callable<Integer> {
               Map.of("name", name, "file", file.toString(), "bytes", size, "seconds", seconds),
               () ->
                   Output.line(
-                      "%s: %d tensors%s, %s in %.1f s",
+                      "%s: %s%s, %s in %.1f s",
                       file,
-                      model.tensors().size(),
+                      Output.few(model.tensors().size(), "tensor"),
                       Output.more(model.tables().size(), "table", "tables"),
                       Output.bytes(size),
                       seconds));

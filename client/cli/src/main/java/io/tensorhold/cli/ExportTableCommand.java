@@ -83,7 +83,7 @@ final class ExportTableCommand implements Callable<Integer> {
                 "seconds", seconds),
             () ->
                 Output.line(
-                    "%s: %s rows, %s in %.1f s",
-                    file, Output.count(rows), Output.bytes(bytes), seconds));
+                    "%s: %s, %s in %.1f s",
+                    file, Output.count(rows, "row"), Output.bytes(bytes), seconds));
   }
 }

@@ -175,7 +175,7 @@ final class FollowCommand implements Callable<Integer> {
             Map.of("name", name, "table", table, "rows", rows, "evicted", evicted),
             () ->
                 Output.line(
-                    "%s/%s: %s rows changed, %s evicted",
-                    name, table, Output.count(rows), Output.count(evicted)));
+                    "%s/%s: %s changed, %s evicted",
+                    name, table, Output.count(rows, "row"), Output.count(evicted)));
   }
 }

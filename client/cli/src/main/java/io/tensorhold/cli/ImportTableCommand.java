@@ -107,9 +107,9 @@ final class ImportTableCommand implements Callable<Integer> {
               Map.of("name", name, "rows", rows, "keys", keys, "state", state, "seconds", seconds),
               () ->
                   Output.line(
-                      "%s: %s rows%s under %ss%s in %.1f s",
+                      "%s: %s%s under %ss%s in %.1f s",
                       name,
-                      Output.count(rows),
+                      Output.count(rows, "row"),
                       state ? " with their state" : "",
                       keys,
                       column == null ? "" : " of the column " + column,

@@ -390,13 +390,13 @@ final class LoadCommand implements Callable<Integer> {
             document,
             () -> {
               Output.line(
-                  "%s: %d tensors%s%s%s, %s elements, %s read%s in %.1f s, %s/s",
+                  "%s: %s%s%s%s, %s, %s read%s in %.1f s, %s/s",
                   name,
-                  model.tensors().size(),
+                  Output.few(model.tensors().size(), "tensor"),
                   Output.more(model.tables().size(), "table", "tables"),
                   Output.more(model.aliases().size(), "alias", "aliases"),
                   Output.more(model.attachments().size(), "file", "files"),
-                  Output.count(elements),
+                  Output.count(elements, "element"),
                   Output.bytes(read),
                   stored < 0 ? "" : ", %s stored (one replica)".formatted(Output.bytes(stored)),
                   seconds,

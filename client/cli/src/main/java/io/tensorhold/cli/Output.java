@@ -19,6 +19,9 @@ final class Output {
   private static final Set<String> ALARMS =
       Set.of("DOWN", "UNREACHABLE", "OTHER CLUSTER", "NOT READY", "DISK FULL", "NONE", "DIFFERS");
 
+  /** A cell that begins with a hash or an id, which is no number even if a digit comes first. */
+  private static final String HEXADECIMAL = "(?=\\d*[a-f])[\\da-f]{8}.*";
+
   /** Loaded only if JSON is wanted: that takes a tenth of the time of a small command. */
   private static final class Json {
     static final ObjectMapper MAPPER =
@@ -94,7 +97,9 @@ final class Output {
   }
 
   private static boolean numeric(List<List<String>> rows, int column) {
-    return rows.stream().allMatch(row -> row.get(column).matches("(-?\\d.*)?"));
+    return rows.stream()
+        .map(row -> row.get(column))
+        .allMatch(cell -> cell.matches("(-?\\d.*)?") && !cell.matches(HEXADECIMAL));
   }
 
   /** Bytes for people: 22.7 MiB. */
@@ -114,5 +119,19 @@ final class Output {
   /** A count with separators: 22,713,216. */
   static String count(long value) {
     return String.format(Locale.ROOT, "%,d", value);
+  }
+
+  /** A count with a noun whose plural ends in s: 1 row, 1,000 rows. */
+  static String count(long value, String noun) {
+    return count(value) + " " + plural(value, noun);
+  }
+
+  /** The same without separators, for things of which there are few. */
+  static String few(int value, String noun) {
+    return value + " " + plural(value, noun);
+  }
+
+  private static String plural(long value, String noun) {
+    return value == 1 ? noun : noun + "s";
   }
 }

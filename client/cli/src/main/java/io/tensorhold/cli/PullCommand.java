@@ -127,11 +127,11 @@ final class PullCommand implements Callable<Integer> {
               document,
               () ->
                   Output.line(
-                      "%s: %s received for %s, %s blocks had changed, in %.1f s",
+                      "%s: %s received for %s, %s had changed, in %.1f s",
                       file,
                       Output.bytes(done.received()),
                       Output.bytes(done.bytes()),
-                      Output.count(done.blocks()),
+                      Output.count(done.blocks(), "block"),
                       progress.seconds()));
     }
   }

@@ -1,6 +1,8 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.archive.Archive;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -82,6 +84,13 @@ final class RestoreCommand implements Callable<Integer> {
             List<String> done = wanted.subList(0, wanted.indexOf(model));
             if (!done.isEmpty()) {
               Output.error("before the error, these were restored: " + String.join(", ", done));
+            }
+            if (as == null
+                && e instanceof TensorholdException refusal
+                && refusal.is(Reason.MODEL_EXISTS)) {
+              throw new CliFailure(
+                  "%s; to keep both: tensorhold restore %s --name %s %s --as NAME"
+                      .formatted(Main.text(e), where, checkpoint, model));
             }
             throw e;
           }

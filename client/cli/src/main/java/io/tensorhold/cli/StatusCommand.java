@@ -222,11 +222,11 @@ final class StatusCommand implements Callable<Integer> {
     Map<String, ServerStatus> answers = seen.servers;
     seen.verdict.problems().forEach(problem -> Output.line("%s", problem));
     Output.line(
-        "cluster %s%s: %d servers, %d shards, replication %d, catalog led by %s, voters %s",
+        "cluster %s%s: %s, %s, replication %d, catalog led by %s, voters %s",
         map.getClusterId(),
         seen.verdict.healthy() ? " is healthy" : " is NOT healthy",
-        map.getServersCount(),
-        map.getShardCount(),
+        Output.few(map.getServersCount(), "server"),
+        Output.few(map.getShardCount(), "shard"),
         map.getReplication(),
         map.getCatalogLeader().isEmpty() ? "nobody" : map.getCatalogLeader(),
         String.join(", ", map.getCatalogReplicasList()));

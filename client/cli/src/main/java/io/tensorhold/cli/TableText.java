@@ -26,7 +26,7 @@ final class TableText {
             table.codec().label(),
             initializer.getKind(),
             initializer.getHyperCount() == 0 ? "" : " " + new TreeMap<>(initializer.getHyperMap()),
-            shards == 0 ? "" : ", on %d shard%s".formatted(shards, shards == 1 ? "" : "s"));
+            shards == 0 ? "" : ", on " + Output.few(shards, "shard"));
   }
 
   static List<Map<String, Object>> documents(ModelHandle model) {

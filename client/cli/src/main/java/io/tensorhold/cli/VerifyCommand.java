@@ -118,8 +118,12 @@ final class VerifyCommand implements Callable<Integer> {
               Map.of("name", name, "whole", true, "blocks", blocks, "bytes", bytes),
               () ->
                   Output.line(
-                      "%s: all %s blocks are whole, %s",
-                      name, Output.count(blocks), Output.bytes(bytes)));
+                      blocks == 1
+                          ? "%s: its %s block is whole, %s"
+                          : "%s: all %s blocks are whole, %s",
+                      name,
+                      Output.count(blocks),
+                      Output.bytes(bytes)));
     }
     return 0;
   }
@@ -146,7 +150,9 @@ final class VerifyCommand implements Callable<Integer> {
       rows.add(List.of(equal ? "same" : "DIFFERS", name, equal ? a : a + " / " + b));
     }
     boolean equal = same == all.size();
-    String verdict = "%d of %d tensors are byte-identical".formatted(same, all.size());
+    String verdict =
+        "%d of %d %s byte-identical"
+            .formatted(same, all.size(), all.size() == 1 ? "tensor is" : "tensors are");
     Map<String, Object> document = new LinkedHashMap<>();
     document.put("equal", equal);
     document.put("tensors", tensors);

@@ -300,7 +300,7 @@ class ArchivedTablesTest {
     }
     assertThat(done("verify", old, "--model", "moved@v1")).contains("3 of 3");
     assertThat(done("load", old, "--name", "then", "--base", "moved@v2"))
-        .contains("1 tensors, 2 tables");
+        .contains("1 tensor, 2 tables");
     assertThat(done("verify", old, "--model", "then")).contains("3 of 3");
 
     Path watched = Files.createDirectory(folder.resolve("watched"));

@@ -452,7 +452,7 @@ class FormatsTest {
   void aliasWhoseTensorIsLeftOutHasTheBytes() throws Exception {
     Path golden = GOLDEN.resolve("golden.pt");
     assertThat(done("load", golden, "--name", "heir", "--only", "tied", "--only", "row*"))
-        .contains("1 tensors, 2 aliases");
+        .contains("1 tensor, 2 aliases");
     assertThat(done("describe", "heir")).contains("alias rows of tied from element 6 on");
     assertThat(done("load", golden, "--name", "slices", "--only", "row*"))
         .contains("2 tensors, 18 elements");

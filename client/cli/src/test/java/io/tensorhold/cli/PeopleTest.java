@@ -84,6 +84,49 @@ class PeopleTest {
     return model;
   }
 
+  private void oneTensor(String name, float value) {
+    ModelSpec spec = ModelSpec.newBuilder().setName(name).addParameters(tensor("w", 1)).build();
+    assign(client.create(spec), "w", value);
+  }
+
+  @Test
+  void oneThingIsCountedInTheSingular() {
+    oneTensor("one", 1);
+    String file = folder.resolve("one.safetensors").toString();
+    String archive = folder.resolve("backups").toString();
+    for (String[] command :
+        new String[][] {
+          {"export", "one", file},
+          {"load", file, "--name", "two"},
+          {"describe", "two"},
+          {"checkpoint", "two", archive},
+          {"verify", archive},
+          {"status"}
+        }) {
+      assertThat(run(command)).as(err).isZero();
+      assertThat(out).containsPattern("\\b1 \\w").doesNotContainPattern("\\b1 [a-z]+s\\b");
+    }
+  }
+
+  @Test
+  void restoreOverAModelNamesTheOptionThatKeepsIt() {
+    oneTensor("one", 1);
+    String archive = folder.resolve("backups").toString();
+    assertThat(run("checkpoint", "one", archive)).as(err).isZero();
+    assertThat(run("restore", archive)).isEqualTo(1);
+    assertThat(err).contains("MODEL_EXISTS", "one --as NAME");
+    assertThat(run("restore", archive, "one", "--as", "two")).as(err).isZero();
+  }
+
+  @Test
+  void hashesAreNotAlignedAsNumbers() {
+    oneTensor("one", 4);
+    String file = folder.resolve("one.safetensors").toString();
+    assertThat(run("export", "one", file)).as(err).isZero();
+    assertThat(run("verify", file, "--model", "one")).as(err).isZero();
+    assertThat(out).contains(" 4f4b9b7d", "TENSOR  SHA-256\n");
+  }
+
   @Test
   void tensorAndSliceAreNamedInOneWord() throws Exception {
     ModelHandle model = net("org/net");
