@@ -58,4 +58,7 @@ def main(address: str) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:7070")
+    try:
+        main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:7070")
+    except KeyboardInterrupt:
+        sys.exit("Interrupted: run this again, and both workers go on where they were.")

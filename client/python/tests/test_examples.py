@@ -147,6 +147,20 @@ def test_the_readmes_workers_say_that_one_was_killed(address):
             main.kill()
 
 
+def test_the_readmes_workers_end_at_ctrl_c_with_one_line(address):
+    command = [sys.executable, HERE / "examples" / "workers.py", address]
+    environment = {**os.environ, "PYTHONPATH": str(HERE / "src")}
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, env=environment, start_new_session=True, **pipes) as main:
+        try:
+            assert main.stdout.readline().startswith("step 25:")
+            os.killpg(main.pid, signal.SIGINT)
+            (line,) = main.communicate(timeout=60)[1].splitlines()
+            assert "run this again" in line
+        finally:
+            main.kill()
+
+
 def test_nights_take_what_they_change(address, capfd, monkeypatch):
     monkeypatch.syspath_prepend(str(HERE / "examples"))
     importlib.import_module("nights").main(address)
