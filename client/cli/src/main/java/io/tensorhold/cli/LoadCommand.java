@@ -288,10 +288,12 @@ final class LoadCommand implements Callable<Integer> {
         if (existing != null && version != null) {
           requireSameOptions(client, existing, checkpoint, turned);
           if (turned == null) {
-            NextVersion.sayConverted(checkpoint, existing);
+            new CheckpointFit(checkpoint, existing).sayConverted();
           }
-          new NextVersion(client, existing, version).load(client, checkpoint, progress::add);
-          report(existing, bytes, -1, progress.seconds());
+          NextVersion.AsNew asNew = () -> spec(checkpoint, tables, turned, null);
+          NextVersion next = new NextVersion(client, existing, version);
+          report(
+              next.load(client, checkpoint, asNew, progress::add), bytes, -1, progress.seconds());
           return;
         }
         String meant = ModelAt.lookalike(client, name);

@@ -3,17 +3,17 @@ package io.tensorhold.cli;
 import io.tensorhold.client.BlockChange;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.NextEdition;
 import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Reader;
+import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.Worker;
 import io.tensorhold.client.checkpoint.Checkpoint;
-import io.tensorhold.client.checkpoint.FolderLayout;
-import io.tensorhold.client.checkpoint.TensorAlias;
-import io.tensorhold.client.checkpoint.TensorEntry;
-import io.tensorhold.numerics.DType;
-import io.tensorhold.proto.v1.AliasSpec;
+import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.Durability;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Refusal;
@@ -21,35 +21,32 @@ import io.tensorhold.server.catalog.ModelCheck;
 import io.tensorhold.wire.BackupVersion;
 import io.tensorhold.wire.LoadTags;
 import java.io.IOException;
-import java.util.ArrayList;
 import java.util.Collection;
-import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
-import java.util.TreeSet;
 import java.util.function.LongConsumer;
-import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
-import org.jspecify.annotations.Nullable;
 
 /**
  * The load of a checkpoint as the next version of a model that exists.
  *
- * <p>The blocks that differ are written to the model itself. Readers of its tag {@code main} have
- * the former version until the new one is whole. The loader is the model's only worker meanwhile,
- * so that no other can load, and nobody train with it, at the same time.
+ * <p>If it fits, the blocks that differ are written to the model itself, which can then be trained
+ * on, and followed by its changed elements. The loader is the model's only worker meanwhile, so
+ * that no other can load, and nobody train with it, at the same time. With other tensors or files
+ * it becomes the next edition, as an upload does. Either way, readers of the tag {@code main} have
+ * the former version until the new one is whole.
  */
 final class NextVersion {
   /** What readers get over HTTP who name no revision. */
   static final String MAIN = "main";
 
-  /** What the Trainer of transformers saves beside weights, with another length each time. */
-  private static final Pattern TRAINING_LOG =
-      Pattern.compile("(?:trainer_state|(?:all|train|eval|test|predict)_results)\\.json");
+  /** Makes the specification that the checkpoint would have as a new model; it may be large. */
+  interface AsNew {
+    ModelSpec get() throws IOException;
+  }
 
   private final ModelHandle model;
   private final ModelVersions versions;
@@ -66,11 +63,83 @@ final class NextVersion {
     this.name = name;
   }
 
-  /** Loads the checkpoint, whose tensors and files must be the model's. */
-  void load(TensorholdClient client, Checkpoint checkpoint, LongConsumer progress)
+  /**
+   * Loads the checkpoint.
+   *
+   * @return the model as it is in the version
+   */
+  ModelHandle load(
+      TensorholdClient client, Checkpoint checkpoint, AsNew asNew, LongConsumer progress)
       throws IOException {
-    requireSameTensors(checkpoint);
-    sayKeptMetadata(checkpoint.metadata());
+    if (!model.tables().isEmpty()) {
+      throw new CliFailure(
+          "model %s has tables: a version of it can't be loaded".formatted(model.name()));
+    }
+    CheckpointFit fit = new CheckpointFit(checkpoint, model);
+    Optional<String> misfit = fit.misfit();
+    boolean edition =
+        LoadedEdition.isPossible(model)
+            && (isEdition() || misfit.isPresent() || fit.addsNeededFile());
+    Optional<String> obstacle = edition ? fit.lackingFile() : misfit.or(fit::lackingFile);
+    if (obstacle.isPresent()) {
+      throw refused(obstacle.get());
+    }
+    if (edition) {
+      List<Parameter> kept = fit.missingFiles();
+      sayKept(kept);
+      ModelSpec spec = LoadedEdition.spec(model, checkpoint, asNew.get(), kept);
+      return loadEdition(client, checkpoint, spec, kept, progress);
+    }
+    sayKept(Stream.concat(fit.missingFiles().stream(), fit.resizedFiles().stream()).toList());
+    say("left out: files that the model has not: ", fit.addedFiles());
+    say("kept as the model has it, for all of its versions: metadata ", fit.otherMetadata());
+    loadInPlace(client, checkpoint, progress);
+    return model;
+  }
+
+  private boolean isEdition() {
+    return model.model().getFirstEdition() != 0;
+  }
+
+  private ModelHandle loadEdition(
+      TensorholdClient client,
+      Checkpoint checkpoint,
+      ModelSpec spec,
+      List<Parameter> kept,
+      LongConsumer progress)
+      throws IOException {
+    requireNewName();
+    if (versions.tags().containsKey(LoadTags.UNFINISHED)) {
+      throw new CliFailure(
+          "another load of model %s has not finished: wait for it, run it again, or delete the tag %s"
+              .formatted(model.name(), LoadTags.UNFINISHED));
+    }
+    keepPresentState();
+    Version main = versions.tags().get(MAIN);
+    if (main == null || main.getModelId() != model.id()) {
+      throw new CliFailure(
+          "the tag main of %s was moved meanwhile: load %s again".formatted(model.name(), name));
+    }
+    try (NextEdition next = versions.nextEdition(spec, main)) {
+      keepPresentState(); // again, now that the model takes no pushes
+      try (Session session = client.openSession("load " + model.name())) {
+        new ModelLoader(client, progress).load(checkpoint, next.model(), session);
+        Reader former = versions.reader(main.getName());
+        kept.forEach(file -> LoadedEdition.copy(former, file, next.model(), session));
+      }
+      var _ = next.publish(name, Commit.newBuilder().setTitle(name).build(), main);
+      if (!isEdition()) {
+        Output.error(
+            "%s has other tensors or files now, and takes no more pushes: fork a version to push to it"
+                .formatted(model.name()));
+      }
+      return next.model();
+    }
+  }
+
+  /** Writes a checkpoint that fits to the model's own parameters. */
+  void loadInPlace(TensorholdClient client, Checkpoint checkpoint, LongConsumer progress)
+      throws IOException {
     try (Worker writer = client.joinAlone(model, "load " + name)) {
       requireNewName(); // now that no other load can take it
       ModelLoader.requireFinite(checkpoint, model);
@@ -127,7 +196,9 @@ final class NextVersion {
     if (former == null) {
       List<Version> named =
           versions.list().stream().filter(one -> !BackupVersion.is(one.getName())).toList();
-      former = !named.isEmpty() && isPresent(named.getLast()) ? named.getLast() : sealFormer(named);
+      List<Version> own = named.stream().filter(one -> one.getModelId() == model.id()).toList();
+      boolean sealed = !own.isEmpty() && (isEdition() || isPresent(own.getLast()));
+      former = sealed ? own.getLast() : sealFormer(named);
     }
     if (!tags.containsKey(MAIN)) {
       versions.tag(former.getName(), MAIN);
@@ -218,136 +289,19 @@ final class NextVersion {
     }
   }
 
-  private void requireSameTensors(Checkpoint checkpoint) {
-    if (!model.tables().isEmpty()) {
-      throw new CliFailure(
-          "model %s has tables: a version of it can't be loaded".formatted(model.name()));
-    }
-    if (checkpoint.aliases().size() != model.aliases().size()) {
-      throw other(
-          "ties %d tensors to others, and the model %d"
-              .formatted(checkpoint.aliases().size(), model.aliases().size()));
-    }
-    Map<String, TensorEntry> read = new HashMap<>();
-    Stream.of(checkpoint.tensors(), checkpoint.attachments())
-        .flatMap(List::stream)
-        .forEach(tensor -> read.put(tensor.name(), tensor));
-    List<String> kept = new ArrayList<>();
-    for (Parameter file : model.attachments().values()) {
-      TensorEntry now = read.get(file.name());
-      if (now != null && now.shape().equals(file.shape())) {
-        continue;
-      }
-      if (checkpoint.attachments().isEmpty() || !isNeeded(file.name())) {
-        read.remove(file.name());
-        kept.add(file.name());
-      } else if (now != null) {
-        throw other(
-            "has %s of %d bytes, and the model of %d, which can't change"
-                .formatted(file.name(), now.bytes(), file.bytes()));
-      }
-    }
-    Stream.of(model.parameters(), model.attachments().values())
-        .flatMap(Collection::stream)
-        .filter(parameter -> !kept.contains(parameter.name()))
-        .forEach(parameter -> requireSame(parameter, read.remove(parameter.name())));
-    if (!kept.isEmpty()) {
-      Output.error("kept as the model has them: " + String.join(", ", kept));
-    }
-    for (TensorAlias alias : checkpoint.aliases()) {
-      Parameter tied = model.aliases().get(alias.name());
-      if (tied != null) {
-        requireSame(tied, read.remove(alias.name()));
-        requireSameElements(alias);
-      }
-    }
-    List<String> files = checkpoint.attachments().stream().map(TensorEntry::name).toList();
-    List<String> added = files.stream().filter(read::containsKey).toList();
-    if (read.size() > added.size()) {
-      read.keySet().removeAll(added);
-      throw other("has %s, which the model has not".formatted(read.keySet().iterator().next()));
-    }
-    if (!added.isEmpty()) { // of a model that was loaded without them
-      Output.error("left out: files that the model has not: " + String.join(", ", added));
-    }
-  }
-
-  /** Whether what the model computes may depend on one of its files. */
-  private boolean isNeeded(String file) {
-    if (file.endsWith(".py")) { // code for trust_remote_code imports modules of any name
-      return model.attachments().keySet().stream()
-          .anyMatch(one -> one.endsWith(".py") && !FolderLayout.isOptional(one));
-    }
-    return !FolderLayout.isOptional(file) && !TRAINING_LOG.matcher(file).matches();
-  }
-
-  /** Says which tensors get another dtype, since a model's dtypes never change. */
-  static void sayConverted(Checkpoint checkpoint, ModelHandle model) {
-    Map<String, DType> had = new HashMap<>();
-    model.tensors().forEach(one -> had.put(one.name(), one.dtype()));
-    List<TensorEntry> other =
-        checkpoint.tensors().stream()
-            .filter(one -> one.dtype().computable() || one.dtype() == DType.F64)
-            .filter(one -> had.getOrDefault(one.name(), one.dtype()) != one.dtype())
-            .toList();
-    if (!other.isEmpty()) {
-      TensorEntry first = other.getFirst();
-      Output.error(
-          "converted to the model's dtypes: %d tensors, such as %s from %s to %s"
-              .formatted(other.size(), first.name(), first.dtype(), had.get(first.name())));
-    }
-  }
-
-  /** All versions of a model share its metadata, and an export has them. */
-  private void sayKeptMetadata(Map<String, String> read) {
-    Map<String, String> had = model.model().getSpec().getMetadataMap();
-    Set<String> differing = new TreeSet<>(had.keySet());
-    differing.addAll(read.keySet());
-    differing.removeIf(key -> Objects.equals(had.get(key), read.get(key)));
-    if (!differing.isEmpty()) {
-      Output.error(
-          "kept as the model has it, for all of its versions: metadata "
-              + String.join(", ", differing));
-    }
-  }
-
-  private void requireSame(Parameter parameter, @Nullable TensorEntry tensor) {
-    if (tensor == null) {
-      throw other("has no " + parameter.name());
-    }
-    boolean converted = tensor.dtype().computable() || tensor.dtype() == DType.F64;
-    if (!tensor.shape().equals(parameter.shape())
-        || (tensor.dtype() != parameter.dtype()
-            && !(converted && parameter.dtype().computable()))) {
-      throw other(
-          "has %s as %s%s, and the model as %s%s"
-              .formatted(
-                  parameter.name(),
-                  tensor.dtype(),
-                  tensor.shape(),
-                  parameter.dtype(),
-                  parameter.shape()));
-    }
-  }
-
-  /** A name may be tied to another tensor, or to other elements, than in the model. */
-  private void requireSameElements(TensorAlias read) {
-    AliasSpec had =
-        model.model().getSpec().getAliasesList().stream()
-            .filter(alias -> alias.getName().equals(read.name()))
-            .findFirst()
-            .orElseThrow();
-    if (!had.getOf().equals(read.of()) || had.getFirstElement() != read.firstElement()) {
-      throw other(
-          "ties %s to %s from element %d on, and the model to %s from element %d on"
-              .formatted(
-                  read.name(), read.of(), read.firstElement(), had.getOf(), had.getFirstElement()));
-    }
-  }
-
-  private CliFailure other(String difference) {
+  private CliFailure refused(String difference) {
     return new CliFailure(
         "the checkpoint %s: load it under another name, which tensorhold mv can put in the place of %s"
             .formatted(difference, model.name()));
+  }
+
+  private static void say(String what, Collection<String> names) {
+    if (!names.isEmpty()) {
+      Output.error(what + String.join(", ", names));
+    }
+  }
+
+  private static void sayKept(List<Parameter> files) {
+    say("kept as the model has them: ", files.stream().map(Parameter::name).toList());
   }
 }

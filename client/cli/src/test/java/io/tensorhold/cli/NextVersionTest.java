@@ -69,7 +69,7 @@ class NextVersionTest {
       writer.finish();
     }
     try (Checkpoint checkpoint = Checkpoint.open(file)) {
-      new NextVersion(client, model, "v1").load(client, checkpoint, progress);
+      new NextVersion(client, model, "v1").loadInPlace(client, checkpoint, progress);
     }
   }
 
@@ -316,13 +316,12 @@ class NextVersionTest {
   @Test
   void weightsOfAGgufFileDoNotGetTheEntriesOfAnother() throws IOException {
     done("load", gguf("llama"), "--name=of engines", "--seal=v1");
-    RanCommand ran = run("load", gguf("mistral3"), "--name=of engines", "--seal=v2");
-    assertThat(ran.status()).isOne();
-    assertThat(ran.err()).contains("entries.gguf of 72 bytes, and the model of 69");
-    done("load", gguf("qwen2"), "--name=of engines", "--seal=v2");
-    Path exported = folder.resolve("exported.gguf");
-    done("export", "of engines@v2", exported.toString());
-    assertThat(exported).hasSameBinaryContentAs(Path.of(gguf("qwen2")));
+    for (String next : List.of("qwen2", "mistral3")) {
+      done("load", gguf(next), "--name=of engines", "--seal=" + next);
+      Path exported = folder.resolve("exported.gguf");
+      done("export", "of engines@" + next, exported.toString());
+      assertThat(exported).hasSameBinaryContentAs(Path.of(gguf(next)));
+    }
   }
 
   @Test
@@ -333,7 +332,7 @@ class NextVersionTest {
     Files.writeString(saved.resolve("rotary.py"), "BASE = 10000");
     done("load", saved.toString(), "--name=with a script", "--seal=v1");
     Files.writeString(saved.resolve("modeling_own.py"), "from .rotary import BASE");
-    done("load", saved.toString(), "--name=with code", "--seal=v1");
+    done("load", saved.toString(), "--name=with code", "--seal=v1", "--optimizer=sgd");
     Files.writeString(saved.resolve("rotary.py"), "BASE = 500000");
     done("load", saved.toString(), "--name=with a script", "--seal=v2");
     RanCommand ran = run("load", saved.toString(), "--name=with code", "--seal=v2");
@@ -366,8 +365,9 @@ class NextVersionTest {
 
   /** The values of a name that is tied otherwise would be those of the wrong tensor. */
   @Test
-  void otherTiesAreRefused() throws IOException {
+  void otherTiesAreRefusedForAModelThatIsTrained() throws IOException {
     ModelSpec.Builder spec = ModelSpec.newBuilder().setName("tied");
+    spec.getOptimizerBuilder().setKind("sgd");
     spec.addParametersBuilder().setName("v").setDtype(DType.F32).addDims(2);
     spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(2);
     spec.addAliasesBuilder().setName("head").setOf("v").addDims(2);
@@ -441,7 +441,7 @@ class NextVersionTest {
               Proxy.newProxyInstance(
                   getClass().getClassLoader(), new Class<?>[] {Checkpoint.class}, unreadable);
       NextVersion next = new NextVersion(client, model, "v2");
-      assertThatThrownBy(() -> next.load(client, cut, bytes -> pushed.complete(null)))
+      assertThatThrownBy(() -> next.loadInPlace(client, cut, bytes -> pushed.complete(null)))
           .hasMessage("gone");
     }
     assertThatThrownBy(() -> versions.seal("after")).hasMessageContaining("not finished");
@@ -477,7 +477,8 @@ class NextVersionTest {
         };
     try (Checkpoint checkpoint = Checkpoint.open(Path.of(file(2)))) {
       NextVersion next = new NextVersion(client, model, "v2");
-      assertThatThrownBy(() -> next.load(client, checkpoint, paused)).hasMessageContaining("lease");
+      assertThatThrownBy(() -> next.loadInPlace(client, checkpoint, paused))
+          .hasMessageContaining("lease");
     }
     assertThat(client.versions(model).list())
         .extracting(Version::getName)

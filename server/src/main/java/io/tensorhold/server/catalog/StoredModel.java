@@ -242,7 +242,7 @@ public final class StoredModel {
   public static Refusal readOnlyRefusal(String name) {
     return new Refusal(
             Reason.REQUEST_INVALID,
-            "the model %s is being uploaded to, or was, and changes by commits alone: upload the new values, or push to a fork of it"
+            "the model %s changes by commits alone, since it gets or got other tensors or files, as by an upload: upload or load the new values, or push to a fork of it"
                 .formatted(VisibleText.quote(name)))
         .with("model", name);
   }

@@ -1,0 +1,211 @@
+package io.tensorhold.cli;
+
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.Parameter;
+import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.checkpoint.FolderLayout;
+import io.tensorhold.client.checkpoint.TensorAlias;
+import io.tensorhold.client.checkpoint.TensorEntry;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.proto.v1.AliasSpec;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Set;
+import java.util.TreeSet;
+import java.util.regex.Pattern;
+import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * How a checkpoint differs from the model whose next version it is to be, apart from values.
+ * Differences are phrases that follow "the checkpoint".
+ */
+final class CheckpointFit {
+  /** What the Trainer of transformers saves beside weights, with another length each time. */
+  private static final Pattern TRAINING_LOG =
+      Pattern.compile("(?:trainer_state|(?:all|train|eval|test|predict)_results)\\.json");
+
+  private final Checkpoint checkpoint;
+  private final ModelHandle model;
+  private final Map<String, TensorEntry> files = new LinkedHashMap<>();
+  private final boolean hasCode;
+
+  CheckpointFit(Checkpoint checkpoint, ModelHandle model) {
+    this.checkpoint = checkpoint;
+    this.model = model;
+    checkpoint.attachments().forEach(file -> files.put(file.name(), file));
+    this.hasCode =
+        Stream.concat(files.keySet().stream(), model.attachments().keySet().stream())
+            .anyMatch(one -> one.endsWith(".py") && !FolderLayout.isOptional(one));
+  }
+
+  /** Whether what the model computes may depend on a file. */
+  private boolean isNeeded(String file) {
+    if (file.endsWith(".py")) { // code for trust_remote_code imports modules of any name
+      return hasCode;
+    }
+    return !FolderLayout.isOptional(file) && !TRAINING_LOG.matcher(file).matches();
+  }
+
+  /** The model's files that the checkpoint lacks. */
+  List<Parameter> missingFiles() {
+    return model.attachments().values().stream()
+        .filter(file -> !files.containsKey(file.name()))
+        .toList();
+  }
+
+  /** The model's files that have another length in the checkpoint. */
+  List<Parameter> resizedFiles() {
+    return model.attachments().values().stream()
+        .filter(file -> files.containsKey(file.name()))
+        .filter(file -> files.get(file.name()).bytes() != file.bytes())
+        .toList();
+  }
+
+  /** Names of the checkpoint's files that the model lacks. */
+  List<String> addedFiles() {
+    return files.keySet().stream().filter(file -> !model.attachments().containsKey(file)).toList();
+  }
+
+  /** Whether it brings a file that the model lacks and may need. */
+  boolean addsNeededFile() {
+    return addedFiles().stream().anyMatch(this::isNeeded);
+  }
+
+  /**
+   * A file that the weights need, and the checkpoint lacks. Weights that come without any files go
+   * with the model's, if they have its tensors.
+   */
+  Optional<String> lackingFile() {
+    if (files.isEmpty() && otherTensors().isEmpty()) {
+      return Optional.empty();
+    }
+    return missingFiles().stream()
+        .map(Parameter::name)
+        .filter(this::isNeeded)
+        .findFirst()
+        .map(file -> "has no " + file);
+  }
+
+  /** The first reason why the model's parameters can't take the checkpoint. */
+  Optional<String> misfit() {
+    return otherTensors().or(this::otherLength);
+  }
+
+  private Optional<String> otherLength() {
+    return resizedFiles().stream()
+        .filter(file -> isNeeded(file.name()))
+        .findFirst()
+        .map(
+            file ->
+                "has %s of %d bytes, and the model of %d"
+                    .formatted(file.name(), files.get(file.name()).bytes(), file.bytes()));
+  }
+
+  private Optional<String> otherTensors() {
+    if (checkpoint.aliases().size() != model.aliases().size()) {
+      return Optional.of(
+          "ties %d tensors to others, and the model %d"
+              .formatted(checkpoint.aliases().size(), model.aliases().size()));
+    }
+    Map<String, TensorEntry> read = new LinkedHashMap<>();
+    checkpoint.tensors().forEach(tensor -> read.put(tensor.name(), tensor));
+    for (Parameter parameter : model.parameters()) {
+      Optional<String> other = otherTensor(parameter, read.remove(parameter.name()));
+      if (other.isPresent()) {
+        return other;
+      }
+    }
+    for (TensorAlias alias : checkpoint.aliases()) {
+      Parameter tied = model.aliases().get(alias.name());
+      Optional<String> other =
+          tied == null
+              ? Optional.empty()
+              : otherTensor(tied, read.remove(alias.name())).or(() -> otherTie(alias));
+      if (other.isPresent()) {
+        return other;
+      }
+    }
+    return read.keySet().stream().findFirst().map("has %s, which the model has not"::formatted);
+  }
+
+  private static Optional<String> otherTensor(Parameter parameter, @Nullable TensorEntry tensor) {
+    if (tensor == null) {
+      return Optional.of("has no " + parameter.name());
+    }
+    return tensor.shape().equals(parameter.shape()) && takes(parameter, tensor)
+        ? Optional.empty()
+        : Optional.of(
+            "has %s as %s%s, and the model as %s%s"
+                .formatted(
+                    parameter.name(),
+                    tensor.dtype(),
+                    tensor.shape(),
+                    parameter.dtype(),
+                    parameter.shape()));
+  }
+
+  /** Whether the values of a tensor can be stored in the dtype of a parameter. */
+  static boolean takes(Parameter parameter, TensorEntry tensor) {
+    return tensor.dtype() == parameter.dtype()
+        || (isFloat(tensor) && parameter.dtype().computable());
+  }
+
+  private static boolean isFloat(TensorEntry tensor) {
+    return tensor.dtype().computable() || tensor.dtype() == DType.F64;
+  }
+
+  /** A name may be tied to another tensor, or to other elements, than in the model. */
+  private Optional<String> otherTie(TensorAlias read) {
+    AliasSpec had =
+        model.model().getSpec().getAliasesList().stream()
+            .filter(alias -> alias.getName().equals(read.name()))
+            .findFirst()
+            .orElseThrow();
+    return had.getOf().equals(read.of()) && had.getFirstElement() == read.firstElement()
+        ? Optional.empty()
+        : Optional.of(
+            "ties %s to %s from element %d on, and the model to %s from element %d on"
+                .formatted(
+                    read.name(),
+                    read.of(),
+                    read.firstElement(),
+                    had.getOf(),
+                    had.getFirstElement()));
+  }
+
+  /** Says which tensors get another dtype, since a model's dtypes stay. */
+  void sayConverted() {
+    Map<String, Parameter> had = new HashMap<>();
+    model.tensors().forEach(one -> had.put(one.name(), one));
+    List<TensorEntry> other =
+        checkpoint.tensors().stream()
+            .filter(one -> had.containsKey(one.name()) && takes(had.get(one.name()), one))
+            .filter(one -> had.get(one.name()).dtype() != one.dtype())
+            .toList();
+    if (!other.isEmpty()) {
+      TensorEntry first = other.getFirst();
+      Output.error(
+          "converted to the model's dtypes: %s, such as %s from %s to %s"
+              .formatted(
+                  Output.few(other.size(), "tensor"),
+                  first.name(),
+                  first.dtype(),
+                  had.get(first.name()).dtype()));
+    }
+  }
+
+  /** Keys of the metadata whose values differ. */
+  Set<String> otherMetadata() {
+    Map<String, String> had = model.model().getSpec().getMetadataMap();
+    Map<String, String> read = checkpoint.metadata();
+    Set<String> differing = new TreeSet<>(had.keySet());
+    differing.addAll(read.keySet());
+    differing.removeIf(key -> Objects.equals(had.get(key), read.get(key)));
+    return differing;
+  }
+}

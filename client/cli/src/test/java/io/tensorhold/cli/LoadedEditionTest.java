@@ -1,0 +1,152 @@
+package io.tensorhold.cli;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.Session;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.checkpoint.SafetensorsWriter;
+import io.tensorhold.client.checkpoint.TensorSpec;
+import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Shape;
+import io.tensorhold.proto.v1.MeasureModelResponse;
+import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.Version;
+import java.io.IOException;
+import java.lang.foreign.MemorySegment;
+import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
+import java.util.stream.IntStream;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Next versions that have other tensors or files than the model. */
+@ExtendWith(SharedServer.class)
+class LoadedEditionTest {
+  private static final int TENSOR_BYTES = 32 * 32 * Float.BYTES;
+  private static final Map<String, String> SHORT = Map.of("config.json", "{}");
+  private static final Map<String, String> LONG = Map.of("config.json", "{\"layers\": 3}");
+
+  private final TensorholdClient client = SharedServer.client();
+  @TempDir private Path work;
+
+  /** A folder with these files, and the tensors t0, t1 and so on, each filled with one value. */
+  private Path folder(Map<String, String> files, float... values) throws IOException {
+    Path folder = Files.createTempDirectory(work, "saved");
+    List<TensorSpec> tensors =
+        IntStream.range(0, values.length)
+            .mapToObj(i -> new TensorSpec("t" + i, DType.F32, Shape.of(32, 32)))
+            .toList();
+    Path weights = folder.resolve("model.safetensors");
+    try (SafetensorsWriter writer = SafetensorsWriter.create(weights, tensors, Map.of())) {
+      for (int i = 0; i < values.length; i++) {
+        ByteBuffer bytes = ByteBuffer.allocate(TENSOR_BYTES).order(ByteOrder.LITTLE_ENDIAN);
+        while (bytes.hasRemaining()) {
+          bytes.putFloat(values[i]);
+        }
+        writer.write("t" + i, 0, bytes.flip());
+      }
+      writer.finish();
+    }
+    for (Map.Entry<String, String> file : files.entrySet()) {
+      Files.writeString(folder.resolve(file.getKey()), file.getValue());
+    }
+    return folder;
+  }
+
+  private static RanCommand run(Object... args) {
+    return RanCommand.of(
+        Stream.concat(Stream.of(args), Stream.of("-s", SharedServer.address()))
+            .map(Object::toString)
+            .toArray(String[]::new));
+  }
+
+  private static RanCommand done(Object... args) {
+    RanCommand ran = run(args);
+    assertThat(ran.status()).as(ran.err()).isZero();
+    return ran;
+  }
+
+  private void assertHas(String model, Map<String, String> files, float... values)
+      throws IOException {
+    Path out = Files.createTempDirectory(work, "exported");
+    done("export", model, out);
+    assertThat(out.toFile().list()).hasSize(files.size() + 1);
+    files.forEach((name, text) -> assertThat(out.resolve(name)).hasContent(text));
+    done("verify", folder(files, values), "--model", model);
+  }
+
+  @Test
+  void everyVersionComesBackAsItWasLoaded() throws IOException {
+    Map<String, String> more = Map.of("config.json", "{}", "chat_template.jinja", "{{ text }}");
+    done("load", folder(SHORT, 1, 2), "--name=growing", "--seal=v1");
+    RanCommand second = done("load", folder(LONG, 1, 3), "--name=growing", "--seal=v2");
+    assertThat(second.err()).contains("takes no more pushes");
+    assertThat(client.measure(client.model("growing")).values().stream())
+        .extracting(MeasureModelResponse::getWeightBytes)
+        .allMatch(bytes -> bytes < 2 * TENSOR_BYTES);
+    done("load", folder(more, 1, 3, 4), "--name=growing", "--seal=v3");
+    Path bare = folder(Map.of(), 5, 3, 4).resolve("model.safetensors");
+    assertThat(done("load", bare, "--name=growing", "--seal=v4").err()).contains("config.json");
+
+    assertHas("growing@v1", SHORT, 1, 2);
+    assertHas("growing@v2", LONG, 1, 3);
+    assertHas("growing@v3", more, 1, 3, 4);
+    assertHas("growing", more, 5, 3, 4);
+    done("rm", "growing@v2", "growing@v3");
+    assertHas("growing@main", more, 5, 3, 4);
+
+    done("tag", "growing@v1", "main");
+    assertHas("growing", SHORT, 1, 2);
+    done("load", folder(SHORT, 6, 2), "--name=growing", "--seal=v5");
+    assertHas("growing@main", SHORT, 6, 2);
+    assertHas("growing@v4", more, 5, 3, 4);
+    assertThat(client.versions(client.model("growing")).list())
+        .extracting(Version::getName)
+        .containsExactly("v1", "v4", "v5");
+  }
+
+  @Test
+  void tensorsKeepTheirCodecsAndPushesAreSealed() throws IOException {
+    done("load", folder(SHORT, 1), "--name=narrow edition", "--codec=f16");
+    ModelHandle first = client.model("narrow edition");
+    try (Session session = client.openSession("nightly job")) {
+      MemorySegment zeros = MemorySegment.ofArray(new float[32 * 32]);
+      var _ = session.push(first.parameter("t0"), Operation.ASSIGN, Codec.F32, zeros).join();
+    }
+    done("load", folder(LONG, 2), "--name=narrow edition", "--seal=v2");
+    ModelHandle next = client.model("narrow edition");
+    assertThat(next.parameter("t0").codec()).isEqualTo(Codec.F16);
+    assertThat(client.pullFloats(next.parameter("t0"))).containsOnly(2);
+    ModelVersions versions = client.versions(next);
+    assertThat(versions.reader("before-v2").pullFloats(first.parameter("t0"))).containsOnly(0);
+  }
+
+  @Test
+  void refusedLoadLeavesTheModelAsItWas() throws IOException {
+    done("load", folder(SHORT, 1), "--name=unchanged", "--seal=v1");
+    assertThat(run("load", folder(LONG, 2, Float.NaN), "--name=unchanged", "--seal=v2").err())
+        .contains("NaN");
+    assertThat(run("load", folder(Map.of(), 2, 2), "--name=unchanged", "--seal=v2").err())
+        .contains("has no config.json");
+    assertHas("unchanged", SHORT, 1);
+    assertThat(done("load", folder(SHORT, 2), "--name=unchanged", "--seal=v2").err()).isEmpty();
+    assertThat(client.model("unchanged").model().getReadOnly()).isFalse();
+  }
+
+  @Test
+  void modelThatIsTrainedKeepsItsParameters() throws IOException {
+    done("load", folder(SHORT, 1), "--name=still trained", "--seal=v1", "--optimizer=sgd");
+    assertThat(run("load", folder(LONG, 2), "--name=still trained", "--seal=v2").err())
+        .contains("has config.json of 13 bytes, and the model of 2");
+    assertHas("still trained", SHORT, 1);
+  }
+}
