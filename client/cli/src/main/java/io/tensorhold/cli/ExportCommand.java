@@ -121,7 +121,7 @@ final class ExportCommand implements Callable<Integer> {
             "of a model, all or a table is exported: tensorhold pull %s --out FILE"
                 .formatted(name));
       }
-      NextVersion.requireWhole(client, named);
+      WholeRead whole = WholeRead.begin(client, named);
       ModelHandle model = named.model();
       Reader reader = named.reader(client, Duration.ZERO);
       ModelExporter.requireFolder(model, file);
@@ -140,6 +140,7 @@ final class ExportCommand implements Callable<Integer> {
         }
         seconds = progress.seconds();
       }
+      whole.end(file);
       Path adapter = file.resolve(ADAPTER);
       if (Files.exists(adapter) && !model.attachments().containsKey(ADAPTER)) {
         Output.error(

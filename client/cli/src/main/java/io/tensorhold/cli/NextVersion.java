@@ -279,16 +279,6 @@ final class NextVersion {
             .formatted(model.name(), name));
   }
 
-  /** Refuses to read a present state that a load has written a part of. */
-  static void requireWhole(TensorholdClient client, ModelAt named) {
-    if (named.version() == null
-        && client.versions(named.model()).tags().containsKey(LoadTags.UNFINISHED)) {
-      throw new CliFailure(
-          "model %s has a part of a load that has not finished: name a version, such as %1$s@%s"
-              .formatted(named.label(), MAIN));
-    }
-  }
-
   private CliFailure refused(String difference) {
     return new CliFailure(
         "the checkpoint %s: load it under another name, which tensorhold mv can put in the place of %s"

@@ -251,6 +251,17 @@ class NextVersionTest {
     done("export", "torn no more", copy);
   }
 
+  @Test
+  void readThatALoadOvertakesDoesNotPassForWhole() throws IOException {
+    done("load", file(1), "--name=overtaken read", "--seal=v1");
+    WholeRead present = WholeRead.begin(client, ModelAt.of(client, "overtaken read"));
+    WholeRead sealed = WholeRead.begin(client, ModelAt.of(client, "overtaken read@v1"));
+    present.end(folder);
+    done("load", file(2), "--name=overtaken read", "--seal=v2");
+    sealed.end(folder);
+    assertThatThrownBy(() -> present.end(folder)).hasMessageEndingWith("of overtaken read@main");
+  }
+
   /** Pushes need no worker, so a load can't keep them out. */
   @Test
   void pushDuringALoadDoesNotGetIntoItsVersion() throws IOException {
