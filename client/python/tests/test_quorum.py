@@ -205,13 +205,22 @@ def test_diloco_ends_the_failed_step_of_one_part_before_that_of_another(client, 
     assert [one.item() for one in client.pull(name).values()] == [-1, -1]
 
 
-def test_the_step_after_a_loaded_state_is_not_late(client, name):
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"quorum": Quorum(1, drop_late=True)},
+        {"staleness_aware_rate": True},
+        {"delay_compensation": 1.0, "delay_steps": 2},
+    ],
+    ids=lambda options: next(iter(options)),
+)
+def test_the_step_after_a_loaded_state_is_not_late(client, name, options):
     ours, theirs = line(), line()
     local = torch.optim.Adam(theirs.parameters(), lr=0.1)
     theirs.weight.grad = torch.ones(1, 1)
     local.step()
     adam = Optimizer("adam", {"lr": 0.1})
-    create_from_module(client, name, ours, optimizer=adam, quorum=Quorum(1, drop_late=True))
+    create_from_module(client, name, ours, optimizer=adam, **options)
     with client.join(name) as worker:
         remote = RemoteOptimizer(ours, worker)
         ours.load_state_dict(theirs.state_dict())

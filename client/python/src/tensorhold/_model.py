@@ -17,6 +17,9 @@ from tensorhold.codecs import Codec
 from tensorhold.errors import _similar, error
 from tensorhold.v1 import data_pb2, types_pb2
 
+_NEWEST = 2**63 - 1
+"""A step that no block is past: a gradient that was computed at it is never stale."""
+
 
 class Parameter:
     """A dense tensor of a model."""
@@ -303,7 +306,7 @@ class Model(Mapping[str, Parameter]):
         """Has a tensor count as pulled when it was through another handle; without one, as new."""
         if self._pulled is not None:
             for block in range(parameter.blocks):
-                step = None if through is None else through.computed_at(parameter.id, block)
+                step = _NEWEST if through is None else through.computed_at(parameter.id, block)
                 self._pulled[parameter.id, block] = step
 
     def computed_at(self, parameter_id: int, block: int) -> int | None:
