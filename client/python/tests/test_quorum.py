@@ -265,3 +265,27 @@ def test_values_that_were_pulled_into_the_module_are_not_late(client, name):
         net.weight.grad = torch.ones(1, 1)
         remote.step()
     assert net.weight.item() == -2
+
+
+def test_diloco_is_not_late_after_a_pull_into_its_module(client, name):
+    net = line()
+    create_from_module(client, name, net, optimizer=SGD, quorum=Quorum(1, drop_late=True))
+    with client.join(name) as worker, client.join(name) as other:
+        outer = diloco(net, worker, 1)
+        other.step({"weight": np.ones((1, 1), np.float32)})
+        pull_state_dict(client, name, into=net)
+        lower(outer)
+    assert net.weight.item() == -2
+
+
+def test_inner_steps_that_a_pull_has_undone_have_no_weight(client, name):
+    net = line()
+    create_from_module(client, name, net, optimizer=SGD, quorum=2, straggler_timeout=DAY)
+    with client.join(name) as worker, client.join(name) as other, ThreadPoolExecutor() as threads:
+        outer = diloco(net, worker, 2)
+        lower(outer)
+        pull_state_dict(client, name, into=net)
+        first = threads.submit(other.step, {"weight": np.zeros((1, 1), np.float32)})
+        lower(outer)
+        first.result()
+    assert net.weight.item() == -0.5

@@ -11,6 +11,7 @@ import torch
 
 from tensorhold import aio
 from tensorhold.errors import InvalidError, StepError, error
+from tensorhold.model import Model
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.torch._identity import groups_of, module_of, named, tensors_of, whole_module
@@ -121,8 +122,14 @@ class DiLoCo:
         # What a half-precision tensor rounds away is no work of the inner steps.
         self._received[name] = values.to(self._tensors[name].dtype).to(torch.float32)
 
-    def _pulled(self, filled: Filled) -> None:
+    def _pulled(self, filled: Filled, through: Model) -> None:
         """Has the inner steps begin anew at values that the program has pulled."""
+        for name, one in (self._tensors | self._frozen).items():
+            if filled(one):
+                self._worker.model._renew_pulls(through[name], through)
+        if all(map(filled, self._tensors.values())):
+            pending = (0, 0) if self._pending is None else self._sent_work
+            self._unsent_steps, self._unsent_samples = pending
         for name, one in self._tensors.items():
             if filled(one):
                 self._received[name] = one.detach().to("cpu", torch.float32, copy=True).contiguous()
@@ -304,10 +311,10 @@ class _Parts:
         others = [one for one in self.all if one._tensors.keys().isdisjoint(new._tensors)]
         self.all = [*others, new]
 
-    def pulled(self, filled: Filled) -> None:
+    def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
         for one in self.all:
-            one._pulled(filled)
+            one._pulled(filled, through)
 
     async def __call__(self) -> None:
         for one in self.all:
