@@ -134,6 +134,19 @@ class QuorumSkipsTest {
   }
 
   @Test
+  void workersMeetThatSendDifferentTensorsUnderTheSameStepNumber() {
+    create("crossed", 2, Duration.ZERO, "v", "w");
+    Worker first = join(0);
+    Worker second = join(1);
+    CompletableFuture<?> waiting = send(second, 1, 1);
+    Parameter v = first.model().parameter("v");
+    first.step(1, Map.of(v, MemorySegment.ofArray(filled(1)))).join();
+    assertThat(send(first, 2, 0)).succeedsWithin(Duration.ofSeconds(20));
+    waiting.join();
+    assertThat(weights()).containsOnly(-0.5f);
+  }
+
+  @Test
   void plainGradientAfterDiLoCoHasItsOwnWeight() {
     create("after-diloco", 2, Duration.ZERO, "w");
     Worker a = join(0);

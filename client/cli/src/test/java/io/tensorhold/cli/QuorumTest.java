@@ -471,26 +471,14 @@ class QuorumTest {
     return worker.step(step, Map.of(worker.model().parameter(tensor), gradient));
   }
 
-  /** Two workers that send different tensors, so that each round lacks the other. */
-  private void crossWaits() {
-    CompletableFuture.allOf(send(workers.get(0), 1, "w", 1, 0), send(workers.get(1), 1, "v", 0, 1))
-        .join();
-    assertMovedBy(weights(), 1, 0);
-    assertMovedBy(client.pullFloats(client.model(name).parameter("v")), 0, 1);
-  }
-
-  @Test
-  void workersThatWaitForEachOtherGoOn() {
-    model(2, QuorumTest::addSecondFragment);
-    var _ = List.of(join(0), join(1));
-    crossWaits();
-  }
-
   @Test
   void graceEndsWhenAllWaitAtDifferentRounds() {
     model(1, spec -> addSecondFragment(spec.setQuorum(spec.getQuorumBuilder().setGraceMs(DAY))));
-    var _ = List.of(join(0), join(1));
-    crossWaits();
+    Worker a = join(0);
+    Worker b = join(1);
+    CompletableFuture.allOf(send(a, 1, "w", 1, 0), send(b, 1, "v", 0, 1)).join();
+    assertMovedBy(weights(), 1, 0);
+    assertMovedBy(client.pullFloats(client.model(name).parameter("v")), 0, 1);
   }
 
   @Test

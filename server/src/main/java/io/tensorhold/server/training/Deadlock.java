@@ -43,13 +43,17 @@ record Deadlock(Map<Integer, Long> steps) {
   }
 
   /**
-   * The part of it that has made the fewest steps. Workers that send fragments in turn meet again
-   * if these go on alone; if all went on, they would stay at different fragments for ever.
+   * The one rank of it that has made the fewest steps, the lowest of several. Workers that send
+   * fragments in turn meet again if it goes on alone; if all went on, they would stay at different
+   * fragments for ever. Equal step numbers do not mean equal fragments: a restarted program may
+   * begin with its first one.
    */
   Deadlock behind() {
-    Map<Integer, Long> behind = new HashMap<>(steps);
-    behind.values().retainAll(Set.of(Collections.min(steps.values())));
-    return new Deadlock(behind);
+    Map.Entry<Integer, Long> least =
+        Collections.min(
+            steps.entrySet(),
+            Map.Entry.<Integer, Long>comparingByValue().thenComparing(Map.Entry.comparingByKey()));
+    return new Deadlock(Map.of(least.getKey(), least.getValue()));
   }
 
   /** Whether a push is of one of its steps. */

@@ -25,8 +25,8 @@ import org.slf4j.LoggerFactory;
  * <p>A shard can't tell a rank that computes from one that waits on another shard. So while a round
  * keeps a worker waiting here, this looks at the waits of all servers, less often as the wait grows
  * long. When all ranks wait, rounds that have their quorum close without the rest of their grace.
- * If that frees nobody, the rounds of the ranks that are {@link Deadlock#behind} close without
- * their quorum.
+ * If that frees nobody, the rounds of the rank that is {@link Deadlock#behind} close without their
+ * quorum.
  *
  * <p>Servers are not asked at one instant, so a round gives up its quorum only after several equal
  * looks. A wrong conclusion loses no gradient: it does what the straggler timeout does. That
