@@ -47,6 +47,7 @@ final class StreamedTable implements Checkpoint {
   private final Path file;
   private final int dim;
   private final Source source;
+  private final @Nullable String keyName;
   private final boolean numbers;
   private final IntegerKeys integers = new IntegerKeys();
 
@@ -78,6 +79,7 @@ final class StreamedTable implements Checkpoint {
     this.file = file;
     this.dim = dim;
     this.source = source;
+    this.keyName = keyed.name();
     long count = 0;
     float[] unused = new float[dim];
     try (Rows all = source.open()) {
@@ -136,6 +138,11 @@ final class StreamedTable implements Checkpoint {
                   + " use --key-type text, or --key-type integer")
               .formatted(key));
     }
+  }
+
+  /** The name of the column with the keys; null if it has none, and so is the first. */
+  @Nullable String keyName() {
+    return keyName;
   }
 
   /** Positions of the keys that have rows. */

@@ -5,6 +5,7 @@ import io.tensorhold.client.KeyTexts;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TableVersion;
 import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.CheckpointWriter;
 import io.tensorhold.client.checkpoint.ColumnFormat;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
@@ -82,6 +83,12 @@ final class TableFile {
   /** Whether the keys of a file are hashes of texts that it has. */
   static boolean hasTexts(Checkpoint file) {
     return file.tensors().stream().anyMatch(one -> one.name().equals(TEXTS));
+  }
+
+  /** Where a file has its keys, in words. */
+  static String keyColumn(Checkpoint file) {
+    String name = file instanceof StreamedTable text ? text.keyName() : KEYS;
+    return name == null ? "the first column" : "the column " + CheckpointException.quote(name);
   }
 
   private static Checkpoint ofItsKind(Path file, KeyColumn keyed) throws IOException {
@@ -195,7 +202,8 @@ final class TableFile {
       Checkpoint file, String name, DType dtype, long rows, long elements) {
     for (TensorEntry tensor : file.tensors()) {
       if (tensor.name().equals(name)) {
-        if (tensor.dtype() != dtype || tensor.shape().elements() != rows * elements) {
+        boolean otherRows = tensor.shape().rank() > 1 && tensor.shape().dim(0) != rows;
+        if (tensor.dtype() != dtype || tensor.shape().elements() != rows * elements || otherRows) {
           throw new BadTable(
               "tensor %s: value=%s %s expected=%s [%d, %d]: correct it, or create a table that fits"
                   .formatted(name, tensor.dtype(), tensor.shape(), dtype, rows, elements));

@@ -11,6 +11,7 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Set;
 import java.util.regex.Pattern;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -30,11 +31,22 @@ final class TextTable {
       Pattern.compile(
           "|[+-]?(?:nan|inf|infinity)|na|#?n/a|<na>|null|none|\\\\n", Pattern.CASE_INSENSITIVE);
 
-  /** In this order: GloVe has words that are commas, but none that are tabs. */
-  private static final String SEPARATORS = "\t;, ";
+  /**
+   * Of lines without a tab, which keys have only in quotes. In this order: a CSV file may have
+   * spaces.
+   */
+  private static final String SEPARATORS = ";, ";
 
   /** So many values that count up are no row by chance. */
   private static final int SURE_COUNT = 3;
+
+  /** Several spaces between two columns. Those in front may be a word, or its beginning. */
+  private static final Pattern GAP = Pattern.compile("[^ ] {2}");
+
+  private static final Pattern SPACES = Pattern.compile(" {2,}");
+
+  /** What NumPy's savetxt writes before a header. */
+  private static final String COMMENT = "# ";
 
   private final Path file;
 
@@ -42,8 +54,16 @@ final class TextTable {
   private final int before;
 
   private final char separator;
+
+  /** Whether columns are padded with spaces, which then are no part of a key. */
+  private final boolean aligned;
+
   private final int dim;
   private final boolean header;
+
+  /** What the header calls the column of keys; null if it has no name. */
+  private final @Nullable String keyName;
+
   private final long rows;
 
   private TextTable(Path file, KeyColumn keyed) throws IOException {
@@ -57,15 +77,33 @@ final class TextTable {
     if (first == null) {
       throw new CheckpointException(file, "is empty: fetch it again");
     }
-    String row = second == null ? first : second;
-    separator = separator(row);
-    long[] announced = separator == ' ' && second != null ? announced(first, second) : null;
+    boolean alone = second == null;
+    String sample = second == null ? first : second;
+    separator = separator(sample);
+    aligned = separator == ' ' && (GAP.matcher(first).find() || GAP.matcher(sample).find());
+    String top = unpadded(first);
+    String row = unpadded(sample);
+    long[] announced = separator == ' ' && !alone ? announced(top, row) : null;
     rows = announced == null ? -1 : announced[0];
-    before = keyed.name() == null ? 0 : column(first, keyed.name());
+    String names = isComment(top, row, keyed) ? top.substring(COMMENT.length()) : top;
+    before = keyed.name() == null ? 0 : column(names, keyed.name());
     int values = fields(row.substring(start(row, row.length()))).length - 1;
     dim = announced == null ? Math.min(values, width(row)) : Math.toIntExact(announced[1]);
-    header =
-        keyed.name() != null || announced != null || (second != null && isHeader(first, second));
+    boolean named = keyed.name() != null || (announced == null && isHeader(names, row));
+    header = named || announced != null;
+    String name = named ? unquoted(fields(names)[before]) : "";
+    keyName = name.isEmpty() ? null : name;
+  }
+
+  /** Whether a first line begins with a # that belongs to no column. */
+  private boolean isComment(String top, String row, KeyColumn keyed) {
+    return top.startsWith(COMMENT)
+        && (separator != ' ' || fields(top).length > fields(row).length)
+        && (keyed.name() == null || !keyed.name().startsWith(COMMENT));
+  }
+
+  private String unpadded(String line) {
+    return aligned ? SPACES.matcher(line.stripLeading()).replaceAll(" ") : line;
   }
 
   private String[] fields(String line) {
@@ -92,7 +130,8 @@ final class TextTable {
 
   static Checkpoint open(Path file, KeyColumn keyed) throws IOException {
     TextTable layout = new TextTable(file, keyed);
-    return new StreamedTable(file, layout.dim, layout.rows, keyed, layout::rows);
+    KeyColumn found = new KeyColumn(layout.keyName, keyed.texts());
+    return new StreamedTable(file, layout.dim, layout.rows, found, layout::rows);
   }
 
   private StreamedTable.Rows rows() throws IOException {
@@ -104,7 +143,7 @@ final class TextTable {
       @Override
       public @Nullable String next(float[] values) throws IOException {
         String line = lines.next();
-        return line == null ? null : key(lines, line, values);
+        return line == null ? null : key(lines, unpadded(line), values);
       }
 
       @Override
@@ -115,8 +154,9 @@ final class TextTable {
   }
 
   private char separator(String row) throws CheckpointException {
-    for (int i = 0; i < SEPARATORS.length(); i++) {
-      char one = SEPARATORS.charAt(i);
+    String possible = row.replaceAll("\"[^\"]*\"", "").contains("\t") ? "\t" : SEPARATORS;
+    for (int i = 0; i < possible.length(); i++) {
+      char one = possible.charAt(i);
       String[] fields = row.split(String.valueOf(one), -1);
       if (fields.length > 1 && isNumber(fields[fields.length - 1], one)) {
         return one;
@@ -125,7 +165,7 @@ final class TextTable {
     throw new CheckpointException(
         file,
         "is no table: give each line a key and its numbers, with spaces, tabs, commas or"
-            + " semicolons between them; a line is "
+            + " semicolons between them, and decimal commas only with semicolons; a line is "
             + quote(row));
   }
 
@@ -154,7 +194,8 @@ final class TextTable {
   /**
    * Whether a line has names of columns: texts, or numbers that count from 0 or 1. Above these, the
    * column of keys has a usual name, or the line is unlike the next one: by its key, or since that
-   * has fractions. The column of keys may be the 0 of that count.
+   * has fractions. The column of keys may be the 0 of that count. Other ascending integers, such as
+   * years, take two of these three signs.
    */
   private boolean isHeader(String first, String second) {
     String[] fields = fields(first);
@@ -166,12 +207,17 @@ final class TextTable {
     boolean anyName = false;
     boolean fromZero = true;
     boolean fromOne = true;
+    boolean ascending = true;
+    long last = -1;
     for (int i = 1; i < fields.length; i++) {
       String one = unquoted(fields[i].strip());
       texts &= !one.isEmpty() && !one.equalsIgnoreCase("nan") && !isNumber(one, separator);
       anyName |= !NO_VALUE.matcher(one).matches();
       fromZero &= one.equals(String.valueOf(i - 1));
       fromOne &= one.equals(String.valueOf(i));
+      long number = IntegerKeys.isSigned(one) ? Long.parseLong(one) : -1;
+      ascending &= number > last;
+      last = number;
     }
     String name = unquoted(fields[0]);
     boolean usual = KEY_NAMES.contains(name.toLowerCase(Locale.ROOT));
@@ -181,7 +227,12 @@ final class TextTable {
             && (isNumber(next[0], separator)
                 || (fields.length > SURE_COUNT && (usual || fractions)));
     boolean allCount = name.equals("0") && fromOne && fields.length > SURE_COUNT && fractions;
+    long signs =
+        Stream.of(usual, isNumber(next[0], separator), fractions && fields.length > 2)
+            .filter(sign -> sign)
+            .count();
     return (texts && anyName)
+        || (ascending && !isNumber(name, separator) && signs >= 2)
         || allCount
         || (fromZero && usual)
         || ((fromZero || fromOne) && unlike);

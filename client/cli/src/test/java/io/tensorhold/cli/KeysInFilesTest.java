@@ -5,9 +5,16 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.Table;
 import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.checkpoint.CheckpointWriter;
+import io.tensorhold.client.checkpoint.TensorSpec;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Shape;
 import java.io.IOException;
+import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -43,6 +50,11 @@ class KeysInFilesTest {
         "1001 , 0.5|  -2 , 0.25",
         "1001,0;0,5|-2,0;0,25",
         "user_id,1,2|1001,0.5,1|-2,0.25,1",
+        "user_id,2021,2022|1001,0.5,1|-2,0.25,1",
+        "id,7|1001,5|-2,3",
+        "# id 0 1|1001 0.5 1|-2 0.25 1",
+        "# a b|1001 0.5 1|-2 0.25 1",
+        "# id a b|1001 0.5 1|-2 0.25 1",
         "user_id 0 1|1001 0.5 1|-2 0.25 1",
         "user_id a b|1001 0.5 1|-2 0.25 1"
       })
@@ -101,6 +113,74 @@ class KeysInFilesTest {
     assertThatThrownBy(() -> keys(numbers, new KeyColumn(null, true)))
         .hasMessageContaining("--key-type");
     assertThat(keys(numbers, new KeyColumn(null, false))).containsExactly(16_777_217, -2);
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      strings = {
+        " 1001.0000     0.5000     1.0000|   -2.0000     0.2500   -12.0000",
+        "  id     a    b|1001  0.50    1|  -2  0.25  -12",
+        "1001  0.50   1|-2 0.25 -12"
+      })
+  void alignedColumnsAreColumns(String lines) throws IOException {
+    try (Checkpoint table = TableFile.open(text(lines))) {
+      TableRows rows = new TableRows(table);
+      assertThat(rows.keys(0, 2)).containsExactly(1001, -2);
+      assertThat(rows.values(0, 2)).containsExactly(0.5f, 1, 0.25f, -12);
+    }
+  }
+
+  @Test
+  void spacesBelongToWordsUnlessColumnsAreAligned() throws IOException {
+    assertThat(keys(text("cat    0.5|horse  1.5")))
+        .containsExactly(Table.key("cat"), Table.key("horse"));
+    assertThat(keys(text(" cat 0.5|  1.5|cat 2.5")))
+        .containsExactly(Table.key(" cat"), Table.key(" "), Table.key("cat"));
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"1\t0,5|2\t0,25", "1\t0.5 1 2|2\t0.25 1 2"})
+  void whatFollowsATabIsNoPartOfTheKey(String lines) {
+    assertThatThrownBy(() -> keys(text(lines))).hasMessageContaining("is no table");
+  }
+
+  @ParameterizedTest
+  @CsvSource(
+      delimiter = ';',
+      value = {
+        "user,a|1,0.5; the column \"user\"",
+        "# user a|1 0.5; the column \"user\"",
+        ",0|1,0.5; the first column",
+        "1 2|cat 0.5 1; the first column",
+        "1,0.5; the first column"
+      })
+  void theColumnOfKeysIsNamedAsItsHeaderDoes(String lines, String said) throws IOException {
+    try (Checkpoint table = TableFile.open(text(lines))) {
+      assertThat(TableFile.keyColumn(table)).isEqualTo(said);
+    }
+  }
+
+  @Test
+  void aHeaderAloneIsNoRow() throws IOException {
+    assertThat(keys(text("id,0,1"))).isEmpty();
+    assertThat(keys(text("7,0,1"))).containsExactly(7);
+  }
+
+  @Test
+  void valuesWithARowForEachColumnAreRefused() throws IOException {
+    Path file = folder.resolve("transposed.safetensors");
+    List<TensorSpec> columns =
+        List.of(
+            new TensorSpec("keys", DType.I64, Shape.of(3)),
+            new TensorSpec("values", DType.F32, Shape.of(2, 3)));
+    try (CheckpointWriter writer = TableFile.create(file, columns, Map.of())) {
+      writer.write("keys", 0, ByteBuffer.allocate(24));
+      writer.write("values", 0, ByteBuffer.allocate(24));
+      writer.finish();
+    }
+    try (Checkpoint table = TableFile.open(file)) {
+      assertThatThrownBy(() -> new TableRows(table).values(2)).hasMessageContaining("[3, 2]");
+    }
   }
 
   @Test
