@@ -129,6 +129,15 @@ class UploadRequestsTest extends Uploading {
   }
 
   @Test
+  void allPathsOfALongFormAreLookedUp() throws Exception {
+    hub.commit(created("asked/many"), Map.of("last", text("1"))).json();
+    byte[] form = text("paths=other&".repeat(1100) + "paths=last");
+    String type = "application/x-www-form-urlencoded";
+    HubClient.Answer found = hub.send("POST", "/api/models/asked/many/paths-info/main", type, form);
+    assertThat(found.json().findValuesAsText("path")).containsExactly("last");
+  }
+
+  @Test
   void listsHavePagesAndFolders() throws Exception {
     for (String name : List.of("paged/Bert-1", "paged/bert-2", "paged/BERT-3", "paged/gpt")) {
       created(name);

@@ -170,7 +170,8 @@ final class Exchange {
   void readForm() throws IOException {
     String text = new String(body(FORM_BYTES).readAllBytes(), StandardCharsets.UTF_8);
     try {
-      form = new QueryStringDecoder(text, false).parameters();
+      // Netty drops the parameters beyond a limit without a word; by default it is 1024.
+      form = new QueryStringDecoder(text, StandardCharsets.UTF_8, false, FORM_BYTES).parameters();
     } catch (IllegalArgumentException e) {
       throw new TensorholdException("REQUEST_INVALID", "the form in the body: " + e.getMessage());
     }
