@@ -42,8 +42,13 @@ final class UploadedFiles {
 
   /** In the order given, with spaces and without padding: not as an export would write it. */
   static byte[] safetensors(List<Tensor> tensors) {
+    return safetensors("{\"format\": \"pt\"}", tensors);
+  }
+
+  /** The same with metadata, a JSON object. */
+  static byte[] safetensors(String metadata, List<Tensor> tensors) {
     StringJoiner json = new StringJoiner(", ", "{", "}");
-    json.add("\"__metadata__\": {\"format\": \"pt\"}");
+    json.add("\"__metadata__\": " + metadata);
     int end = 0;
     for (Tensor tensor : tensors) {
       int begin = end;

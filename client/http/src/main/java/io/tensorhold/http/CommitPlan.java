@@ -121,6 +121,9 @@ final class CommitPlan {
           sameWeights
               ? model().model().getSpec().getMetadataMap()
               : FolderLayout.metadataOf(called));
+      String whole = called + ".safetensors";
+      TiedWeights.addTo(
+          spec, whole, weights.contains(whole) ? null : spooled(whole + ".index.json").path());
     }
   }
 

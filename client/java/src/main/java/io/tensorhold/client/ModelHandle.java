@@ -253,7 +253,7 @@ public final class ModelHandle {
 
   /**
    * The files that its tensors were uploaded in. Empty if they were not, or the model has other
-   * tensors than these files.
+   * tensors than these files. Aliases need not be among their tensors.
    */
   public List<UploadedFile> uploadedWeights() {
     List<UploadedFile> files =
@@ -262,7 +262,7 @@ public final class ModelHandle {
     names.addAll(aliases.keySet());
     boolean same =
         files.stream().flatMap(file -> file.getTensorsList().stream()).allMatch(names::remove);
-    return same && names.isEmpty() ? files : List.of();
+    return same && aliases.keySet().containsAll(names) ? files : List.of();
   }
 
   /**

@@ -66,6 +66,8 @@ final class FolderCheckpoint implements Checkpoint {
         whole.readAdapterConfig();
       } else if (name.startsWith(FolderLayout.DIFFUSION + ".")) {
         whole.metadata.put(FolderLayout.WEIGHTS, FolderLayout.DIFFUSION);
+      } else if (name.startsWith(FolderLayout.MODEL + ".")) {
+        whole.metadata.remove(FolderLayout.WEIGHTS); // of a file that was renamed
       }
       return whole;
     } catch (Throwable e) {

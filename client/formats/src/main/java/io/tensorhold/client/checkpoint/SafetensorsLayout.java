@@ -5,6 +5,7 @@ import static io.tensorhold.client.checkpoint.CheckpointException.quote;
 import com.fasterxml.jackson.core.JsonFactory;
 import com.fasterxml.jackson.core.JsonGenerator;
 import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Shape;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.UncheckedIOException;
@@ -16,6 +17,7 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Comparator;
 import java.util.HashSet;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -111,7 +113,8 @@ public final class SafetensorsLayout {
   /**
    * The layout of a file that exists, which is checked whole.
    *
-   * @param metadata takes that of the file, but for keys that it has
+   * @param metadata takes that of the file, but for keys that it has, and those by which {@link
+   *     FolderLayout#of} would give the file another name
    * @throws CheckpointException also if it has what one rank of a distributed job held
    */
   public static SafetensorsLayout read(Path path, Map<String, String> metadata) throws IOException {
@@ -124,7 +127,10 @@ public final class SafetensorsLayout {
       if (sliced != null) {
         throw new CheckpointException(path, sliced);
       }
-      parsed.metadata().forEach(metadata::putIfAbsent);
+      Map<String, String> own = new TreeMap<>(parsed.metadata());
+      own.remove(FolderLayout.WEIGHTS);
+      own.remove(FolderLayout.ADAPTER_OF);
+      own.forEach(metadata::putIfAbsent);
       ByteBuffer header = ByteBuffer.allocate(Math.toIntExact(parsed.dataStart()));
       file.read(0, header);
       List<Extent> extents = new ArrayList<>();
@@ -135,6 +141,29 @@ public final class SafetensorsLayout {
       }
       return new SafetensorsLayout(header.clear(), extents, file.size());
     }
+  }
+
+  /**
+   * The aliases that metadata declares for some tensors, each with its shape.
+   *
+   * @param path what messages name
+   * @param metadata of files or their index; the entries of aliases are removed from it
+   * @throws CheckpointException if an alias of a part names nothing, or reaches past its tensor
+   */
+  public static Map<TensorAlias, Shape> takeAliases(
+      Path path, Map<String, String> metadata, List<TensorSpec> tensors)
+      throws CheckpointException {
+    TensorTable table = new TensorTable(path);
+    for (TensorSpec tensor : tensors) {
+      table.add(
+          new TensorEntry(tensor.name(), tensor.dtype(), tensor.shape(), 0),
+          new TensorData.Empty());
+    }
+    Map<TensorAlias, Shape> aliases = new LinkedHashMap<>();
+    for (TensorAlias alias : SafetensorsAliases.take(path, metadata, table)) {
+      aliases.put(alias, table.entries().get(tensors.size() + aliases.size()).shape());
+    }
+    return aliases;
   }
 
   /** The file's first bytes, up to the first tensor. */
