@@ -288,10 +288,12 @@ final class LoadCommand implements Callable<Integer> {
         if (existing != null && version != null) {
           requireSameOptions(client, existing, checkpoint, turned);
           if (turned == null) {
-            NextVersion.sayConverted(checkpoint, existing);
+            new CheckpointFit(checkpoint, existing).sayConverted();
           }
-          new NextVersion(client, existing, version).load(client, checkpoint, progress::add);
-          report(existing, bytes, -1, progress.seconds());
+          NextVersion.AsNew asNew = () -> spec(checkpoint, tables, turned, null);
+          NextVersion next = new NextVersion(client, existing, version);
+          report(
+              next.load(client, checkpoint, asNew, progress::add), bytes, -1, progress.seconds());
           return;
         }
         String meant = ModelAt.lookalike(client, name);
@@ -390,13 +392,13 @@ final class LoadCommand implements Callable<Integer> {
             document,
             () -> {
               Output.line(
-                  "%s: %d tensors%s%s%s, %s elements, %s read%s in %.1f s, %s/s",
+                  "%s: %s%s%s%s, %s, %s read%s in %.1f s, %s/s",
                   name,
-                  model.tensors().size(),
+                  Output.few(model.tensors().size(), "tensor"),
                   Output.more(model.tables().size(), "table", "tables"),
                   Output.more(model.aliases().size(), "alias", "aliases"),
                   Output.more(model.attachments().size(), "file", "files"),
-                  Output.count(elements),
+                  Output.count(elements, "element"),
                   Output.bytes(read),
                   stored < 0 ? "" : ", %s stored (one replica)".formatted(Output.bytes(stored)),
                   seconds,

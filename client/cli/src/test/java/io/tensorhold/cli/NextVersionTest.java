@@ -1,5 +1,6 @@
 package io.tensorhold.cli;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowableOfType;
@@ -68,7 +69,7 @@ class NextVersionTest {
       writer.finish();
     }
     try (Checkpoint checkpoint = Checkpoint.open(file)) {
-      new NextVersion(client, model, "v1").load(client, checkpoint, progress);
+      new NextVersion(client, model, "v1").loadInPlace(client, checkpoint, progress);
     }
   }
 
@@ -250,6 +251,17 @@ class NextVersionTest {
     done("export", "torn no more", copy);
   }
 
+  @Test
+  void readThatALoadOvertakesDoesNotPassForWhole() throws IOException {
+    done("load", file(1), "--name=overtaken read", "--seal=v1");
+    WholeRead present = WholeRead.begin(client, ModelAt.of(client, "overtaken read"));
+    WholeRead sealed = WholeRead.begin(client, ModelAt.of(client, "overtaken read@v1"));
+    present.end(folder);
+    done("load", file(2), "--name=overtaken read", "--seal=v2");
+    sealed.end(folder);
+    assertThatThrownBy(() -> present.end(folder)).hasMessageEndingWith("of overtaken read@main");
+  }
+
   /** Pushes need no worker, so a load can't keep them out. */
   @Test
   void pushDuringALoadDoesNotGetIntoItsVersion() throws IOException {
@@ -300,6 +312,57 @@ class NextVersionTest {
     assertThat(versions.reader("main").pullFloats(model.parameter("t0"))).containsOnly(7);
   }
 
+  /** A GGUF file of one tensor, whose only entry is an architecture. */
+  private String gguf(String architecture) throws IOException {
+    ByteBuffer file = ByteBuffer.allocate(256).order(ByteOrder.LITTLE_ENDIAN);
+    file.put("GGUF".getBytes(UTF_8)).putInt(3).putLong(1).putLong(1);
+    file.putLong(20).put("general.architecture".getBytes(UTF_8)).putInt(8);
+    file.putLong(architecture.length()).put(architecture.getBytes(UTF_8));
+    file.putLong(1).put((byte) 'w').putInt(1).putLong(8).putInt(0).putLong(0);
+    int end = Math.ceilDiv(file.position(), 32) * 32 + 8 * Float.BYTES;
+    Path path = folder.resolve(architecture + ".gguf");
+    return Files.write(path, Arrays.copyOf(file.array(), end)).toString();
+  }
+
+  @Test
+  void weightsOfAGgufFileDoNotGetTheEntriesOfAnother() throws IOException {
+    done("load", gguf("llama"), "--name=of engines", "--seal=v1");
+    for (String next : List.of("qwen2", "mistral3")) {
+      done("load", gguf(next), "--name=of engines", "--seal=" + next);
+      Path exported = folder.resolve("exported.gguf");
+      done("export", "of engines@" + next, exported.toString());
+      assertThat(exported).hasSameBinaryContentAs(Path.of(gguf(next)));
+    }
+  }
+
+  @Test
+  void weightsDoNotGetFormerModulesOfTheirCode() throws IOException {
+    Path saved = Files.createDirectory(folder.resolve("saved"));
+    Files.copy(Path.of(file(1)), saved.resolve("model.safetensors"));
+    Files.writeString(saved.resolve("config.json"), "{}");
+    Files.writeString(saved.resolve("rotary.py"), "BASE = 10000");
+    done("load", saved.toString(), "--name=with a script", "--seal=v1");
+    Files.writeString(saved.resolve("modeling_own.py"), "from .rotary import BASE");
+    done("load", saved.toString(), "--name=with code", "--seal=v1", "--optimizer=sgd");
+    Files.writeString(saved.resolve("rotary.py"), "BASE = 500000");
+    done("load", saved.toString(), "--name=with a script", "--seal=v2");
+    RanCommand ran = run("load", saved.toString(), "--name=with code", "--seal=v2");
+    assertThat(ran.status()).isOne();
+    assertThat(ran.err()).contains("rotary.py");
+  }
+
+  @Test
+  void rmNamesForksOfAForkThatIsDeleted() throws IOException {
+    done("load", file(1, 1), "--name=eldest", "--seal=v1");
+    done("load", file(1, 2), "--name=middle", "--base=eldest@v1", "--seal=v1");
+    done("fork", "middle@v1", "youngest");
+    assertThat(done("rm", "middle", "eldest", "--flatten", "--dry-run").out().lines())
+        .hasSize(2)
+        .allMatch(line -> line.contains("what they read there: youngest"));
+    done("rm", "middle", "--flatten");
+    assertThat(done("rm", "eldest", "--dry-run").out()).contains("needs --flatten: youngest");
+  }
+
   @Test
   void commandsForSeveralModelsSayWhatTheyDidBeforeTheyFailed() throws IOException {
     String archive = folder.resolve("archive").toString();
@@ -313,8 +376,9 @@ class NextVersionTest {
 
   /** The values of a name that is tied otherwise would be those of the wrong tensor. */
   @Test
-  void otherTiesAreRefused() throws IOException {
+  void otherTiesAreRefusedForAModelThatIsTrained() throws IOException {
     ModelSpec.Builder spec = ModelSpec.newBuilder().setName("tied");
+    spec.getOptimizerBuilder().setKind("sgd");
     spec.addParametersBuilder().setName("v").setDtype(DType.F32).addDims(2);
     spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(2);
     spec.addAliasesBuilder().setName("head").setOf("v").addDims(2);
@@ -388,7 +452,7 @@ class NextVersionTest {
               Proxy.newProxyInstance(
                   getClass().getClassLoader(), new Class<?>[] {Checkpoint.class}, unreadable);
       NextVersion next = new NextVersion(client, model, "v2");
-      assertThatThrownBy(() -> next.load(client, cut, bytes -> pushed.complete(null)))
+      assertThatThrownBy(() -> next.loadInPlace(client, cut, bytes -> pushed.complete(null)))
           .hasMessage("gone");
     }
     assertThatThrownBy(() -> versions.seal("after")).hasMessageContaining("not finished");
@@ -424,7 +488,8 @@ class NextVersionTest {
         };
     try (Checkpoint checkpoint = Checkpoint.open(Path.of(file(2)))) {
       NextVersion next = new NextVersion(client, model, "v2");
-      assertThatThrownBy(() -> next.load(client, checkpoint, paused)).hasMessageContaining("lease");
+      assertThatThrownBy(() -> next.loadInPlace(client, checkpoint, paused))
+          .hasMessageContaining("lease");
     }
     assertThat(client.versions(model).list())
         .extracting(Version::getName)
