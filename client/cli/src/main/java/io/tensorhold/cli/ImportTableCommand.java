@@ -107,12 +107,12 @@ final class ImportTableCommand implements Callable<Integer> {
               Map.of("name", name, "rows", rows, "keys", keys, "state", state, "seconds", seconds),
               () ->
                   Output.line(
-                      "%s: %s%s under %ss%s in %.1f s",
+                      "%s: %s%s under %ss of %s in %.1f s",
                       name,
                       Output.count(rows, "row"),
                       state ? " with their state" : "",
                       keys,
-                      column == null ? "" : " of the column " + column,
+                      TableFile.keyColumn(checkpoint),
                       seconds));
     } catch (BadTable bad) {
       throw bad.of(file);

@@ -27,6 +27,14 @@ class KeyTypesTest extends Uploading {
   }
 
   @Test
+  void theCommandSaysWhichColumnHasTheKeys() throws IOException {
+    done("create-table", "said", "--dim=1");
+    assertThat(imported("said", "user,a|1,0.5").out()).contains("integers of the column \"user\"");
+    assertThat(imported("said", "1,0.5").out()).contains("integers of the first column");
+    assertThat(imported("said", "id,0").out()).contains("0 rows");
+  }
+
+  @Test
   void digitsAloneDoNotMissTheRowsOfTheirTexts() throws IOException {
     done("create-table", "titles", "--dim=1");
     assertThat(imported("titles", "cat,0.5|1984,2").status()).isZero();
