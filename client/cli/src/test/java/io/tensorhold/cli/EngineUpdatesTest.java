@@ -7,11 +7,15 @@ import io.tensorhold.client.EngineFolder;
 import io.tensorhold.client.EngineFolder.Engine;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.checkpoint.TensorSpec;
+import io.tensorhold.client.checkpoint.TorchWriter;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
+import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
+import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -40,9 +44,14 @@ class EngineUpdatesTest {
   }
 
   private EngineFolder.Update update(String name) throws IOException {
+    return update(name, updates, checkpoint, Engine.SGLANG);
+  }
+
+  private EngineFolder.Update update(String name, Path target, Path start, Engine engine)
+      throws IOException {
     ModelVersions versions = client.versions(client.model(name));
     Version latest = versions.get("main");
-    try (EngineFolder folder = versions.engineFolder(updates, checkpoint, Engine.SGLANG)) {
+    try (EngineFolder folder = versions.engineFolder(target, start, engine)) {
       return folder.update(latest);
     }
   }
@@ -80,5 +89,50 @@ class EngineUpdatesTest {
     update("engine/published");
     assertThat(updates.resolve("weight_v000002").toFile().list())
         .containsExactlyInAnyOrder("config.json", "model.safetensors");
+  }
+
+  /** Adds a file of PyTorch to the checkpoint, in which the model's tensors are zero. */
+  private Path pickled(String model, String file) throws IOException {
+    List<TensorSpec> tensors =
+        client.model(model).tensors().stream()
+            .map(one -> new TensorSpec(one.name(), one.dtype(), one.shape()))
+            .toList();
+    try (TorchWriter writer = TorchWriter.create(checkpoint.resolve(file), tensors, List.of())) {
+      for (TensorSpec tensor : tensors) {
+        writer.write(tensor.name(), 0, ByteBuffer.allocate((int) tensor.bytes()));
+      }
+      writer.finish();
+    }
+    return checkpoint.resolve(file);
+  }
+
+  @Test
+  void firstUpdateIsWholeIfEnginesLoadSafetensorsInPlaceOfWhatWasRead() throws Exception {
+    String name = "engine/converted";
+    create(name);
+    Files.move(checkpoint.resolve("model.safetensors"), checkpoint.resolve("odd.safetensors"));
+    Path file = pickled(name, "pytorch_model.bin");
+    for (Engine engine : Engine.values()) {
+      for (Path start : List.of(checkpoint, file)) {
+        Path target = updates.resolve(engine + "-" + start.getFileName());
+        assertThat(update(name, target, start, engine).whole())
+            .as("%s with %s", engine, start)
+            .contains(".safetensors files");
+        assertThat(update(name, target, start, engine).whole()).isEmpty();
+      }
+    }
+  }
+
+  @Test
+  void vllmGetsEveryElementIfTwoFilesOfPyTorchHaveATensor() throws Exception {
+    String name = "engine/pickled";
+    create(name);
+    Files.delete(checkpoint.resolve("model.safetensors"));
+    Files.writeString(checkpoint.resolve("training_args.bin"), "no tensors");
+    pickled(name, "pytorch_model.bin");
+    assertThat(update(name, updates.resolve("one"), checkpoint, Engine.VLLM).whole()).isEmpty();
+    pickled(name, "pytorch_model.old.bin");
+    assertThat(update(name, updates.resolve("two"), checkpoint, Engine.VLLM).whole())
+        .contains("in several files");
   }
 }

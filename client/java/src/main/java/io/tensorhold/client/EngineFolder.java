@@ -353,8 +353,8 @@ public final class EngineFolder implements AutoCloseable {
     if (last == null) {
       try (Checkpoint source = Checkpoint.open(checkpoint)) {
         weights.reset(source);
+        return untied().orElse(files.unchangeable(source));
       }
-      return untied().orElse(files.unchangeable(weights));
     }
     Version then = leadsTo(last);
     if (then == null) {

@@ -1,5 +1,6 @@
 package io.tensorhold.client.internal.engine;
 
+import io.tensorhold.client.checkpoint.Checkpoint;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -16,7 +17,12 @@ public interface EngineFiles {
    * Why the engine may not take changes against the tensors that were read from its checkpoint; ""
    * if it does.
    */
-  String unchangeable(EngineWeights weights) throws IOException;
+  String unchangeable(Checkpoint read) throws IOException;
+
+  /** The folder that an engine loads, given that folder or a file in it. */
+  static Path folderOf(Path checkpoint) {
+    return Files.isDirectory(checkpoint) ? checkpoint : checkpoint.toAbsolutePath().getParent();
+  }
 
   /** Whether an update is there. */
   boolean exists(int number);

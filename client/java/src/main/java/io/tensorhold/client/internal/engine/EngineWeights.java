@@ -37,6 +37,10 @@ public final class EngineWeights implements Closeable {
   /** Files that stand for a checkpoint of several. */
   private static final Pattern PART = Pattern.compile(".*(?:\\.index\\.json|-\\d+-of-\\d+\\.\\w+)");
 
+  /** Files beside a checkpoint that engines do not load. */
+  private static final Pattern TRAINING_STATE =
+      Pattern.compile("(?:training_args|optimizer)\\.bin|(?:optimizer|scheduler|scaler)\\.pt");
+
   /** The locks of this process, by the identity of their files. */
   private static final Map<Object, FileChannel> LOCKS = new HashMap<>();
 
@@ -162,11 +166,14 @@ public final class EngineWeights implements Closeable {
         .toList();
   }
 
-  /** By the name of a tensor, how many .safetensors files of a folder have it. */
-  public static Map<String, Integer> copies(Path folder) throws IOException {
+  /** By the name of a tensor, how many files of a folder have it, of those that a glob matches. */
+  static Map<String, Integer> copies(Path folder, String glob) throws IOException {
     Map<String, Integer> copies = new HashMap<>();
-    try (DirectoryStream<Path> files = Files.newDirectoryStream(folder, "[!.]*.safetensors")) {
+    try (DirectoryStream<Path> files = Files.newDirectoryStream(folder, "[!.]" + glob)) {
       for (Path file : files) {
+        if (TRAINING_STATE.matcher(String.valueOf(file.getFileName())).matches()) {
+          continue;
+        }
         try (Checkpoint opened = Checkpoint.openFile(file)) {
           stored(opened).forEach(one -> copies.merge(one.name(), 1, Integer::sum));
         }

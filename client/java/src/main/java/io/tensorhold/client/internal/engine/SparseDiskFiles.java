@@ -1,6 +1,7 @@
 package io.tensorhold.client.internal.engine;
 
 import com.fasterxml.jackson.databind.ObjectMapper;
+import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
@@ -55,7 +56,7 @@ public final class SparseDiskFiles implements EngineFiles {
    */
   public SparseDiskFiles(Path folder, Path checkpoint, EngineWeights weights) throws IOException {
     this.folder = folder;
-    this.checkpoint = checkpoint;
+    this.checkpoint = EngineFiles.folderOf(checkpoint);
     for (TensorSpec tensor : weights.tensors()) {
       if (tensor.dtype().bits() % Byte.SIZE != 0) {
         throw new CheckpointException(
@@ -78,20 +79,24 @@ public final class SparseDiskFiles implements EngineFiles {
 
   /**
    * Of model.safetensors and the parts that an index names, transformers loads the former and vLLM
-   * the latter; without an index, vLLM loads all files.
+   * the latter. Without an index, vLLM loads all .safetensors files, and all of PyTorch if there is
+   * none.
    */
   @Override
-  public String unchangeable(EngineWeights weights) throws IOException {
-    if (!Files.isDirectory(checkpoint)) {
-      return "";
-    }
+  public String unchangeable(Checkpoint read) throws IOException {
     Map<String, Integer> copies;
     try {
-      copies = EngineWeights.copies(checkpoint);
+      copies = EngineWeights.copies(checkpoint, "*.safetensors");
+      if (copies.isEmpty()) {
+        copies = EngineWeights.copies(checkpoint, "*.{bin,pt}");
+      } else if (!read.format().equals("safetensors")) {
+        return "vLLM loads the .safetensors files of %s, not its %s checkpoint"
+            .formatted(checkpoint, read.format());
+      }
     } catch (CheckpointException e) {
-      return "vLLM may load any .safetensors file, and " + e.getMessage();
+      return "vLLM may load any file of weights, and " + e.getMessage();
     }
-    for (TensorSpec tensor : weights.tensors()) {
+    for (TensorSpec tensor : EngineWeights.tensorsOf(read)) {
       if (copies.getOrDefault(tensor.name(), 0) > 1) {
         return "%s has \"%s\" in several files, of which vLLM may have loaded any"
             .formatted(checkpoint, tensor.name());

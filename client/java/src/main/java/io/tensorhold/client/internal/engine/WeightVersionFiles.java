@@ -1,6 +1,7 @@
 package io.tensorhold.client.internal.engine;
 
 import com.fasterxml.jackson.databind.ObjectMapper;
+import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
@@ -53,8 +54,7 @@ public final class WeightVersionFiles implements EngineFiles {
    */
   public WeightVersionFiles(Path folder, Path checkpoint) {
     this.folder = folder;
-    this.checkpoint =
-        Files.isDirectory(checkpoint) ? checkpoint : checkpoint.toAbsolutePath().getParent();
+    this.checkpoint = EngineFiles.folderOf(checkpoint);
   }
 
   @Override
@@ -119,17 +119,21 @@ public final class WeightVersionFiles implements EngineFiles {
    * finds.
    */
   @Override
-  public String unchangeable(EngineWeights weights) throws IOException {
+  public String unchangeable(Checkpoint read) throws IOException {
     Map<String, Integer> copies;
     try {
-      copies = EngineWeights.copies(checkpoint);
+      copies = EngineWeights.copies(checkpoint, "*.safetensors");
     } catch (CheckpointException e) {
       return "SGLang reads all .safetensors files, and " + e.getMessage();
     }
     if (copies.isEmpty()) {
       return "SGLang changes .safetensors files alone, and %s has none".formatted(checkpoint);
     }
-    for (TensorSpec tensor : weights.tensors()) {
+    if (!read.format().equals("safetensors")) {
+      return "SGLang changes the .safetensors files of %s, not its %s checkpoint"
+          .formatted(checkpoint, read.format());
+    }
+    for (TensorSpec tensor : EngineWeights.tensorsOf(read)) {
       int count = copies.getOrDefault(tensor.name(), 0);
       if (count != 1) {
         return "SGLang changes one .safetensors file for each tensor, and %s has \"%s\" in %d"
