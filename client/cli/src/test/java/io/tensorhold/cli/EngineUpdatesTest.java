@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.cli.UploadedFiles.Tensor;
 import io.tensorhold.client.EngineFolder;
@@ -9,12 +10,15 @@ import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.client.checkpoint.TorchWriter;
+import io.tensorhold.proto.v1.DType;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
@@ -134,5 +138,31 @@ class EngineUpdatesTest {
     pickled(name, "pytorch_model.old.bin");
     assertThat(update(name, updates.resolve("two"), checkpoint, Engine.VLLM).whole())
         .contains("in several files");
+  }
+
+  @Test
+  void tensorThatAnUploadUntiesReachesEnginesAlsoIfItsFirstUpdateFails() throws Exception {
+    String name = "engine/untied";
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName(name);
+    spec.addParametersBuilder().setName("embedding").setDtype(DType.F32).addDims(4);
+    spec.addAliasesBuilder().setName("head").setOf("embedding").addDims(4);
+    ModelVersions versions = client.versions(client.create(spec.build()));
+    byte[] both =
+        UploadedFiles.safetensors(
+            new Tensor("embedding", "F32", 4, 0), new Tensor("head", "F32", 4, 0));
+    Arrays.fill(both, both.length - 32, both.length, (byte) 0);
+    Files.write(checkpoint.resolve("model.safetensors"), both);
+    try (EngineFolder folder = versions.engineFolder(updates, checkpoint, Engine.SGLANG)) {
+      folder.update(versions.seal("v1"));
+    }
+    both[both.length - 1] = 1;
+    hub.commit(name, Map.of("model.safetensors", both)).json();
+    Path obstacle = Files.createFile(updates.resolve(".weight_version"));
+    assertThatThrownBy(() -> update(name)).isInstanceOf(IOException.class);
+    Files.delete(obstacle);
+    update(name);
+    assertThat(updates.resolve("weight_v000002/model.safetensors.index.json"))
+        .content()
+        .contains("head");
   }
 }

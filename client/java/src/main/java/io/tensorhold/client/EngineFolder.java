@@ -276,7 +276,7 @@ public final class EngineFolder implements AutoCloseable {
     String unknown = replaced ? "the checkpoint was replaced" : exact ? "" : restore();
     boolean known = unknown.isEmpty();
     if (!known) {
-      alikeAgain();
+      alikeAgain(names);
     }
     exact = false;
     ledger =
@@ -329,9 +329,11 @@ public final class EngineFolder implements AutoCloseable {
   /**
    * Gives all names of a tied tensor the same values, of which an update that was cut short may
    * have written some: changes are looked for under the first one.
+   *
+   * @param namesById of the upload that the weights are compared with next: another may tie others
    */
-  private void alikeAgain() throws IOException {
-    for (List<String> tied : names.values()) {
+  private void alikeAgain(Map<Long, List<String>> namesById) throws IOException {
+    for (List<String> tied : namesById.values()) {
       MemorySegment values = weights.bytes(tied.getFirst());
       for (String name : tied.subList(1, tied.size())) {
         long differs = values.mismatch(weights.bytes(name));
@@ -360,10 +362,10 @@ public final class EngineFolder implements AutoCloseable {
     if (then == null) {
       return "what engines have is unknown: %s is gone".formatted(last.version());
     }
-    alikeAgain();
     ModelHandle edition = versions.model(then); // each upload has parameters of its own
-    Copy copy = new Copy(names(edition, checkpoint, weights.tensors()), null);
-    new BlockUpdate(cluster, edition, copy, 0, then.getId(), bytes -> {}).run();
+    Map<Long, List<String>> former = names(edition, checkpoint, weights.tensors());
+    alikeAgain(former);
+    new BlockUpdate(cluster, edition, new Copy(former, null), 0, then.getId(), bytes -> {}).run();
     return untied().orElse("");
   }
 
