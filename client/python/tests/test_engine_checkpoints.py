@@ -51,3 +51,10 @@ def test_a_whole_model_has_no_weights_of_other_frameworks(versions, tmp_path):
     updates.update("v1")
     whole = tmp_path / "updates/weight_v000001"
     assert {file.name for file in whole.iterdir()} == {"config.json", "model.safetensors"}
+
+
+def test_the_command_sees_the_same_checkpoint(server, versions, name, tmp_path):
+    (tmp_path / "pytorch_model.bin.index.json").write_text("{}")
+    files = ("--deltas", str(tmp_path / "updates"), "--checkpoint", str(tmp_path), "--for", "vllm")
+    server.command("watch", name, *files, "--count", "1")
+    assert versions.engine_folder(tmp_path / "updates", tmp_path, "vllm").version == "v1"

@@ -26,7 +26,8 @@ Changes = Mapping[str, NDArray[np.int64]]
 
 ZSTD_BLOCK = 1 << 17
 PART_ELEMENTS = 1 << 22
-WEIGHTS = (".safetensors", ".index.json", ".pt", ".pth", ".bin", ".gguf", ".onnx")
+WEIGHTS = (".safetensors", ".safetensors.index.json", ".pt", ".pth", ".bin", ".gguf", ".onnx")
+"""The same as `tensorhold watch` counts, or each takes the other's checkpoint for a new one."""
 NO_SAFETENSORS = (ValueError, OverflowError, MemoryError, KeyError)
 """What reading a file raises that has another format, or is cut short."""
 
@@ -252,7 +253,7 @@ class WeightVersionFiles:
     """Updates for SGLang's `/pull_weights`: folders, each a checkpoint with an index."""
 
     SHARD = "model-00001-of-00001.safetensors"
-    LEFT_OUT = (*WEIGHTS, ".h5", ".msgpack")
+    LEFT_OUT = (*WEIGHTS, ".index.json", ".h5", ".msgpack")
     """Files of the checkpoint that a whole model does not get."""
 
     def __init__(self, folder: Path, checkpoint: Path) -> None:
