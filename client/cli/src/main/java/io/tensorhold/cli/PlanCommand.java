@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.TensorAlias;
 import io.tensorhold.client.checkpoint.TensorCodecs;
 import io.tensorhold.client.checkpoint.TensorEntry;
@@ -8,6 +9,8 @@ import io.tensorhold.client.plan.ModelConfig;
 import io.tensorhold.client.plan.Plan;
 import io.tensorhold.client.plan.PlanRequest;
 import io.tensorhold.numerics.Codec;
+import java.io.IOException;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
@@ -109,9 +112,7 @@ final class PlanCommand implements Callable<Integer> {
     Path path = Path.of(what);
     String name = what.toLowerCase(Locale.ROOT);
     if (name.endsWith(".json") && !name.endsWith(".index.json")) {
-      ModelConfig model = ModelConfig.parse(path);
-      isEstimate = model.family() == ModelConfig.Family.UNKNOWN;
-      return Plan.of(model, request.withCodec(codec()));
+      return ofConfig(path, request);
     }
     try (Checkpoint checkpoint = Checkpoint.open(path)) {
       Set<String> aliases =
@@ -119,7 +120,20 @@ final class PlanCommand implements Callable<Integer> {
       List<TensorEntry> own =
           checkpoint.tensors().stream().filter(one -> !aliases.contains(one.name())).toList();
       return Plan.of(stored(own), request);
+    } catch (CheckpointException noWeights) {
+      Path config = path.resolve("config.json");
+      if (!Files.isRegularFile(config)) {
+        throw noWeights;
+      }
+      Output.error("planned by config.json alone: " + noWeights.getMessage());
+      return ofConfig(config, request);
     }
+  }
+
+  private Plan ofConfig(Path config, PlanRequest request) throws IOException {
+    ModelConfig model = ModelConfig.parse(config);
+    isEstimate = model.family() == ModelConfig.Family.UNKNOWN;
+    return Plan.of(model, request.withCodec(codec()));
   }
 
   /** The codec of all tensors, where their names are not known. */
