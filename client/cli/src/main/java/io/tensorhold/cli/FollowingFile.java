@@ -169,7 +169,7 @@ final class FollowingFile implements FollowingCopy {
     return model.tensors().stream().allMatch(one -> found.contains(one.id()));
   }
 
-  /** The model as each of its uploads has it. */
+  /** The model as each of its editions has it. */
   private List<ModelHandle> editions() {
     Set<Long> seen = new HashSet<>();
     List<ModelHandle> editions = new ArrayList<>();
@@ -223,11 +223,11 @@ final class FollowingFile implements FollowingCopy {
    * chat template, for example, for that of this one.
    */
   private void deleteFormerFiles(Version now) throws IOException {
-    if (Files.exists(written())) {
+    if (Files.exists(written()) || hasEditions()) {
       new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
-          .deleteOthers(Files.readAllLines(written()), false);
+          .deleteOthers(mayBeThere(), false);
     }
-    if (model.attachments().isEmpty()) {
+    if (model.attachments().isEmpty() && !hasEditions()) {
       Files.deleteIfExists(written());
     } else {
       Files.write(written(), FolderExport.files(model, false));
@@ -263,8 +263,8 @@ final class FollowingFile implements FollowingCopy {
   }
 
   /**
-   * Whether new values alone would not make a file what an export is: it has another format, or it
-   * has the model's tensors with other ties, or without its tables.
+   * Whether new values alone would not make a file what an export is: it has another format, or
+   * another edition's tensors, or the model's with other ties, or without its tables.
    */
   private boolean needsExport(Path file) throws IOException {
     if (!file.toString().endsWith(".safetensors")) {
@@ -279,9 +279,11 @@ final class FollowingFile implements FollowingCopy {
         .forEach(
             (name, of) -> ties.add(new TensorAlias(name, of.tensor().name(), of.firstElement())));
     try (Checkpoint present = Checkpoint.openFile(file)) {
-      return hasTensors(present)
-          && !(ties.equals(Set.copyOf(present.aliases()))
-              && present.metadata().keySet().containsAll(ModelTables.names(model, "").keySet()));
+      if (!hasTensors(present)) {
+        return hasEditions() && editions().stream().anyMatch(one -> hasShapes(present, one));
+      }
+      return !(ties.equals(Set.copyOf(present.aliases()))
+          && present.metadata().keySet().containsAll(ModelTables.names(model, "").keySet()));
     }
   }
 
@@ -299,10 +301,17 @@ final class FollowingFile implements FollowingCopy {
     return found.stream().allMatch(one -> tied.contains(one.name()));
   }
 
-  /** A commit never changes, and has all of its files anew. Forks of one go on by changes. */
+  /**
+   * An upload never changes, and has all of its files anew. Forks of one go on by changes, and
+   * editions that were loaded have no files of weights.
+   */
   private boolean isCommit() {
-    return model.model().getFirstEdition() != 0
-        || (model.parameters().isEmpty() && FolderExport.isUploaded(model));
+    return FolderExport.isUploaded(model)
+        && (model.model().getFirstEdition() != 0 || model.parameters().isEmpty());
+  }
+
+  private boolean hasEditions() {
+    return model.model().getEditions() > 0;
   }
 
   /** Lists what this command has written to a folder, if that is more than the weights. */
