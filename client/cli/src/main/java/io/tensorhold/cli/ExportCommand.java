@@ -121,6 +121,7 @@ final class ExportCommand implements Callable<Integer> {
             "of a model, all or a table is exported: tensorhold pull %s --out FILE"
                 .formatted(name));
       }
+      named = named.fixed(client); // parameters and values of one version, if a tag is moved
       WholeRead whole = WholeRead.begin(client, named);
       ModelHandle model = named.model();
       Reader reader = named.reader(client, Duration.ZERO);
