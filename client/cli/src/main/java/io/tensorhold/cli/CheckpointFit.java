@@ -16,6 +16,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
+import java.util.function.Function;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -180,22 +181,34 @@ final class CheckpointFit {
 
   /** Says which tensors get another dtype, since a model's dtypes stay. */
   void sayConverted() {
+    sayOther("dtypes", TensorEntry::dtype, Parameter::dtype);
+  }
+
+  /** Says which tensors of a GGUF file get another codec: its ggml types are a choice of codecs. */
+  void sayRequantized() {
+    if (checkpoint.format().equals("gguf")) {
+      sayOther("codecs", one -> one.codec().label(), one -> one.codec().label());
+    }
+  }
+
+  private void sayOther(String what, Function<TensorEntry, ?> read, Function<Parameter, ?> stored) {
     Map<String, Parameter> had = new HashMap<>();
     model.tensors().forEach(one -> had.put(one.name(), one));
     List<TensorEntry> other =
         checkpoint.tensors().stream()
             .filter(one -> had.containsKey(one.name()) && takes(had.get(one.name()), one))
-            .filter(one -> had.get(one.name()).dtype() != one.dtype())
+            .filter(one -> !stored.apply(had.get(one.name())).equals(read.apply(one)))
             .toList();
     if (!other.isEmpty()) {
       TensorEntry first = other.getFirst();
       Output.error(
-          "converted to the model's dtypes: %s, such as %s from %s to %s"
+          "converted to the model's %s: %s, such as %s from %s to %s"
               .formatted(
+                  what,
                   Output.few(other.size(), "tensor"),
                   first.name(),
-                  first.dtype(),
-                  had.get(first.name()).dtype()));
+                  read.apply(first),
+                  stored.apply(had.get(first.name()))));
     }
   }
 

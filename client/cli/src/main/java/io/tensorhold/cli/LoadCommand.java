@@ -287,8 +287,12 @@ final class LoadCommand implements Callable<Integer> {
       try (Progress progress = new Progress("load " + name, bytes)) {
         if (existing != null && version != null) {
           requireSameOptions(client, existing, checkpoint, turned);
+          CheckpointFit fit = new CheckpointFit(checkpoint, existing);
           if (turned == null) {
-            new CheckpointFit(checkpoint, existing).sayConverted();
+            fit.sayConverted();
+          }
+          if (turned == null && codecs.isEmpty()) {
+            fit.sayRequantized();
           }
           NextVersion.AsNew asNew = () -> spec(checkpoint, tables, turned, null);
           NextVersion next = new NextVersion(client, existing, version);

@@ -75,6 +75,11 @@ final class NextVersion {
       throw new CliFailure(
           "model %s has tables: a version of it can't be loaded".formatted(model.name()));
     }
+    if (isEdition() && !LoadedEdition.isPossible(model)) {
+      throw new CliFailure(
+          "model %s was uploaded to, and gets its next versions by uploads alone: upload the checkpoint, or load it under another name"
+              .formatted(model.name()));
+    }
     CheckpointFit fit = new CheckpointFit(checkpoint, model);
     Optional<String> misfit = fit.misfit();
     boolean edition =

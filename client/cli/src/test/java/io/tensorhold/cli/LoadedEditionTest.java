@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.NextEdition;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
@@ -11,7 +12,9 @@ import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Shape;
+import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.MeasureModelResponse;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
@@ -112,6 +115,65 @@ class LoadedEditionTest {
     assertThat(client.versions(client.model("growing")).list())
         .extracting(Version::getName)
         .containsExactly("v1", "v4", "v5");
+  }
+
+  @Test
+  void watchedFolderGetsTheWeightsAndFilesOfEachVersion() throws IOException {
+    Map<String, String> more = Map.of("config.json", "{}", "chat_template.jinja", "{{ text }}");
+    done("load", folder(SHORT, 1, 2), "--name=watched editions", "--seal=v1");
+    Path out = Files.createDirectory(work.resolve("served"));
+    done("export", "watched editions", out);
+    done("load", folder(LONG, 1, 3), "--name=watched editions", "--seal=v2");
+    assertWatched(out, LONG, 1, 3);
+    done("load", folder(more, 4, 3, 5), "--name=watched editions", "--seal=v3");
+    assertWatched(out, more, 4, 3, 5);
+    assertWatched(Files.createDirectory(work.resolve("empty")), more, 4, 3, 5);
+
+    Path exported = Files.createDirectory(work.resolve("exported"));
+    done("export", "watched editions", exported);
+    done("tag", "watched editions@v1", "main");
+    assertWatched(out, SHORT, 1, 2);
+    assertWatched(exported, SHORT, 1, 2);
+  }
+
+  private void assertWatched(Path out, Map<String, String> files, float... values)
+      throws IOException {
+    done("watch", "watched editions@main", "--out", out, "--count=1");
+    assertThat(out.toFile().list((_, name) -> !name.startsWith("."))).hasSize(files.size() + 1);
+    files.forEach((name, text) -> assertThat(out.resolve(name)).hasContent(text));
+    done("verify", folder(files, values), out);
+  }
+
+  @Test
+  void ggufFileThatIsQuantizedAnewIsNamed() throws IOException {
+    for (String codec : List.of("q4_0", "q8_0", "f32")) {
+      Path weights = folder(Map.of(), 1).resolve("model.safetensors");
+      done("load", weights, "--name=source " + codec, "--codec=" + codec);
+      done("export", "source " + codec, work.resolve(codec + ".gguf"));
+    }
+    Path narrow = work.resolve("q4_0.gguf");
+    done("load", narrow, "--name=requantized", "--seal=v1");
+    assertThat(done("load", narrow, "--name=requantized", "--seal=v2").err()).isEmpty();
+    for (String codec : List.of("q8_0", "f32")) {
+      Path wide = work.resolve(codec + ".gguf");
+      assertThat(done("load", wide, "--name=requantized", "--seal=" + codec).err())
+          .contains("1 tensor, such as t0 from %s to q4_0".formatted(codec));
+    }
+  }
+
+  @Test
+  void uploadedModelSaysHowItGetsVersions() throws IOException {
+    done("load", folder(SHORT, 1), "--name=with a commit", "--seal=v1");
+    ModelHandle first = client.model("with a commit");
+    ModelVersions versions = client.versions(first);
+    ModelSpec.Builder spec = first.model().getSpec().toBuilder();
+    spec.addFilesBuilder().setName("config.json");
+    Version main = versions.get("main");
+    try (NextEdition next = versions.nextEdition(spec.build(), main)) {
+      var _ = next.publish("commit-1", Commit.getDefaultInstance(), main);
+    }
+    assertThat(run("load", folder(SHORT, 2), "--name=with a commit", "--seal=v2").err())
+        .contains("was uploaded to, and gets its next versions by uploads alone");
   }
 
   @Test
