@@ -119,17 +119,18 @@ final class NextVersion {
           "another load of model %s has not finished: wait for it, run it again, or delete the tag %s"
               .formatted(model.name(), LoadTags.UNFINISHED));
     }
-    keepPresentState();
+    Version present = sealedPresentState();
     Version main = versions.tags().get(MAIN);
-    if (main == null || main.getModelId() != model.id()) {
+    Version base = main == null ? present : main;
+    if (base.getModelId() != model.id()) {
       throw new CliFailure(
           "the tag main of %s was moved meanwhile: load %s again".formatted(model.name(), name));
     }
-    try (NextEdition next = versions.nextEdition(spec, main)) {
-      keepPresentState(); // again, now that the model takes no pushes
+    try (NextEdition next = versions.nextEdition(spec, base)) {
+      var _ = sealedPresentState(); // again, now that the model takes no pushes
       try (Session session = client.openSession("load " + model.name())) {
         new ModelLoader(client, progress).load(checkpoint, next.model(), session);
-        Reader former = versions.reader(main.getName());
+        Reader former = versions.reader(base.getName());
         kept.forEach(file -> LoadedEdition.copy(former, file, next.model(), session));
       }
       var _ = next.publish(name, Commit.newBuilder().setTitle(name).build(), main);
@@ -197,17 +198,20 @@ final class NextVersion {
   /** Seals what the load would overwrite and no version has, and gives readers a main. */
   private void keepPresentState() {
     Map<String, Version> tags = versions.tags();
-    Version former = tags.get(LoadTags.UNFINISHED); // then the present state is a mixture
-    if (former == null) {
-      List<Version> named =
-          versions.list().stream().filter(one -> !BackupVersion.is(one.getName())).toList();
-      List<Version> own = named.stream().filter(one -> one.getModelId() == model.id()).toList();
-      boolean sealed = !own.isEmpty() && (isEdition() || isPresent(own.getLast()));
-      former = sealed ? own.getLast() : sealFormer(named);
-    }
+    Version unfinished = tags.get(LoadTags.UNFINISHED); // then the present state is a mixture
+    Version former = unfinished == null ? sealedPresentState() : unfinished;
     if (!tags.containsKey(MAIN)) {
       versions.tag(former.getName(), MAIN);
     }
+  }
+
+  /** A version with the present state: the latest, or else a new one. */
+  private Version sealedPresentState() {
+    List<Version> named =
+        versions.list().stream().filter(one -> !BackupVersion.is(one.getName())).toList();
+    List<Version> own = named.stream().filter(one -> one.getModelId() == model.id()).toList();
+    boolean sealed = !own.isEmpty() && (isEdition() || isPresent(own.getLast()));
+    return sealed ? own.getLast() : sealFormer(named);
   }
 
   /** Whether nothing was changed since a version. */

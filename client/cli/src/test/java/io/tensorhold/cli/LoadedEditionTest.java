@@ -194,12 +194,13 @@ class LoadedEditionTest {
 
   @Test
   void refusedLoadLeavesTheModelAsItWas() throws IOException {
-    done("load", folder(SHORT, 1), "--name=unchanged", "--seal=v1");
+    done("load", folder(SHORT, 1), "--name=unchanged");
     assertThat(run("load", folder(LONG, 2, Float.NaN), "--name=unchanged", "--seal=v2").err())
         .contains("NaN");
     assertThat(run("load", folder(Map.of(), 2, 2), "--name=unchanged", "--seal=v2").err())
         .contains("has no config.json");
     assertHas("unchanged", SHORT, 1);
+    assertThat(client.versions(client.model("unchanged")).tags()).isEmpty();
     assertThat(done("load", folder(SHORT, 2), "--name=unchanged", "--seal=v2").err()).isEmpty();
     assertThat(client.model("unchanged").model().getReadOnly()).isFalse();
   }
