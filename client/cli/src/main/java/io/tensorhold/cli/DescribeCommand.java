@@ -310,7 +310,7 @@ final class DescribeCommand implements Callable<Integer> {
                 Output.bytes(measured.rocksdb)),
             List.of(
                 "in the log (all models)",
-                Output.bytes(plan.storage().logBytes()),
+                "up to " + Output.bytes(plan.storage().logBytes()),
                 Output.bytes(measured.log))));
     if (tensors) {
       System.out.println();

@@ -221,6 +221,15 @@ final class PullCommand implements Callable<Integer> {
                 Output.line("min %g  mean %g  max %g", low, mean, high);
                 TensorText.lines(part.shape(), i -> values.get(f32, 4 * i))
                     .forEach(line -> Output.line("%s", line));
+              } else if (out == null && part.elements() > 0) {
+                var elements = TensorText.rawElements(parameter.dtype(), values);
+                if (elements == null) {
+                  Output.line(
+                      "values of %s are not shown; --out FILE writes their bytes",
+                      parameter.dtype());
+                } else {
+                  TensorText.lines(part.shape(), elements).forEach(line -> Output.line("%s", line));
+                }
               }
               if (out != null) {
                 Output.line("written to %s", out);

@@ -217,17 +217,26 @@ final class StatusCommand implements Callable<Integer> {
         + (seen.map.getDrainingList().contains(id) ? ", draining" : "");
   }
 
+  /** Empty if there are enough servers for the replication that is configured. */
+  private static String replicasSoFar(ClusterMap map) {
+    int most = map.getShardsList().stream().mapToInt(Shard::getReplicasCount).max().orElse(0);
+    return map.getServersCount() < map.getReplication()
+        ? " (%s until more servers join)".formatted(Output.few(most, "replica"))
+        : "";
+  }
+
   private void text(Picture seen, List<Map<String, Object>> shards) {
     ClusterMap map = seen.map;
     Map<String, ServerStatus> answers = seen.servers;
     seen.verdict.problems().forEach(problem -> Output.line("%s", problem));
     Output.line(
-        "cluster %s%s: %s, %s, replication %d, catalog led by %s, voters %s",
+        "cluster %s%s: %s, %s, replication %d%s, catalog led by %s, voters %s",
         map.getClusterId(),
         seen.verdict.healthy() ? " is healthy" : " is NOT healthy",
         Output.few(map.getServersCount(), "server"),
         Output.few(map.getShardCount(), "shard"),
         map.getReplication(),
+        replicasSoFar(map),
         map.getCatalogLeader().isEmpty() ? "nobody" : map.getCatalogLeader(),
         String.join(", ", map.getCatalogReplicasList()));
     ServerStatus leading = answers.get(map.getCatalogLeader());

@@ -2,11 +2,15 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
 import io.tensorhold.numerics.Slice;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.server.base.Spelling;
 import java.util.Comparator;
+import java.util.List;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
@@ -19,10 +23,7 @@ import org.jspecify.annotations.Nullable;
 record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
   /** Names may have slashes and brackets: of those that there are, the longest counts. */
   static TensorAt of(TensorholdClient client, String text) {
-    Stream<String> models =
-        client.list(text.split("[/@]", 2)[0], false).stream()
-            .map(ListModelsResponse.Entry::getName);
-    ModelHandle model = client.model(beginning(text, models, "/@"));
+    ModelHandle model = model(client, text);
     ModelAt.sayHidden(client, model.name());
     String rest = text.substring(model.name().length());
     String version = null;
@@ -48,6 +49,36 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
             at, name.substring(0, bracket), name.substring(bracket + 1, name.length() - 1));
   }
 
+  private static ModelHandle model(TensorholdClient client, String text) {
+    String first = text.split("[/@]", 2)[0];
+    try {
+      return client.model(beginning(text, models(client, first).stream(), "/@"));
+    } catch (TensorholdException e) {
+      if (!e.is(Reason.MODEL_UNKNOWN)) {
+        throw e;
+      }
+      List<String> known = models(client, "");
+      String meant = null;
+      for (int end = text.length(); end > 0 && meant == null; end--) {
+        if (end == text.length() || "/@".indexOf(text.charAt(end)) >= 0) {
+          meant = Spelling.nearest(text.substring(0, end), known);
+        }
+      }
+      throw new TensorholdException(
+          e.reason(),
+          "%s; %s"
+              .formatted(
+                  first.equals(text)
+                      ? e.getMessage()
+                      : "\"%s\" begins with the name of no model".formatted(text),
+                  meant == null ? "tensorhold ls lists them" : "did you mean " + meant + "?"));
+    }
+  }
+
+  private static List<String> models(TensorholdClient client, String prefix) {
+    return client.list(prefix, false).stream().map(ListModelsResponse.Entry::getName).toList();
+  }
+
   /** The longest name that a text begins with, before its end or one of some characters. */
   private static String beginning(String text, Stream<String> names, String ends) {
     return names
@@ -71,7 +102,14 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
   }
 
   Parameter parameter() {
-    return at.model().parameter(requireName());
+    try {
+      return at.model().parameter(requireName());
+    } catch (TensorholdException unknown) {
+      throw new TensorholdException(
+          unknown.reason(),
+          "%s; tensorhold describe %s --tensors lists them"
+              .formatted(unknown.getMessage(), at.model().name()));
+    }
   }
 
   /** The same with a slice that an option names. */

@@ -75,6 +75,25 @@ final class Terminal {
     }
   }
 
+  /**
+   * Whether a person has typed this command and waits for it. An interactive shell makes each
+   * command the leader of the terminal's foreground process group; the commands of a script stay in
+   * the script's group. False without Linux's /proc.
+   */
+  static boolean commandIsTyped() {
+    if (!ERR || !isTerminal(0)) {
+      return false;
+    }
+    try {
+      String stat = Files.readString(Path.of("/proc/self/stat"));
+      // After the name: state, parent, group, session, terminal, foreground group; see proc(5).
+      String foreground = stat.substring(stat.lastIndexOf(") ") + 2).split(" ", -1)[5];
+      return stat.startsWith(foreground + " ");
+    } catch (IOException noLinux) {
+      return false;
+    }
+  }
+
   private static String value(String variable) {
     return System.getenv().getOrDefault(variable, "");
   }

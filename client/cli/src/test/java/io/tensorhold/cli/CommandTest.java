@@ -21,6 +21,8 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -263,13 +265,49 @@ class CommandTest {
     assertThat(out).doesNotContain("READY");
   }
 
-  /** Only a terminal is told meanwhile that it is waited for: a command may yet succeed. */
   @Test
   void commandWithoutAServerNamesIt() {
     assertThat(bare("ls", "--servers=127.0.0.1:1", "--timeout=3")).isOne();
     assertThat(err)
-        .startsWith("tensorhold: no server of the cluster answers (127.0.0.1:1)")
+        .startsWith("tensorhold: no answer from 127.0.0.1:1 yet; trying for 3 s")
+        .contains("tensorhold: no server of the cluster answers (127.0.0.1:1)")
         .contains("`tensorhold server` starts one");
+  }
+
+  @Test
+  void misspeltNamesOfAPullPointToTheRightOnes() throws IOException {
+    assertThat(run("load", checkpoint(7).toString(), "--name=org/mine")).as(err).isZero();
+    assertThat(run("pull", "org/mien/w[0:3]")).isOne();
+    assertThat(err).contains("did you mean org/mine?", "MODEL_UNKNOWN");
+    assertThat(run("pull", "org/mine/nothing[0:3]")).isOne();
+    assertThat(err).contains("tensorhold describe org/mine --tensors", "PARAMETER_UNKNOWN");
+  }
+
+  @Test
+  void pullShowsValuesThatAreStoredRaw() throws IOException {
+    byte[] header =
+        """
+        {"ids":{"dtype":"I64","shape":[2],"data_offsets":[0,16]},
+        "w":{"dtype":"F64","shape":[1],"data_offsets":[16,24]},
+        "z":{"dtype":"C64","shape":[1],"data_offsets":[24,32]}}"""
+            .getBytes(StandardCharsets.UTF_8);
+    ByteBuffer bytes = ByteBuffer.allocate(40 + header.length).order(ByteOrder.LITTLE_ENDIAN);
+    bytes.putLong(header.length).put(header).putLong(-1).putLong(Long.MAX_VALUE).putDouble(0.1);
+    Path file = Files.write(folder.resolve("raw.safetensors"), bytes.array());
+    assertThat(run("load", file.toString(), "--name=raw")).as(err).isZero();
+    assertThat(run("pull", "raw/ids")).isZero();
+    assertThat(out).contains("[-1, 9223372036854775807]");
+    assertThat(run("pull", "raw/w")).isZero();
+    assertThat(out).contains("[0.1]");
+    assertThat(run("pull", "raw/z")).isZero();
+    assertThat(out).contains("values of C64 are not shown; --out FILE");
+  }
+
+  @Test
+  void plannedLogIsShownAsABound() throws IOException {
+    assertThat(run("load", checkpoint(8).toString(), "--name=small")).as(err).isZero();
+    assertThat(run("describe", "small")).isZero();
+    assertThat(out).containsPattern("in the log \\(all models\\) +up to ");
   }
 
   @Test

@@ -98,7 +98,7 @@ final class PushCheck {
     if (part.codec() == Codec.RAW && operation != Operation.ASSIGN) {
       return new TensorholdException(
           "CODEC_INVALID",
-          "%s holds %s, which is stored but not computed with: use ASSIGN instead of %s"
+          "%s holds %s, which is stored but not computed with: create it as F32, F16 or BF16, or use ASSIGN instead of %s"
               .formatted(parameter.name(), parameter.dtype(), operation));
     }
     if (operation == Operation.GRADIENT && !parameter.trained()) {

@@ -240,6 +240,10 @@ public final class TensorholdServer implements AutoCloseable {
                     pages::page,
                     server.localPull()::pull,
                     new HttpListener.Disk(data.files().uploads(), disk::available)));
+        log.info(
+            "the web console is at {}://{}/",
+            own.certificate() == null ? "http" : "https",
+            config.http().listen());
       }
       controller.start();
       watch.start();

@@ -233,7 +233,7 @@ public final class BlockPushValidator {
     if (part.codec() == Codec.RAW && op != Operation.ASSIGN) {
       throw new Refusal(
               Reason.CODEC_INVALID,
-              "%s holds %s, which is stored but not computed with: use ASSIGN instead of %s"
+              "%s holds %s, which is stored but not computed with: create it as F32, F16 or BF16, or use ASSIGN instead of %s"
                   .formatted(name, parameter.dtype(), op))
           .with("parameter", name)
           .with("value", op);
