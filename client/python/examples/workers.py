@@ -5,6 +5,7 @@ python client/python/examples/workers.py 127.0.0.1:7070
 Run it again, and it goes on where it was. Kill it, or the server, and start that again: so it does.
 """
 
+import argparse
 import multiprocessing
 import signal
 import sys
@@ -19,9 +20,8 @@ MODEL = "two-workers"
 STEPS = 100
 
 
-def work(address: str, rank: int, joined: Barrier) -> None:
+def train(address: str, rank: int, joined: Barrier) -> None:
     """Logistic regression on points of this worker's own."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends main, and main its workers
     points = numpy.random.default_rng(rank).normal(size=(2000, 50)).astype("float32")
     right = points.sum(axis=1) > 0
     with tensorhold.connect(address) as client, client.join(MODEL, rank) as worker:
@@ -35,6 +35,14 @@ def work(address: str, rank: int, joined: Barrier) -> None:
             if rank == 0 and step % 25 == 0:
                 loss = -numpy.log(numpy.where(right, guess, 1 - guess)).mean()
                 print(f"step {step}: loss {loss:.3f}", flush=True)
+
+
+def work(address: str, rank: int, joined: Barrier) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends main, and main its workers
+    try:
+        train(address, rank, joined)
+    except tensorhold.TensorholdError as failure:  # a second run has taken its rank, for example
+        sys.exit(f"rank {rank}: {failure}")
 
 
 def main(address: str) -> None:
@@ -58,7 +66,11 @@ def main(address: str) -> None:
 
 
 if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("address", nargs="?", default="127.0.0.1:7070", help="HOST:PORT")
     try:
-        main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:7070")
+        main(parser.parse_args().address)
+    except tensorhold.TensorholdError as failure:
+        sys.exit(str(failure))
     except KeyboardInterrupt:
         sys.exit("Interrupted: run this again, and both workers go on where they were.")

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import math
+import os
 import random
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
@@ -120,6 +122,8 @@ class Cluster:
         """What renews those on the names of models that this client is loading."""
         self.followers: dict[tuple[int, str], object] = {}
         """By the id of a model and a tag: its copies for serving."""
+        self.logs_silence = True
+        """Whether it is logged that no server answers."""
         self._silent = False
         """Whether it was logged that no server answers, and none has since."""
 
@@ -140,12 +144,17 @@ class Cluster:
         self.transport.through_grpcio = value
 
     async def refresh(
-        self, attempts: Attempts | None = None, remaining: float = REMAINING_SECONDS
+        self,
+        attempts: Attempts | None = None,
+        remaining: float = REMAINING_SECONDS,
+        *,
+        await_start: bool = True,
     ) -> cluster_pb2.ClusterMap:
         """Requests the map from every known server, and merges the leaders by their terms.
 
         Args:
             remaining: seconds to wait for remaining replies after the first.
+            await_start: go on trying when every address refuses the connection.
         """
         attempts = attempts or Attempts(self)
         last: TensorholdError | None = None
@@ -155,7 +164,8 @@ class Cluster:
                 last = failures[-1]  # the last attempt may have had no time for an answer
             if not self.map.addresses():
                 await self.map.require_possible(failures)
-            if not await attempts.pause():
+            refused = all(os.strerror(errno.ECONNREFUSED) in str(one) for one in failures)
+            if (refused and not await_start) or not await attempts.pause():
                 why = str(last)
                 hint = (
                     "if it uses TLS, name the authority of its certificate: TlsFiles or "
@@ -167,7 +177,7 @@ class Cluster:
                 raise error(
                     "UNAVAILABLE", f"no server of the cluster answers ({where}): {why}; {hint}"
                 )
-            if not self._silent and time.monotonic() - began > NOTICE_SECONDS:
+            if self.logs_silence and not self._silent and time.monotonic() - began > NOTICE_SECONDS:
                 self._silent = True
                 where = ", ".join(self.map.known_addresses())
                 hint = "" if self.map.addresses() else "; `tensorhold server` starts a server"

@@ -38,7 +38,8 @@ def require_traits(name: str, wanted: Mapping[str, Any], has: Mapping[str, Any])
     if differ:
         raise error(
             "MODEL_EXISTS",
-            f'model "{name}" exists and is another one: {"; ".join(differ[:5])}',
+            f'model "{name}" exists and is another one: {"; ".join(differ[:5])}; choose another '
+            "name, or delete it first (tensorhold rm)",
         )
 
 

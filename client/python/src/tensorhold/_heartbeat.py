@@ -47,6 +47,7 @@ async def _beat(
     joined: training_pb2.JoinModelResponse,
     reports: deque[training_pb2.WorkerReport],
 ) -> None:
+    cluster.logs_silence = False  # the worker's own calls do
     try:
         while True:
             await asyncio.sleep(joined.lease_ms / 1000 / BEATS_PER_LEASE)

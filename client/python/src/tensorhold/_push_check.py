@@ -38,7 +38,7 @@ def check_blocks(operation: str, parts: Iterable[BlockPart]) -> None:
                 raise error(
                     "CODEC_INVALID",
                     f"{parameter.name} holds {parameter.dtype}, which is stored but not computed "
-                    f"with: use assign instead of {operation}",
+                    f"with: create it as F32, F16 or BF16, or use assign instead of {operation}",
                 )
             continue
         if operation == "gradient":

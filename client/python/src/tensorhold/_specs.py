@@ -280,16 +280,37 @@ def spec_of(value: Tensor | TableSpec | Sequence[int] | NDArray[Any]) -> Tensor 
     return Tensor(tuple(value))
 
 
+def _parameter_spec(
+    name: str, value: Tensor | TableSpec | Sequence[int] | NDArray[Any]
+) -> types_pb2.ParameterSpec:
+    try:
+        return spec_of(value).to_proto(name)
+    except TypeError:
+        if isinstance(value, (Tensor, TableSpec)):
+            raise
+        raise error(
+            "REQUEST_INVALID",
+            f"parameter {name}: value={type(value).__name__} allowed=a NumPy array, a shape such "
+            "as (2, 3), a Tensor or a TableSpec of tensorhold",
+        ) from None
+
+
 def parameter_specs(
     parameters: Mapping[str, Tensor | TableSpec | Sequence[int] | NDArray[Any]],
 ) -> list[types_pb2.ParameterSpec]:
     """The parameters of a new model; tables of texts come after all others."""
+    if not hasattr(parameters, "items"):
+        raise error(
+            "REQUEST_INVALID",
+            f"parameters: value={type(parameters).__name__} allowed=arrays or shapes by name, as "
+            '{"w": array}',
+        )
     texts = [
         _texts.spec(name)
         for name, value in parameters.items()
         if isinstance(value, TableSpec) and value.texts
     ]
-    return [spec_of(value).to_proto(name) for name, value in parameters.items()] + texts
+    return [_parameter_spec(name, value) for name, value in parameters.items()] + texts
 
 
 def enum_of(kind: Any, what: str, name: str) -> Any:

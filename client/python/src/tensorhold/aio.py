@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import sys
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -62,8 +63,10 @@ async def connect(
     files = TlsFiles.from_environment() if tls is None else tls
     cluster = Cluster([name.strip() for name in names], deadline, files, Token(token))
     client = AsyncClient(cluster, in_flight)
+    # A script may have started its server a moment ago. A prompt or notebook has `sys.ps1`.
+    await_start = deadline != 30.0 or not hasattr(sys, "ps1")
     try:
-        await client.cluster.refresh(remaining=MAP_SECONDS)
+        await client.cluster.refresh(remaining=MAP_SECONDS, await_start=await_start)
     except BaseException:
         await client.close()
         raise
@@ -145,7 +148,6 @@ class AsyncClient:
         exist_ok: bool = False,
     ) -> Model:
         """Creates a model; see `tensorhold.Client.create_model`."""
-        arrays = {key: value for key, value in parameters.items() if isinstance(value, np.ndarray)}
         spec = types_pb2.ModelSpec(
             name=name,
             parameters=parameter_specs(parameters),
@@ -159,6 +161,7 @@ class AsyncClient:
             allow_nonfinite=allow_nonfinite,
             metadata=dict(metadata or {}),
         )
+        arrays = {key: value for key, value in parameters.items() if isinstance(value, np.ndarray)}
         if quorum is not None:
             rounds = quorum if isinstance(quorum, Quorum) else Quorum(quorum)
             spec.quorum.CopyFrom(rounds.to_proto())

@@ -46,7 +46,8 @@ def connect(
 
     Raises:
         TlsError: a server's certificate, or this client's, was not accepted.
-        UnavailableError: no server answered before the deadline.
+        UnavailableError: no server answered before the deadline. With the default deadline, a
+            prompt or notebook gets it at once if nothing listens at any of the addresses.
 
     Example:
         with tensorhold.connect("127.0.0.1:7070") as client:

@@ -113,6 +113,8 @@ class WorkerCore:
             nonce=nonce(),
         )
         if rank is not None:
+            if isinstance(rank, str):  # as os.environ["RANK"] is
+                raise error("RANK_INVALID", f"rank: value={rank!r} allowed=an int, from 0")
             if rank < 0:
                 raise error("RANK_INVALID", f"rank: value={rank} allowed=from 0")
             request.rank = rank

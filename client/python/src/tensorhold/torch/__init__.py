@@ -7,6 +7,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+try:
+    import torch as _torch  # noqa: F401
+except ModuleNotFoundError as missing:
+    if missing.name != "torch":
+        raise
+    raise ModuleNotFoundError(
+        "tensorhold.torch needs PyTorch: pip install torch, or install the client with its extra "
+        '[torch], as in pip install "./client/python[torch]"',
+        name="torch",
+    ) from None
+
 from tensorhold.torch.diloco import DiLoCo
 from tensorhold.torch.embedding import RemoteEmbedding, RemoteEmbeddingBag
 from tensorhold.torch.following import follow
