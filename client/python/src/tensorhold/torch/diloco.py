@@ -11,6 +11,7 @@ import torch
 
 from tensorhold import aio
 from tensorhold.errors import InvalidError, StepError, error
+from tensorhold.model import Model
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.torch._identity import groups_of, module_of, named, tensors_of, whole_module
@@ -304,7 +305,7 @@ class _Parts:
         others = [one for one in self.all if one._tensors.keys().isdisjoint(new._tensors)]
         self.all = [*others, new]
 
-    def pulled(self, filled: Filled) -> None:
+    def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
         for one in self.all:
             one._pulled(filled)
