@@ -1,5 +1,6 @@
 """Measures a server's HTTP endpoint: see bench/http."""
 
+import collections
 import contextlib
 import http.server
 import json
@@ -311,23 +312,28 @@ def pretrained(mib=256):
         config = transformers.GPT2Config(vocab_size=16, n_positions=16, n_embd=1024, n_layer=layers, n_head=16)
         transformers.GPT2Model(config).save_pretrained(run.folder / "local")
         file = run.folder / "local/model.safetensors"
-        times = {"cp": [], "load": [], "folder": [], "store": [], "again": []}
-        costs = []
+        config.n_embd = 16  # what any load takes: starting the command, and the catalog's entries
+        transformers.GPT2Model(config).save_pretrained(run.folder / "tiny")
+        times = collections.defaultdict(list)
         for i in range(ROUNDS + 2):  # two as a warm-up
             times["cp"].append(seconds(copied, file, run.folder / "copy"))
-            before = processor_seconds(server.pid)
+            before, of_commands = processor_seconds(server.pid), sum(os.times()[2:4])
             times["load"].append(seconds(run.command, "load", str(run.folder / "local"), "--name", f"model{i}"))
-            costs.append(processor_seconds(server.pid) - before)
+            times["load_server_cpu"].append(processor_seconds(server.pid) - before)
+            times["load_command_cpu"].append(sum(os.times()[2:4]) - of_commands)
+            times["load_tiny"].append(seconds(run.command, "load", str(run.folder / "tiny"), "--name", f"tiny{i}"))
             load = transformers.AutoModel.from_pretrained
             times["folder"].append(seconds(load, run.folder / "local"))
             cache = run.folder / f"cache{i}"
             times["store"].append(seconds(load, f"model{i}", cache_dir=cache))
             times["again"].append(seconds(load, f"model{i}", cache_dir=cache))
             shutil.rmtree(cache)
-            run.command("rm", f"model{i}")
-    result = {"bench": "http pretrained", "mib": round(mib)}
+            times["transfer"].append(download(f"http://{run.http}/model{i}/resolve/main/model.safetensors")[1])
+            run.command("rm", f"model{i}", f"tiny{i}")
+        size = file.stat().st_size
+    result = {"bench": "http pretrained", "mib": size >> 20}
     result |= {f"{name}_s": round(statistics.median(all_times[2:]), 2) for name, all_times in times.items()}
-    print(json.dumps({**result, "server_cpu_s": round(statistics.median(costs[2:]), 2)}))
+    print(json.dumps(result))
 
 
 def peak_mib(process):
