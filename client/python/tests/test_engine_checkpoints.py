@@ -5,8 +5,10 @@ from __future__ import annotations
 import numpy as np
 import pytest
 from safetensors.numpy import load_file, save
+from test_engine_folder import upload
 
 import tensorhold
+from tensorhold._engine_files import SparseDiskFiles
 
 WEIGHTS = {"w": np.zeros(100, np.float32)}
 
@@ -58,3 +60,36 @@ def test_the_command_sees_the_same_checkpoint(server, versions, name, tmp_path):
     files = ("--deltas", str(tmp_path / "updates"), "--checkpoint", str(tmp_path), "--for", "vllm")
     server.command("watch", name, *files, "--count", "1")
     assert versions.engine_folder(tmp_path / "updates", tmp_path, "vllm").version == "v1"
+
+
+def test_updates_of_a_former_checkpoint_are_emptied_after_an_interruption(
+    versions, tmp_path, monkeypatch
+):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    folder = tmp_path / "updates"
+    updates = versions.engine_folder(folder, tmp_path, "vllm")
+    (tmp_path / "model.safetensors").write_bytes(save(WEIGHTS, {"second": "size"}))
+    updates.update("v1")
+    (tmp_path / "model.safetensors").write_bytes(save(WEIGHTS))
+    with monkeypatch.context() as patched:
+        patched.setattr(SparseDiskFiles, "tidy", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            updates.update("v1")
+    updates = versions.engine_folder(folder, tmp_path, "vllm")
+    assert updates.version is None
+    updates.update("v1")
+    first, *_, latest = sorted(folder.glob("patch-*"))
+    assert first.samefile(latest)
+
+
+def test_a_tag_may_be_on_an_upload_with_other_tensors_than_the_newest(
+    server, client, versions, name, tmp_path
+):
+    versions.tag("v1", "production")
+    upload(server, name, {"w": np.zeros(200, np.float32)})
+    updates = client.versions(name).engine_folder(tmp_path / "updates", tmp_path, "vllm")
+    with pytest.raises(tensorhold.TensorholdError, match="must start with its checkpoint"):
+        updates.update("main")
+    assert (updates.update("production"), updates.version) == (1, "v1")

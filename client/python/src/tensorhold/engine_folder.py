@@ -6,6 +6,7 @@ import json
 import logging
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Literal, Protocol
@@ -27,7 +28,7 @@ from tensorhold._engine_files import (
     write_safetensors,
 )
 from tensorhold._specs import NUMPY
-from tensorhold.errors import error
+from tensorhold.errors import TensorholdError, error
 
 Engine = Literal["vllm", "sglang"]
 logger = logging.getLogger("tensorhold")
@@ -57,6 +58,8 @@ class Source(Protocol):
     def get(self, name: str) -> Sealed: ...
 
     def list(self) -> Sequence[Sealed]: ...
+
+    def tags(self) -> Mapping[str, Sealed]: ...
 
     def copy(self, version: Any, out: Any = None) -> Any: ...
 
@@ -91,8 +94,9 @@ class EngineFolder:
                 "FOLDER_IN_USE",
                 f"{folder} is the checkpoint, of which updates would seem a part: name another",
             )
-        model, state, start = versions.core.model, self._state(), self._start()
-        self._check(model, start)
+        state, start = self._state(), self._start()
+        self._versions = self._edition(start)
+        model = self._versions.core.model
         self._folder.mkdir(parents=True, exist_ok=True)
         self._lock = _lock(self._folder.resolve())
         self._files: EngineFiles = (
@@ -201,6 +205,19 @@ class EngineFolder:
                     "checkpoint",
                 )
 
+    def _edition(self, tensors: Mapping[str, Stored]) -> Source:
+        """The versions through an upload with these tensors: the opened one, or a tagged one."""
+        try:
+            self._check(self._versions.core.model, tensors)
+        except TensorholdError:
+            for tagged in self._versions.tags().values():
+                with suppress(TensorholdError):
+                    model = self._versions.model_of(tagged)
+                    self._check(model, tensors)
+                    return self._versions._of(model)
+            raise
+        return self._versions
+
     @property
     def number(self) -> int:
         """The number of the last update; 0: the engine's checkpoint is what holds."""
@@ -273,12 +290,12 @@ class EngineFolder:
             if self._files.exists(number):  # no other update may get its number
                 self._last = updates[-1]
         self._copy, self._exact = copy, True
-        self._ledger["checkpoint"] = start
-        self._save(updates, _boot())
-        try:
+        try:  # before the ledger names a new checkpoint, so that a killed process repeats it
             self._files.tidy(number, self._weights, not known)
         except (OSError, MemoryError) as why:  # the update is there
             logger.warning("%s: updates that nobody needs take space: %r", self._folder, why)
+        self._ledger["checkpoint"] = start
+        self._save(updates, _boot())
         return number
 
     def _take_tensors_of_checkpoint(self, model: Any) -> None:
