@@ -109,7 +109,7 @@ final class Following implements Closeable {
                     .formatted(named.model().name())
                 : Main.text(e) + "; trying again");
       } catch (IOException e) {
-        if (has == null) { // a disk that has worked gets space again
+        if (has == null && !copy.mayPass(e)) { // a disk that has worked gets space again
           throw e;
         }
         failures.await(Main.text(e) + "; trying again");

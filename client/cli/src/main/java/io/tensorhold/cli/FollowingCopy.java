@@ -18,6 +18,11 @@ interface FollowingCopy extends Closeable {
    */
   boolean whole();
 
+  /** Whether an update that failed is retried although none has succeeded yet. */
+  default boolean mayPass(IOException failure) {
+    return false;
+  }
+
   /** Name of the version of which commands may not have been told by an earlier process. */
   default @Nullable String untold() {
     return null;

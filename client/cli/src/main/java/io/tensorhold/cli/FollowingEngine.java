@@ -196,7 +196,13 @@ final class FollowingEngine implements FollowingCopy {
   /** An update that failed leaves those before it as they are; another checkpoint does not. */
   @Override
   public boolean whole() {
-    return folder.number() == 0 || folder.versionName() != null;
+    return !folder.outdated();
+  }
+
+  /** A checkpoint is missing or cut short while another one takes its place. */
+  @Override
+  public boolean mayPass(IOException failure) {
+    return failure instanceof CheckpointException && folder.outdated();
   }
 
   @Override

@@ -17,6 +17,7 @@ import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.FileTime;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.util.Arrays;
 import java.util.List;
@@ -164,5 +165,44 @@ class EngineUpdatesTest {
     assertThat(updates.resolve("weight_v000002/model.safetensors.index.json"))
         .content()
         .contains("head");
+  }
+
+  @Test
+  void updatesForVllmDoNotLieBesideAFileThatIsItsCheckpoint() throws Exception {
+    create("engine/beside");
+    Path file = checkpoint.resolve("model.safetensors");
+    assertThatThrownBy(() -> update("engine/beside", checkpoint, file, Engine.VLLM))
+        .hasMessageContaining("name another folder");
+    assertThat(checkpoint.toFile().list()).containsExactly("model.safetensors");
+  }
+
+  @Test
+  void updatesOfAFormerCheckpointAreEmptyBeforeEnginesAreTold() throws Exception {
+    create("engine/resized");
+    ModelVersions versions = client.versions(client.model("engine/resized"));
+    Version version = versions.get("main");
+    try (EngineFolder folder = versions.engineFolder(updates, checkpoint, Engine.VLLM)) {
+      for (int number = 1; number <= 3; number++) {
+        Files.setLastModifiedTime(
+            checkpoint.resolve("model.safetensors"), FileTime.fromMillis(1000L * number));
+        folder.update(version);
+        Path latest = updates.resolve("patch-00000000000" + number + ".safetensors");
+        assertThat(Files.isSameFile(updates.resolve("patch-000000000001.safetensors"), latest))
+            .isTrue();
+      }
+    }
+  }
+
+  @Test
+  void sglangGetsAWholeModelAlsoIfTheCopyOfTheWeightsWasDeleted() throws Exception {
+    create("engine/swept");
+    ModelVersions versions = client.versions(client.model("engine/swept"));
+    try (EngineFolder folder = versions.engineFolder(updates, checkpoint, Engine.SGLANG)) {
+      folder.update(versions.get("main"));
+      Path copy = Files.move(updates.resolve(".weights.safetensors"), updates.resolve("moved"));
+      Files.setLastModifiedTime(checkpoint.resolve("model.safetensors"), FileTime.fromMillis(0));
+      folder.update(versions.get("main"));
+      assertThat(updates.resolve("weight_v000002/model.safetensors")).hasSameBinaryContentAs(copy);
+    }
   }
 }

@@ -13,9 +13,14 @@ import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.FileTime;
+import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.FutureTask;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -280,5 +285,41 @@ class FollowingEngineTest {
     assertThatThrownBy(() -> options.open(named, versions, null).close())
         .hasMessageContaining("was deleted");
     assertThat(updates).doesNotExist();
+  }
+
+  @Test
+  @Timeout(30)
+  void checkpointMayBeReplacedBeforeTheFirstUpdate() throws Exception {
+    model("early").seal("v1");
+    FollowingEngine.Options options = new FollowingEngine.Options();
+    new CommandLine(options).parseArgs("--deltas", folder.toString(), "--for", "vllm");
+    Path file = folder.resolve("checkpoint/model.safetensors");
+    Following.Opening opening =
+        (named, versions, present, _) -> options.open(named, versions, present);
+    try (Following following =
+        new Following(client, ModelAt.of(client, "early"), null, null, opening)) {
+      byte[] whole = Files.readAllBytes(file);
+      Files.write(file, Arrays.copyOf(whole, whole.length - 1));
+      List<String> seen = new ArrayList<>();
+      FutureTask<Void> followed =
+          new FutureTask<>(
+              () -> {
+                following.follow(1, version -> seen.add(version.getName()));
+                return null;
+              });
+      Thread thread = Thread.ofPlatform().daemon().start(followed);
+      while (!followed.isDone() && !awaitsRetry(thread)) {
+        thread.join(10);
+      }
+      Files.write(file, whole);
+      Files.setLastModifiedTime(file, FileTime.fromMillis(0));
+      followed.get();
+      assertThat(seen).containsExactly("v1");
+    }
+  }
+
+  private static boolean awaitsRetry(Thread thread) {
+    return Stream.of(thread.getStackTrace())
+        .anyMatch(frame -> frame.getClassName().equals(PassingFailures.class.getName()));
   }
 }

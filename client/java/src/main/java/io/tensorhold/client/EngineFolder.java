@@ -155,9 +155,10 @@ public final class EngineFolder implements AutoCloseable {
     if (engine == Engine.VLLM
         && Files.exists(folder)
         && Files.exists(checkpoint)
-        && Files.isSameFile(folder, checkpoint)) {
+        && Files.isSameFile(folder, EngineFiles.folderOf(checkpoint))) {
       throw new CheckpointException(
-          folder, "is the checkpoint, of which updates would seem a part: name another folder");
+          folder,
+          "is the checkpoint's folder, of which updates would seem a part: name another folder");
     }
     EngineWeights weights;
     try (Checkpoint source = Checkpoint.open(checkpoint)) {
@@ -243,7 +244,11 @@ public final class EngineFolder implements AutoCloseable {
     return last == null || outdated() ? null : last.version();
   }
 
-  private boolean outdated() {
+  /**
+   * Whether the checkpoint or the folder was replaced since the last update, or before the first
+   * one since the folder was made: then an engine needs another update.
+   */
+  public boolean outdated() {
     try {
       return !weights.inPlace() || !EngineWeights.state(checkpoint).equals(ledger.checkpoint());
     } catch (IOException gone) { // as it is for a moment while another one takes its place
@@ -302,13 +307,17 @@ public final class EngineFolder implements AutoCloseable {
       String longer = files.write(number() + 1, changes, weights, !known);
       last = ledger.updates().getLast();
       exact = true;
+      if (known) {
+        tidied = CompletableFuture.runAsync(() -> tidy(false), TIDYING);
+      } else { // before the ledger names a new checkpoint, so that a killed process repeats it
+        tidy(true);
+      }
       ledger = ledger.written(start);
       try {
         ledger.write(folder);
       } catch (IOException e) { // the update is there, and listed: failing would hide its version
         log.warn("{}: the next process checks all weights, since {}", folder, e.toString());
       }
-      tidied = CompletableFuture.runAsync(() -> tidy(!known), TIDYING);
       return new Update(last.number(), to, cost.received(), known ? longer : unknown);
     }
   }

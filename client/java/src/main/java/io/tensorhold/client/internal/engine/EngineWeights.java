@@ -7,6 +7,7 @@ import io.tensorhold.client.checkpoint.TensorAlias;
 import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import java.io.Closeable;
+import java.io.EOFException;
 import java.io.IOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
@@ -247,9 +248,21 @@ public final class EngineWeights implements Closeable {
     }
   }
 
-  /** The file, which is a whole and valid one between updates. */
-  public Path path() {
-    return path;
+  /**
+   * Copies the file, which is a whole and valid one between updates. It is not opened by its name,
+   * which may have been deleted or replaced.
+   */
+  void copyTo(Path target) throws IOException {
+    try (FileChannel copy =
+        FileChannel.open(target, StandardOpenOption.CREATE_NEW, StandardOpenOption.WRITE)) {
+      for (long at = 0; at < size(); ) {
+        long copied = file.transferTo(at, size() - at, copy);
+        if (copied == 0) {
+          throw new EOFException("%s was cut short: start this program again".formatted(path));
+        }
+        at += copied;
+      }
+    }
   }
 
   /** Size of the file. */

@@ -234,7 +234,7 @@ public final class WeightVersionFiles implements EngineFiles {
 
   /** A whole checkpoint: the weights in one file, and what the engine's own has besides. */
   private void copyAll(Path written, EngineWeights weights) throws IOException {
-    Files.copy(weights.path(), written.resolve("model.safetensors"));
+    weights.copyTo(written.resolve("model.safetensors"));
     try (Stream<Path> files = Files.list(checkpoint)) {
       for (Path file : files.filter(Files::isRegularFile).toList()) {
         String name = String.valueOf(file.getFileName());
