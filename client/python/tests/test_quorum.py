@@ -289,3 +289,22 @@ def test_inner_steps_that_a_pull_has_undone_have_no_weight(client, name):
         lower(outer)
         first.result()
     assert net.weight.item() == -0.5
+
+
+def test_workers_that_join_with_one_handle_have_their_own_pulls(client, name):
+    model = client.create_model(name, {"w": (2,)}, optimizer=SGD, quorum=Quorum(1, drop_late=True))
+    with client.join(model) as early, client.join(model) as late:
+        client.pull(late.model)
+        step(early, 1, 0)
+        assert step(late, 0, 1) == [1, 0]
+
+
+def test_a_plan_of_another_handles_parameters_has_the_pulls_of_its_worker(client, name):
+    model = client.create_model(name, {"w": (2,)}, optimizer=SGD, quorum=Quorum(1, drop_late=True))
+    client.pull(model)
+    values = {"w": np.zeros(2, np.float32)}
+    with client.join(name) as worker:
+        plan = worker.plan([[model["w"]]])
+        for _ in range(3):
+            worker.finish(worker.begin(plan, values), {"w": np.ones(2, np.float32)})
+    assert list(values["w"]) == [-3, -3]

@@ -441,6 +441,8 @@ class AsyncClient:
     ) -> WorkerCore:
         """Registers a worker of a model; see `tensorhold.Client.join`."""
         known = await self._known(model)
+        if known.consistency == "quorum":  # what others pull must not make its gradients on time
+            known = Model(known.message, known.shard_count)
         with contextlib.suppress(TensorholdError):  # the rank may be taken from a worker here
             await self.cluster.send_local_state(known.id)
         worker = await WorkerCore.join(

@@ -127,11 +127,7 @@ class Encoder:
                     kept[~np.isfinite(kept)] = 0
         else:
             data = encode(form, values, self.codec.fraction)
-        computed_at = parameter.model.computed_at(parameter.id, block)
-        pieces, elements = [memory(data)], len(values)
-        return BlockPart(
-            parameter, block, form, pieces, data.nbytes, elements, computed_at=computed_at
-        )
+        return BlockPart(parameter, block, form, [memory(data)], data.nbytes, len(values))
 
 
 class StepPlan:
@@ -179,7 +175,10 @@ class StepPlan:
             gradient = gradients.get(parameter.id)
             if gradient is None:
                 return replace(block, payload_bytes=0, elements=0)
-            return encoder.encode(parameter, block.block, gradient)
+            # The worker's model records its pulls; the parameter may be of another handle.
+            computed_at = self.model.computed_at(parameter.id, block.block)
+            encoded = encoder.encode(parameter, block.block, gradient)
+            return encoded if computed_at is None else replace(encoded, computed_at=computed_at)
 
         return [
             replace(message, blocks=[filled(block) for block in message.blocks])
