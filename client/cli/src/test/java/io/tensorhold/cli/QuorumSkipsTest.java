@@ -8,6 +8,7 @@ import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
+import io.tensorhold.proto.v1.OptimizerSpec;
 import java.lang.foreign.MemorySegment;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -21,6 +22,8 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Workers of a QUORUM model that skip steps or tensors, or go on without DiLoCo. */
 @Timeout(60)
@@ -154,5 +157,80 @@ class QuorumSkipsTest {
     Worker b = join(1);
     CompletableFuture.allOf(send(a, 2, 1), send(b, 1, 0)).join();
     assertThat(weights()).containsOnly(-0.5f);
+  }
+
+  @Test
+  void finishedDiLoCosDoNotCountForTheQuorumOfTheNextJob() {
+    create("next-job", 2, Duration.ZERO, "w");
+    for (int rank = 0; rank < 2; rank++) {
+      try (Worker worker = join(rank)) {
+        Training.of(worker).outer.finish();
+      }
+    }
+    Worker a = join(0);
+    Worker b = join(1);
+    var _ = client.pullFloats(b.model().parameter("w"));
+    CompletableFuture<?> first = send(a, a.lastStep() + 1, 1);
+    Replicas.until(
+        "a step that waits or has ended",
+        () -> first.isDone() || !client.training(a.model()).waits(a.model().id()).isEmpty());
+    CompletableFuture.allOf(first, send(b, b.lastStep() + 1, 0)).join();
+    assertThat(weights()).containsOnly(-0.5f);
+  }
+
+  @Test
+  void finishTakesOverTheStoredValuesOfAFragmentThatItHasNotChanged() {
+    create("unchanged", 1, Duration.ZERO, "w");
+    Training idle = Training.of(join(0));
+    send(join(1), 1, 1).join();
+    idle.outer.finish();
+    assertThat(idle.values.values()).singleElement().isEqualTo(filled(-1));
+    idle.stepTo(-3, 1);
+    assertThat(weights()).containsOnly(-3);
+  }
+
+  @Test
+  void roundOfALateGradientHasItsRateAndNotThatOfARankWithoutOne() {
+    create("late-rate", 2, Duration.ZERO, "w");
+    Worker late = join(0);
+    Parameter w = late.model().parameter("w");
+    var _ = client.pullFloats(w);
+    send(late, 1, 0).join(); // and pulls nothing
+    Worker without = join(1);
+    late.setHyper(Map.of("", Map.of("lr", 0.5)));
+    send(late, 2, 1).join();
+    without.step(1, Collections.singletonMap(w, null)).join();
+    assertThat(weights()).containsOnly(-0.5f);
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void scheduleThatCountsTheStepsOfWorkersIsRefused(boolean ofTensor) {
+    NewModel model =
+        new NewModel("model-steps-" + ofTensor)
+            .tensor("w", BLOCK)
+            .optimizer("sgd", Map.of("lr", 1.0))
+            .quorum(2, Duration.ZERO);
+    OptimizerSpec.Builder optimizer =
+        ofTensor
+            ? model.spec().getParametersBuilder(0).getOptimizerBuilder()
+            : model.spec().getOptimizerBuilder();
+    optimizer
+        .getScheduleBuilder()
+        .setKind("step")
+        .putAllHyper(Map.of("size", 1.0, "gamma", 0.5, "model_steps", 1.0));
+    assertThatThrownBy(() -> client.create(model)).hasMessageContaining("model_steps value=1");
+    optimizer.getScheduleBuilder().putHyper("model_steps", 0);
+    var _ = client.create(model);
+  }
+
+  @Test
+  void optimizerThatCountsTheStepsOfWorkersIsRefused() {
+    NewModel model =
+        new NewModel("sparse-adam-rounds")
+            .tensor("w", BLOCK)
+            .optimizer("sparse_adam", Map.of())
+            .quorum(2, Duration.ZERO);
+    assertThatThrownBy(() -> client.create(model)).hasMessageContaining("use adam");
   }
 }

@@ -190,8 +190,8 @@ public final class DiLoCo {
    * inner steps take part in the outer steps of the others until then, and count as unchanged. So
    * all make the same number of outer steps.
    *
-   * <p>With a QUORUM model it sends each fragment once, and the others go on. Close the worker
-   * then: rounds count on it as long as it is live.
+   * <p>With a QUORUM model it sends each fragment that has changed once, and the others go on.
+   * Close the worker then: rounds count on it as long as it is live.
    *
    * @throws TensorholdException why an outer step failed, as {@link Worker#step} says
    */
@@ -199,17 +199,15 @@ public final class DiLoCo {
     if (sent != null) {
       takeOver(sent);
     }
-    int count = fragments.size();
     if (worker.model().hasRounds()) {
-      for (int i = 0; i < count; i++) {
-        takeOver(next(nextFragment().stream().anyMatch(this::hasChanged)));
-      }
+      finishRounds();
       return;
     }
+    int count = fragments.size();
     int unchanged = 0;
     for (int i = 0; unchanged < count; i++) {
       List<Parameter> fragment = nextFragment();
-      if (i < count && fragment.stream().anyMatch(this::hasChanged)) {
+      if (i < count && hasChanged(fragment)) {
         takeOver(next(true));
         unchanged = 0;
       } else {
@@ -218,8 +216,33 @@ public final class DiLoCo {
     }
   }
 
+  /**
+   * Sends fragments in turn up to the last that has changed, and pulls the rest. A step without
+   * gradients would stay in their open rounds, and count for the quorum of the next job.
+   */
+  private void finishRounds() {
+    int due = fragments.size();
+    while (due > 0 && !hasChanged(fragmentAfter(outerSteps + due - 1))) {
+      due--;
+    }
+    for (int i = 0; i < due; i++) {
+      takeOver(next(hasChanged(nextFragment())));
+    }
+    for (int i = 0; i < fragments.size() - due; i++) {
+      pull(fragmentAfter(outerSteps + i));
+    }
+  }
+
   private List<Parameter> nextFragment() {
-    return fragments.get((int) (outerSteps % fragments.size()));
+    return fragmentAfter(outerSteps);
+  }
+
+  private List<Parameter> fragmentAfter(long steps) {
+    return fragments.get((int) (steps % fragments.size()));
+  }
+
+  private boolean hasChanged(List<Parameter> fragment) {
+    return fragment.stream().anyMatch(this::hasChanged);
   }
 
   /** Whether inner steps have changed a parameter since its values were received. */
@@ -249,12 +272,17 @@ public final class DiLoCo {
     if (optimizerSteps(fragment) == before) {
       return false;
     }
+    pull(fragment);
+    return true;
+  }
+
+  /** Replaces the values of a fragment with the stored ones. */
+  private void pull(List<Parameter> fragment) {
     for (Parameter parameter : fragment) {
-      float[] updated = worker.reader().pullFloats(parameter);
+      float[] updated = worker.reader().pullFloats(worker.model().parameter(parameter.id()));
       System.arraycopy(updated, 0, valuesOf(parameter), 0, updated.length);
       received.put(parameter, updated);
     }
-    return true;
   }
 
   /** The steps that the optimizer has made of a fragment, as its smallest tensor tells. */

@@ -5,6 +5,7 @@ import static io.tensorhold.wire.VisibleText.quote;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.OptimizerSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.QuorumSpec;
 import io.tensorhold.server.base.Limits;
@@ -51,13 +52,27 @@ final class QuorumCheck {
       throw refusal(
           "a QUORUM model lowers the weight of late gradients: leave staleness_aware_rate and delay_compensation out");
     }
+    requireCountsRounds(spec.getOptimizer());
     for (ParameterSpec parameter : spec.getParametersList()) {
+      requireCountsRounds(parameter.getOptimizer());
       if (parameter.hasTable()) {
         throw refusal(
                 "%s is a table, and rows have no rounds: keep it in a model that is not QUORUM"
                     .formatted(quote(parameter.getName())))
             .with("parameter", parameter.getName());
       }
+    }
+  }
+
+  /** Refuses what counts the steps of workers: a new rank would take its round back to step 1. */
+  private static void requireCountsRounds(OptimizerSpec optimizer) {
+    if (optimizer.getSchedule().getHyperOrDefault("model_steps", 0) == 1) {
+      throw refusal(
+          "each rank of a QUORUM model counts its own steps: the schedule's model_steps value=1 allowed=0; leave it out, and the schedule counts rounds");
+    }
+    if (optimizer.getKind().equals("sparse_adam")) {
+      throw refusal(
+          "each rank of a QUORUM model counts its own steps, which sparse_adam corrects its bias by: use adam, which counts rounds");
     }
   }
 

@@ -15,6 +15,13 @@ import java.util.concurrent.TimeUnit;
  * round itself is in its block. The lock of {@link QuorumBarrier} guards it.
  */
 final class OpenRound {
+  /** Parts that bring hyper-parameters, by rising precedence. */
+  private enum HyperSource {
+    NO_GRADIENT,
+    LATE,
+    ON_TIME
+  }
+
   final CachedModel model;
   final ParameterRecord parameter;
   final int block;
@@ -44,7 +51,7 @@ final class OpenRound {
   boolean keptOpen;
 
   private Map<String, Double> hyper = Map.of();
-  private boolean hyperOnTime;
+  private HyperSource hyperSource = HyperSource.NO_GRADIENT;
   private boolean quorum;
   private long quorumSince;
 
@@ -60,11 +67,15 @@ final class OpenRound {
     return !part.absent() && part.staleness(number) == 0;
   }
 
-  /** Notes the hyper-parameters of a part: the last that is on time counts, or else the last. */
+  /** Notes the hyper-parameters of a part: the last of the highest precedence counts. */
   void takeHyper(Part part) {
-    if (isOnTime(part) || !hyperOnTime) {
+    HyperSource source =
+        part.absent()
+            ? HyperSource.NO_GRADIENT
+            : isOnTime(part) ? HyperSource.ON_TIME : HyperSource.LATE;
+    if (source.compareTo(hyperSource) >= 0) {
       hyper = part.hyper();
-      hyperOnTime = isOnTime(part);
+      hyperSource = source;
     }
   }
 
