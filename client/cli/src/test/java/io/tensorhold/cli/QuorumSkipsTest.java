@@ -167,6 +167,21 @@ class QuorumSkipsTest {
         Training.of(worker).outer.finish();
       }
     }
+    assertThatTwoRanksMakeARoundTogether();
+  }
+
+  @Test
+  void earlierStepsWithoutGradientsDoNotCountForTheQuorum() {
+    create("idle-steps", 2, Duration.ZERO, "w");
+    for (int rank = 0; rank < 2; rank++) {
+      try (Worker worker = join(rank)) {
+        worker.step(1, Collections.singletonMap(worker.model().parameter("w"), null)).join();
+      }
+    }
+    assertThatTwoRanksMakeARoundTogether();
+  }
+
+  private void assertThatTwoRanksMakeARoundTogether() {
     Worker a = join(0);
     Worker b = join(1);
     var _ = client.pullFloats(b.model().parameter("w"));

@@ -82,6 +82,11 @@ public final class RoundLayout {
     }
   }
 
+  /** Empties {@link #ranks} and {@link #onTime}. */
+  public static void clearRanks(MemorySegment round) {
+    round.asSlice(RANKS_AT, MEAN - RANKS_AT).fill((byte) 0);
+  }
+
   private static BitSet bits(MemorySegment round, int offset) {
     return BitSet.valueOf(round.asSlice(offset, RANKS / 8).toArray(ValueLayout.JAVA_BYTE));
   }

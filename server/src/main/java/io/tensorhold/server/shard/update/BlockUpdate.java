@@ -102,6 +102,10 @@ public final class BlockUpdate extends ElementUpdate {
       return;
     }
     MemorySegment round = RoundLayout.of(block);
+    if (RoundLayout.weight(round) == 0 && RoundLayout.ranks(round).get(contribution.rank())) {
+      // A round without gradients never closes: a rank that comes again begins the next one.
+      RoundLayout.clearRanks(round);
+    }
     RoundLayout.addRank(round, contribution.rank(), late > 0);
     if (part.absent()) {
       return;
