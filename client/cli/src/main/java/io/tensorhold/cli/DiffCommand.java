@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.BlockChange;
+import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TensorholdClient;
@@ -48,8 +49,8 @@ final class DiffCommand implements Callable<Integer> {
   @Override
   public Integer call() {
     try (TensorholdClient client = globals.connect()) {
-      ModelAt named = ModelAt.of(client, from);
-      ModelAt other = other(client, named);
+      ModelAt named = ModelAt.of(client, from).fixed(client);
+      ModelAt other = other(client, named).fixed(client);
       if (named.version() == null
           || other.version() == null
           || named.model().id() != other.model().id()) {
@@ -61,16 +62,18 @@ final class DiffCommand implements Callable<Integer> {
     return 0;
   }
 
-  /** A version of the same model, or else another model. */
+  /** A version or tag of the same model, or else another model. */
   private ModelAt other(TensorholdClient client, ModelAt named) {
-    if (client.versions(named.model()).list().stream().anyMatch(v -> v.getName().equals(to))) {
+    ModelVersions versions = client.versions(named.model());
+    if (versions.list().stream().anyMatch(v -> v.getName().equals(to))
+        || versions.tags().containsKey(to)) {
       return ModelAt.at(client, named.model(), to);
     }
     try {
       return ModelAt.of(client, to);
     } catch (TensorholdException unknown) {
       if (named.version() != null && unknown.reason().equals("MODEL_UNKNOWN")) {
-        var _ = client.versions(named.model()).get(to); // fails, and names the latest versions
+        var _ = versions.get(to); // fails, and names the latest versions
       }
       throw unknown;
     }

@@ -1,16 +1,20 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.proto.v1.AliasSpec;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Set;
 import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
 
@@ -39,10 +43,11 @@ final class ModelDifference {
 
   void print(Output output) {
     Map<String, List<Parameter>> pairs = new TreeMap<>();
-    left.model().parameters().forEach(one -> pairs.put(one.name(), List.of(one)));
-    for (Parameter other : right.model().parameters()) {
-      pairs.merge(other.name(), List.of(other), (a, b) -> List.of(a.getFirst(), other));
-    }
+    compared(left.model(), right.model()).forEach((name, one) -> pairs.put(name, List.of(one)));
+    compared(right.model(), left.model())
+        .forEach(
+            (name, other) ->
+                pairs.merge(name, List.of(other), (a, b) -> List.of(a.getFirst(), other)));
     long bytes = left.model().tensors().stream().mapToLong(p -> p.bytes(form(p))).sum();
     try (Progress progress = new Progress("diff", bytes)) {
       pairs.forEach((name, pair) -> compare(name, pair, progress));
@@ -56,6 +61,17 @@ final class ModelDifference {
             Output.table(List.of("TENSOR", "CHANGED", "LARGEST CHANGE", "RELATIVE CHANGE"), rows);
           }
         });
+  }
+
+  /** A model's parameters by name, and those of its aliases that the other does not have alike. */
+  private static Map<String, Parameter> compared(ModelHandle model, ModelHandle other) {
+    Map<String, Parameter> named = new HashMap<>(model.aliases());
+    Set<AliasSpec> own = Set.copyOf(model.model().getSpec().getAliasesList());
+    other.model().getSpec().getAliasesList().stream()
+        .filter(own::contains)
+        .forEach(alias -> named.remove(alias.getName()));
+    model.parameters().forEach(one -> named.put(one.name(), one));
+    return named;
   }
 
   private void compare(String name, List<Parameter> pair, Progress progress) {
@@ -73,7 +89,7 @@ final class ModelDifference {
         add(name, "rows", null, null);
       }
     } else {
-      values(first, second, progress);
+      values(name, first, second, progress);
     }
   }
 
@@ -101,7 +117,7 @@ final class ModelDifference {
     return parameter.codec().computable() ? Codec.F32 : Codec.nativeOf(parameter.dtype());
   }
 
-  private void values(Parameter first, Parameter second, Progress progress) {
+  private void values(String name, Parameter first, Parameter second, Progress progress) {
     StoredTensors before = tensors(left);
     StoredTensors after = tensors(right);
     boolean numbers = first.codec().computable();
@@ -134,7 +150,7 @@ final class ModelDifference {
     if (changed > 0) {
       String of = Output.count(numbers ? first.elements() : bytes) + (numbers ? "" : " bytes");
       add(
-          first.name(),
+          name,
           Output.count(changed) + " of " + of,
           numbers ? largest : null,
           numbers ? Math.sqrt(squares / norm) : null);
