@@ -18,6 +18,7 @@ import java.util.Set;
 import java.util.TreeSet;
 import java.util.function.Function;
 import java.util.regex.Pattern;
+import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
@@ -72,11 +73,6 @@ final class CheckpointFit {
     return files.keySet().stream().filter(file -> !model.attachments().containsKey(file)).toList();
   }
 
-  /** Whether it brings a file that the model lacks and may need. */
-  boolean addsNeededFile() {
-    return addedFiles().stream().anyMatch(this::isNeeded);
-  }
-
   /**
    * A file that the weights need, and the checkpoint lacks. Weights that come without any files go
    * with the model's, if they have its tensors.
@@ -94,7 +90,24 @@ final class CheckpointFit {
 
   /** The first reason why the model's parameters can't take the checkpoint. */
   Optional<String> misfit() {
-    return otherTensors().or(this::otherLength);
+    return otherTensors().or(this::otherLength).or(this::addedFile);
+  }
+
+  private Optional<String> addedFile() {
+    return addedFiles().stream()
+        .filter(this::isNeeded)
+        .findFirst()
+        .map("has %s, which the model has not"::formatted);
+  }
+
+  /** Names of the model's tensors that the checkpoint lacks. */
+  List<String> missingTensors() {
+    Set<String> read =
+        checkpoint.tensors().stream().map(TensorEntry::name).collect(Collectors.toSet());
+    return model.tensors().stream()
+        .map(Parameter::name)
+        .filter(one -> !read.contains(one))
+        .toList();
   }
 
   private Optional<String> otherLength() {

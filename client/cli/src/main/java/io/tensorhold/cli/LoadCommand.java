@@ -7,6 +7,7 @@ import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.TensorAlias;
 import io.tensorhold.client.checkpoint.TensorEntry;
+import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Consistency;
@@ -230,7 +231,7 @@ final class LoadCommand implements Callable<Integer> {
     ModelAt from = base == null ? null : ModelAt.version(client, base);
     if (from != null) {
       long asked = client.versions(from.model()).get(from.requireVersion()).getId();
-      requireSame("--base", asked == model.model().getBase().getVersion());
+      requireSame("--base", standsOn(model, asked));
     }
     List<String> settings =
         SETTINGS.keySet().stream().filter(given::hasMatchedOption).sorted().toList();
@@ -253,8 +254,23 @@ final class LoadCommand implements Callable<Integer> {
     for (ParameterSpec one : asked.getParametersList()) {
       ParameterSpec same = stored.getOrDefault(one.getName(), one);
       requireSame("--dtype", turned == null || one.getDtypeValue() == same.getDtypeValue());
-      requireSame("--codec", codecs.isEmpty() || one.getCodecValue() == same.getCodecValue());
+      boolean alike =
+          one.getCodecValue() == same.getCodecValue() || (isExact(one) && isExact(same));
+      requireSame("--codec", codecs.isEmpty() || alike);
     }
+  }
+
+  /** Whether a version is a model's base, or that of the model that it was rolled back from. */
+  private static boolean standsOn(ModelHandle model, long version) {
+    return model.model().getBase().getVersion() == version
+        || model.model().getSpec().getParametersList().stream()
+            .flatMap(one -> one.getParentsList().stream())
+            .anyMatch(parent -> parent.getVersion() == version);
+  }
+
+  /** Whether a tensor is stored in its dtype, as a norm beside quantized weights is. */
+  private static boolean isExact(ParameterSpec tensor) {
+    return tensor.getCodecValue() == Codec.nativeOf(DType.ofId(tensor.getDtypeValue())).id();
   }
 
   private void requireSame(String option, boolean same) {

@@ -13,6 +13,7 @@ import io.tensorhold.client.Worker;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.Durability;
+import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.server.base.Limits;
@@ -71,6 +72,20 @@ final class NextVersion {
   ModelHandle load(
       TensorholdClient client, Checkpoint checkpoint, AsNew asNew, LongConsumer progress)
       throws IOException {
+    ModelHandle loaded = write(client, checkpoint, asNew, progress);
+    for (ListModelsResponse.Entry one : client.list("", false)) {
+      if (one.getId() == loaded.id() && !one.getName().equals(model.name())) {
+        throw new CliFailure(
+            "model %s was renamed or rolled back during the load, so the version is %s@%s: load it again if %1$s is to have it"
+                .formatted(model.name(), one.getName(), name));
+      }
+    }
+    return loaded;
+  }
+
+  private ModelHandle write(
+      TensorholdClient client, Checkpoint checkpoint, AsNew asNew, LongConsumer progress)
+      throws IOException {
     if (!model.tables().isEmpty()) {
       throw new CliFailure(
           "model %s has tables: a version of it can't be loaded".formatted(model.name()));
@@ -82,9 +97,7 @@ final class NextVersion {
     }
     CheckpointFit fit = new CheckpointFit(checkpoint, model);
     Optional<String> misfit = fit.misfit();
-    boolean edition =
-        LoadedEdition.isPossible(model)
-            && (isEdition() || misfit.isPresent() || fit.addsNeededFile());
+    boolean edition = LoadedEdition.isPossible(model) && (isEdition() || misfit.isPresent());
     Optional<String> obstacle = edition ? fit.lackingFile() : misfit.or(fit::lackingFile);
     if (obstacle.isPresent()) {
       throw refused(obstacle.get());
@@ -93,7 +106,14 @@ final class NextVersion {
       List<Parameter> kept = fit.missingFiles();
       sayKept(kept);
       ModelSpec spec = LoadedEdition.spec(model, checkpoint, asNew.get(), kept);
-      return loadEdition(client, checkpoint, spec, kept, progress);
+      ModelHandle loaded = loadEdition(client, checkpoint, spec, kept, progress);
+      sayLacking(fit.missingTensors());
+      return loaded;
+    }
+    if (model.model().getReadOnly()) {
+      throw new CliFailure(
+          "another load or upload of model %s has not finished: wait for it, or 15 s if it was killed, and load %s again"
+              .formatted(model.name(), name));
     }
     sayKept(Stream.concat(fit.missingFiles().stream(), fit.resizedFiles().stream()).toList());
     say("left out: files that the model has not: ", fit.addedFiles());
@@ -297,6 +317,14 @@ final class NextVersion {
   private static void say(String what, Collection<String> names) {
     if (!names.isEmpty()) {
       Output.error(what + String.join(", ", names));
+    }
+  }
+
+  private void sayLacking(List<String> tensors) {
+    if (!tensors.isEmpty()) {
+      Output.error(
+          "%s lacks %s that the model had, such as %s: if that is a mistake, move the tag main back"
+              .formatted(name, Output.few(tensors.size(), "tensor"), tensors.getFirst()));
     }
   }
 

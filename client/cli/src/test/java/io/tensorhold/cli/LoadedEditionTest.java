@@ -1,12 +1,14 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.NextEdition;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.Codec;
@@ -210,6 +212,83 @@ class LoadedEditionTest {
     done("load", folder(SHORT, 1), "--name=still trained", "--seal=v1", "--optimizer=sgd");
     assertThat(run("load", folder(LONG, 2), "--name=still trained", "--seal=v2").err())
         .contains("has config.json of 13 bytes, and the model of 2");
+    Map<String, String> more = Map.of("config.json", "{}", "added_tokens.json", "{}");
+    assertThat(run("load", folder(more, 2), "--name=still trained", "--seal=v2").err())
+        .contains("has added_tokens.json, which the model has not");
     assertHas("still trained", SHORT, 1);
+  }
+
+  @Test
+  void tensorsThatAVersionLacksAreNamed() throws IOException {
+    done("load", folder(SHORT, 1, 2, 3), "--name=shrinking", "--seal=v1");
+    assertThat(done("load", folder(SHORT, 1), "--name=shrinking", "--seal=v2").err())
+        .contains("v2 lacks 2 tensors that the model had, such as t1");
+  }
+
+  @Test
+  void diffTakesATagBeforeAModelOfThatName() throws IOException {
+    done("load", folder(SHORT, 1, 2), "--name=compared", "--seal=v1");
+    done("load", folder(LONG, 1, 3), "--name=compared", "--seal=v2");
+    done("tag", "compared@v2", "candidate");
+    done("load", folder(SHORT, 1, 2), "--name=candidate");
+    assertThat(done("diff", "compared@v1", "candidate").out()).contains("t1");
+  }
+
+  @Test
+  void diffComparesANameThatIsTiedToAnotherTensor() throws IOException {
+    Path weights = folder(Map.of(), 1, 2).resolve("model.safetensors");
+    for (String tensor : List.of("t0", "t1")) {
+      try (Checkpoint checkpoint = Checkpoint.open(weights)) {
+        ModelSpec.Builder spec = ModelLoader.spec("tied to " + tensor, checkpoint, null);
+        spec.addAliasesBuilder().setName("head").setOf(tensor).addDims(32).addDims(32);
+        var _ = new ModelLoader(client, _ -> {}).load(checkpoint, spec.build());
+      }
+    }
+    assertThat(done("diff", "tied to t0", "tied to t1").out()).containsPattern("head +1,024 of");
+    assertThat(done("diff", "tied to t0", "tied to t0").out()).contains("are the same");
+  }
+
+  @Test
+  void optionsCanBeRepeatedAfterARollback() throws IOException {
+    done("load", folder(SHORT, 1, 2), "--name=pretrained", "--seal=v1");
+    done("load", folder(SHORT, 1, 3), "--name=nightly tune", "--base=pretrained@v1", "--seal=n1");
+    done("rollback", "nightly tune@n1", "--aside=nightly tune, bad");
+    done("load", folder(SHORT, 1, 4), "--name=nightly tune", "--base=pretrained@v1", "--seal=n2");
+    assertHas("nightly tune@main", SHORT, 1, 4);
+  }
+
+  @Test
+  void codecCanBeRepeatedForAnotherDtype() throws IOException {
+    for (DType dtype : List.of(DType.F32, DType.BF16)) {
+      Path file = work.resolve(dtype + ".safetensors");
+      List<TensorSpec> norm = List.of(new TensorSpec("norm", dtype, Shape.of(32)));
+      try (SafetensorsWriter writer = SafetensorsWriter.create(file, norm, Map.of())) {
+        writer.write("norm", 0, ByteBuffer.allocate(dtype == DType.F32 ? 128 : 64));
+        writer.finish();
+      }
+      done("load", file, "--name=exact norm", "--codec=q4_0", "--seal=" + dtype);
+    }
+  }
+
+  @Test
+  void loadFailsIfItsModelLosesTheName() throws IOException {
+    done("load", folder(SHORT, 1), "--name=overtaken", "--seal=v1");
+    NextVersion next = new NextVersion(client, client.model("overtaken"), "v2");
+    done("rollback", "overtaken@v1", "--aside=set aside");
+    try (Checkpoint checkpoint = Checkpoint.open(folder(SHORT, 2))) {
+      assertThatThrownBy(
+              () -> next.load(client, checkpoint, ModelSpec::getDefaultInstance, _ -> {}))
+          .hasMessageContaining("set aside@v2");
+    }
+  }
+
+  @Test
+  void loadNamesAnotherThatHasNotFinished() throws IOException {
+    done("load", folder(SHORT, 1), "--name=busy with an edition", "--seal=v1");
+    ModelHandle model = client.model("busy with an edition");
+    try (var _ = client.versions(model).nextEdition(model.model().getSpec(), null)) {
+      assertThat(run("load", folder(SHORT, 2), "--name=" + model.name(), "--seal=v2").err())
+          .contains("another load or upload");
+    }
   }
 }
