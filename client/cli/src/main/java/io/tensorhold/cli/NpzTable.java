@@ -15,6 +15,7 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.IntBuffer;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -25,6 +26,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import java.util.zip.CRC32;
 import java.util.zip.ZipEntry;
 import java.util.zip.ZipException;
 import java.util.zip.ZipFile;
@@ -38,6 +40,7 @@ final class NpzTable implements Checkpoint {
   private static final String SUFFIX = ".npy";
   private static final int MAGIC_BYTES = 8;
   private static final int MOST_HEADER_BYTES = 1 << 16;
+  private static final int PIECE_BYTES = 1 << 16;
   private static final int TEXT_UNIT_BYTES = 4;
   private static final int MOST_TEXT = 1 << 16;
   private static final Pattern DTYPE = Pattern.compile("'descr': *'([<>|=]?)([a-zA-Z])(\\d{1,9})'");
@@ -165,6 +168,7 @@ final class NpzTable implements Checkpoint {
             name,
             "of shape " + checked + " has " + (entry.getSize() - start) + " bytes: fetch it again");
       }
+      requireIntact(name, entry);
       arrays.put(name, new Array(entry, start, text ? width : 0));
       tensors.add(new TensorEntry(name, known, checked, known.bytes(checked.elements())));
       if (text) { // the same array, read once more
@@ -176,6 +180,25 @@ final class NpzTable implements Checkpoint {
     } catch (ArithmeticException | IllegalArgumentException e) {
       throw bad(
           name, "has a shape that no array can have: fetch it again (" + e.getMessage() + ")");
+    }
+  }
+
+  /** Compares an array's checksum, which {@link ZipFile} does not. */
+  private void requireIntact(String name, ZipEntry entry) throws IOException {
+    CRC32 crc = new CRC32();
+    byte[] piece = new byte[PIECE_BYTES];
+    try (InputStream in = zip.getInputStream(entry)) {
+      long left = entry.getSize();
+      for (int n = in.read(piece); n >= 0 && left > 0; n = in.read(piece)) {
+        crc.update(piece, 0, n);
+        left -= n;
+      }
+    }
+    if (crc.getValue() != entry.getCrc()) {
+      throw bad(
+          name,
+          "is damaged: fetch it again (CRC-32: value=%08x expected=%08x)"
+              .formatted(crc.getValue(), entry.getCrc()));
     }
   }
 
@@ -219,7 +242,7 @@ final class NpzTable implements Checkpoint {
     long from = array.text == 0 ? byteOffset : byteOffset / rowBytes * textBytes;
     if (array.in == null || array.at > from) {
       close(array);
-      array.in = new BufferedInputStream(zip.getInputStream(array.entry), 1 << 16);
+      array.in = new BufferedInputStream(zip.getInputStream(array.entry), PIECE_BYTES);
       array.in.skipNBytes(array.start);
       array.at = 0;
     }
@@ -231,21 +254,31 @@ final class NpzTable implements Checkpoint {
     }
     ByteBuffer rows = dst.order(ByteOrder.LITTLE_ENDIAN);
     while (rows.hasRemaining()) {
-      String text = new String(bytes(array, (int) textBytes), StandardCharsets.UTF_32LE);
-      int end = text.length();
-      while (end > 0 && text.charAt(end - 1) == 0) {
-        end--;
-      }
+      String text = text(bytes(array, (int) textBytes));
       if (hashed) {
-        rows.putLong(Table.key(text.substring(0, end)));
+        rows.putLong(Table.key(text));
         continue;
       }
       float[] row = new float[KeyTexts.DIM];
-      KeyTexts.encode(text.substring(0, end), row, 0);
+      KeyTexts.encode(text, row, 0);
       for (float value : row) {
         rows.putFloat(value);
       }
     }
+  }
+
+  /** Decodes code points that are padded with zeros. The charset UTF-32 drops a leading U+FEFF. */
+  private static String text(byte[] padded) {
+    IntBuffer points = ByteBuffer.wrap(padded).order(ByteOrder.LITTLE_ENDIAN).asIntBuffer();
+    while (points.hasRemaining() && points.get(points.limit() - 1) == 0) {
+      points.limit(points.limit() - 1);
+    }
+    StringBuilder text = new StringBuilder();
+    while (points.hasRemaining()) {
+      int point = points.get();
+      text.appendCodePoint(Character.isValidCodePoint(point) ? point : 0xfffd);
+    }
+    return text.toString();
   }
 
   private static byte[] bytes(Array array, int count) throws IOException {
