@@ -45,6 +45,9 @@ final class TextTable {
 
   private static final Pattern SPACES = Pattern.compile(" {2,}");
 
+  /** One field in quotes: those within it are doubled, or follow a backslash. */
+  private static final Pattern QUOTED = Pattern.compile("\"(?:\"\"|(?<=\\\\)\"(?!$)|[^\"])*+\"");
+
   /** What NumPy's savetxt writes before a header. */
   private static final String COMMENT = "# ";
 
@@ -259,12 +262,17 @@ final class TextTable {
     }
     String key = line.substring(start(line, end), end);
     int inner = key.lastIndexOf(separator);
-    boolean quoted = key.length() > 1 && key.startsWith("\"") && key.endsWith("\"");
-    if (inner >= 0 && !(quoted && separator != ' ')) {
-      if (separator != ' ' || isNumber(key.substring(inner + 1), separator)) {
+    if (inner >= 0 && (separator == ' ' || !QUOTED.matcher(key).matches())) {
+      if (isNumber(key.substring(inner + 1), separator)) {
         throw at.bad(
             "has more than the %d values of other lines: correct it, or leave it out"
                 .formatted(into.length));
+      }
+      if (separator != ' ') {
+        throw at.bad(
+            ("has more than one column before its values, %s: name the last of them with --key,"
+                    + " or leave the others out")
+                .formatted(quote(key)));
       }
     }
     return separator == ' ' ? key : unquoted(key);

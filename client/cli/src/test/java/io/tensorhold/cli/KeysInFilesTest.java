@@ -188,4 +188,14 @@ class KeysInFilesTest {
     Path file = text("name,id,a,b|\"Doe, J\",17,0.1,0.2|Roe,18,1,2");
     assertThat(keys(file, new KeyColumn("id", null))).containsExactly(17, 18);
   }
+
+  @Test
+  void severalColumnsInQuotesAreNotOneKey() throws IOException {
+    Path file = text("~~,~word~,~V1~|~1~,~cat~,0.5|~2~,~a ~~,b~~~,1.5".replace('~', '"'));
+    assertThatThrownBy(() -> keys(file))
+        .hasMessageContaining("line 2")
+        .hasMessageContaining("--key");
+    assertThat(keys(file, new KeyColumn("word", null)))
+        .containsExactly(Table.key("cat"), Table.key("a \",b\""));
+  }
 }
