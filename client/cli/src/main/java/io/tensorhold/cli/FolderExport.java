@@ -191,7 +191,7 @@ final class FolderExport {
     List<String> replaced = new ArrayList<>();
     for (String name : FolderLayout.names()) {
       Predicate<String> safe = named(name, "safetensors");
-      Predicate<String> any = safe.or(named(name.equals("model") ? "pytorch_model" : name, "bin"));
+      Predicate<String> any = safe.or(named(FolderLayout.pickled(name), "bin"));
       if (own.stream().anyMatch(any)) {
         there.stream().filter(own.stream().anyMatch(safe) ? safe : any).forEach(replaced::add);
       }

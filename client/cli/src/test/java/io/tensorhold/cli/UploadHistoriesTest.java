@@ -122,7 +122,8 @@ class UploadHistoriesTest {
           case 2 ->
               added.put(
                   "model.safetensors.index.json",
-                  UploadedFiles.index(PARTS.subList(random.nextInt(2), 2)));
+                  UploadedFiles.index(
+                      PARTS.subList(random.nextInt(2), 2), part -> part + "frozen"));
           default ->
               added.put(any(OTHERS), random(any(List.of(0, 7, 2000, 300_000)), random.nextInt(2)));
         }

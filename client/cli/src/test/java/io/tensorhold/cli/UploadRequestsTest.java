@@ -246,7 +246,9 @@ class UploadRequestsTest extends Uploading {
     List<String> parts = List.of("model-1.safetensors", "model-2.safetensors");
     UploadedFiles.Tensor moved = new UploadedFiles.Tensor("moved", "F32", 2, 1);
     Map<String, byte[]> files = new TreeMap<>();
-    files.put(WEIGHTS + ".index.json", UploadedFiles.index(parts));
+    files.put(
+        WEIGHTS + ".index.json",
+        UploadedFiles.index(parts, part -> part.equals(parts.get(0)) ? "frozen" : "head"));
     files.put(parts.get(0), UploadedFiles.safetensors(FROZEN));
     files.put(parts.get(1), UploadedFiles.safetensors(moved, head(1)));
     hub.commit(name, files).json();

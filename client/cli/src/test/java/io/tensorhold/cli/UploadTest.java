@@ -212,7 +212,8 @@ class UploadTest extends Uploading {
     hub.commit("team/loaded", Map.of("README.md", text("card"))).json();
     Map<String, byte[]> files = new TreeMap<>(Map.of("README.md", text("card")));
     files.put("model-1.safetensors", safetensors(new Tensor("w", "I32", 1, 2)));
-    files.put(WEIGHTS + ".index.json", UploadedFiles.index(List.of("model-1.safetensors")));
+    files.put(
+        WEIGHTS + ".index.json", UploadedFiles.index(List.of("model-1.safetensors"), _ -> "w"));
     hub.commit("team/loaded", files).json();
     assertSame("main", hub.download("team/loaded", "main"), files);
 
@@ -231,7 +232,10 @@ class UploadTest extends Uploading {
             "model-0000%d-of-0000%d.safetensors".formatted(i, parts),
             safetensors(new Tensor("w" + i, "I32", 1, parts)));
       }
-      files.put(WEIGHTS + ".index.json", UploadedFiles.index(List.copyOf(files.keySet())));
+      List<String> names = List.copyOf(files.keySet());
+      files.put(
+          WEIGHTS + ".index.json",
+          UploadedFiles.index(names, part -> "w" + (names.indexOf(part) + 1)));
       hub.commit(name, files).json();
       byte[] pulled = new byte[4];
       client.pull(client.model(name).parameter("w1"), null, MemorySegment.ofArray(pulled));
@@ -281,5 +285,32 @@ class UploadTest extends Uploading {
     List<Map<String, Object>> copy = List.of(HubClient.large("copy.json", large));
     hub.commit("team/copied", Map.of("summary", "Copy"), copy).json();
     assertThat(hub.get("/team/copied/resolve/main/copy.json").bytes()).isEqualTo(large);
+  }
+
+  @Test
+  void partsAreNoModelWhileATensorOfTheirIndexIsMissing() throws Exception {
+    String name = created("team/lacking");
+    String part = "model-1.safetensors";
+    byte[] index = UploadedFiles.index(List.of(part), _ -> "head");
+    Map<String, byte[]> files = Map.of(WEIGHTS + ".index.json", index, part, safetensors(FROZEN));
+    hub.commit(name, files).json();
+    assertThat(client.model(name).tensors()).isEmpty();
+    assertSame("main", hub.download(name, "main"), files);
+    hub.commit(name, Map.of(part, safetensors(FROZEN, head(1)))).json();
+    assertThat(client.model(name).tensors()).hasSize(2);
+  }
+
+  @Test
+  void weightsOfOpenClipKeepTheirNameThroughLoadsAndCommits() throws Exception {
+    String weights = "open_clip_model.safetensors";
+    Files.write(folder.resolve(weights), safetensors(head(1)));
+    done("load", folder.toString(), "--name=team/clip");
+    hub.commit("team/clip", Map.of("README.md", text("card"))).json();
+    assertThat(hub.download("team/clip", "main")).containsOnlyKeys(weights, "README.md");
+    assertThat(client.model("team/clip").tensors()).hasSize(1);
+    hub.commit("team/clip", Map.of("open_clip_pytorch_model.bin", text("newer"))).json();
+    done("export", "team/clip", folder.toString());
+    assertThat(UploadedFiles.in(folder))
+        .containsOnlyKeys("open_clip_pytorch_model.bin", "README.md");
   }
 }

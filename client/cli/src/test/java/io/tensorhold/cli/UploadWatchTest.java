@@ -155,7 +155,7 @@ class UploadWatchTest extends Uploading {
     String name = created("team/staged");
     List<String> parts = List.of("model-1.safetensors", "model-2.safetensors");
     Map<String, byte[]> files = new TreeMap<>();
-    files.put(WEIGHTS + ".index.json", UploadedFiles.index(parts));
+    files.put(WEIGHTS + ".index.json", UploadedFiles.index(parts, part -> part + ".w"));
     hub.commit(name, Map.of("README.md", text("card"))).json();
     for (int seed = 1; seed <= 2; seed++) {
       for (String part : parts) {

@@ -13,6 +13,7 @@ import java.util.Map;
 import java.util.Random;
 import java.util.StringJoiner;
 import java.util.TreeMap;
+import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
 
 /** Files for tests of uploads. */
@@ -64,10 +65,11 @@ final class UploadedFiles {
     return file.array();
   }
 
-  static byte[] index(List<String> parts) {
+  /** An index that names one tensor of each part. */
+  static byte[] index(List<String> parts, UnaryOperator<String> tensorOf) {
     StringJoiner map =
         new StringJoiner(", ", "{\"metadata\": {\"a\": \"b\"}, \"weight_map\": {", "}}");
-    parts.forEach(part -> map.add("\"%s\": \"%1$s\"".formatted(part)));
+    parts.forEach(part -> map.add("\"%s\": \"%s\"".formatted(tensorOf.apply(part), part)));
     return text(map.toString());
   }
 

@@ -33,6 +33,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.SortedMap;
 import java.util.TreeMap;
+import java.util.function.BiPredicate;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -235,7 +236,7 @@ final class CommitPlan {
         FolderLayout.of(model().model().getSpec().getMetadataMap(), model().attachments().keySet())
             .weights();
     String whole = name + ".safetensors";
-    String pickled = (name.equals("model") ? "pytorch_model" : name) + ".bin";
+    String pickled = FolderLayout.pickled(name) + ".bin";
     boolean again =
         Stream.of(whole, pickled)
             .anyMatch(file -> sent.containsKey(file) || sent.containsKey(file + ".index.json"));
@@ -250,31 +251,22 @@ final class CommitPlan {
 
   /**
    * The files that transformers would load: one of this name, or else those that its index names.
-   * None if one is missing, or two have the same tensor, as while parts that were divided anew come
-   * one by one. Parts of earlier uploads may lie beside them.
+   * None if one of them or a tensor is missing, or two have the same tensor, as while parts that
+   * were divided anew come one by one. Parts of earlier uploads may lie beside them.
    */
   private Set<String> weights(String whole, Set<String> paths) throws IOException {
     String index = whole + ".index.json";
     if (paths.contains(whole) || !paths.contains(index)) {
       return paths.contains(whole) ? Set.of(whole) : Set.of();
     }
-    Spool.File file = spooled(index);
     Set<String> parts = new HashSet<>();
-    try (JsonParser json = CommitRequest.JSON.createParser(file.path().toFile())) {
-      while (json.nextToken() != null) {
-        JsonStreamContext map = json.getParsingContext().getParent();
-        if (json.currentToken() == JsonToken.VALUE_STRING
-            && map != null
-            && "weight_map".equals(map.getCurrentName())) {
-          String part = json.getText();
-          if (!paths.contains(part) || !part.matches("[^./][^/]*\\.safetensors")) {
-            return Set.of();
-          }
+    BiPredicate<String, String> isThere =
+        (_, part) -> {
           parts.add(part);
-        }
-      }
-    } catch (JacksonException e) {
-      throw new TensorholdException("REQUEST_INVALID", index + ": " + e.getOriginalMessage());
+          return paths.contains(part) && part.matches("[^./][^/]*\\.safetensors");
+        };
+    if (!allEntries(index, isThere)) {
+      return Set.of();
     }
     Set<String> tensors = new HashSet<>();
     for (String part : parts) {
@@ -282,7 +274,27 @@ final class CommitPlan {
         return Set.of();
       }
     }
-    return parts;
+    return allEntries(index, (tensor, _) -> tensors.contains(tensor)) ? parts : Set.of();
+  }
+
+  /**
+   * Whether each tensor of an index passes a test, with its part. Stops at the first that fails.
+   */
+  private boolean allEntries(String index, BiPredicate<String, String> test) throws IOException {
+    try (JsonParser json = CommitRequest.JSON.createParser(spooled(index).path().toFile())) {
+      while (json.nextToken() != null) {
+        JsonStreamContext map = json.getParsingContext().getParent();
+        if (json.currentToken() == JsonToken.VALUE_STRING
+            && map != null
+            && "weight_map".equals(map.getCurrentName())
+            && !test.test(json.currentName(), json.getText())) {
+          return false;
+        }
+      }
+      return true;
+    } catch (JacksonException e) {
+      throw new TensorholdException("REQUEST_INVALID", index + ": " + e.getOriginalMessage());
+    }
   }
 
   private List<String> tensorsOf(String path) throws IOException {

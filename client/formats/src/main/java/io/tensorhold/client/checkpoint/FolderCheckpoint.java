@@ -13,7 +13,9 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.regex.Pattern;
+import java.util.stream.Collectors;
 
 /**
  * A folder as Hugging Face's tools write it: a checkpoint, and beside it {@link FolderFiles}, which
@@ -66,13 +68,39 @@ final class FolderCheckpoint implements Checkpoint {
         whole.readAdapterConfig();
       } else if (name.startsWith(FolderLayout.DIFFUSION + ".")) {
         whole.metadata.put(FolderLayout.WEIGHTS, FolderLayout.DIFFUSION);
+      } else if (isUsual(name, FolderLayout.OPEN_CLIP)) {
+        whole.metadata.put(FolderLayout.WEIGHTS, FolderLayout.OPEN_CLIP);
       } else if (name.startsWith(FolderLayout.MODEL + ".")) {
         whole.metadata.remove(FolderLayout.WEIGHTS); // of a file that was renamed
       }
+      whole.nameIfReplaced(name);
       return whole;
     } catch (Throwable e) {
       whole.close();
       throw e;
+    }
+  }
+
+  /** Whether a file has weights of a name, or a part or the index of them. */
+  private static boolean isUsual(String file, String weights) {
+    return file.matches(
+        "(%s(-\\d+-of-\\d+)?\\.safetensors|%s(-\\d+-of-\\d+)?\\.bin)(\\.index\\.json)?"
+            .formatted(weights, FolderLayout.pickled(weights)));
+  }
+
+  /** Names the checkpoint's file if its readers would not find the weights of an export. */
+  private void nameIfReplaced(String file) {
+    Set<String> names =
+        attachments.entries().stream().map(TensorEntry::name).collect(Collectors.toSet());
+    String exported = FolderLayout.of(metadata, names).weights();
+    if (!isUsual(file, exported)) {
+      leftOut.add(
+          "%s as such: an export to a folder has its tensors in %s.safetensors"
+              .formatted(
+                  file.equals(DistributedCheckpoint.METADATA)
+                      ? "the files of torch.distributed.checkpoint"
+                      : "the file " + file,
+                  exported));
     }
   }
 

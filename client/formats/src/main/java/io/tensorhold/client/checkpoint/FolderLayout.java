@@ -9,8 +9,8 @@ import java.util.regex.Pattern;
 /**
  * How a model's folder names its weights, as the library that reads it looks for them: {@code
  * model}, for transformers; {@code adapter_model}, for PEFT; {@code diffusion_pytorch_model}, for
- * diffusers. Files are called that, {@code .safetensors} and, if they are several, {@code
- * -00001-of-00003}.
+ * diffusers; {@code open_clip_model}, for OpenCLIP. Files are called that, {@code .safetensors}
+ * and, if they are several, {@code -00001-of-00003}.
  *
  * @param weights what the names of the files begin with
  * @param metadata of the files: the model's, but for what only says what its folder was like
@@ -19,6 +19,7 @@ public record FolderLayout(String weights, Map<String, String> metadata) {
   static final String MODEL = "model";
   static final String ADAPTER = "adapter_model";
   static final String DIFFUSION = "diffusion_pytorch_model";
+  static final String OPEN_CLIP = "open_clip_model";
 
   /** The configuration of an adapter. */
   static final String ADAPTER_CONFIG = "adapter_config.json";
@@ -55,7 +56,16 @@ public record FolderLayout(String weights, Map<String, String> metadata) {
 
   /** The names that weights can have, in the order in which they are taken for a folder's model. */
   public static List<String> names() {
-    return List.of(MODEL, ADAPTER, DIFFUSION);
+    return List.of(MODEL, ADAPTER, DIFFUSION, OPEN_CLIP);
+  }
+
+  /** What the names of the files begin with if weights of a name are in PyTorch's {@code .bin}. */
+  public static String pickled(String weights) {
+    return switch (weights) {
+      case MODEL -> "pytorch_model";
+      case OPEN_CLIP -> "open_clip_pytorch_model";
+      default -> weights;
+    };
   }
 
   /** Metadata by which {@link #of} knows which of the {@link #names} a model's weights had. */

@@ -15,6 +15,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.util.List;
+import java.util.Set;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -296,5 +297,27 @@ class ModelFolderTest {
       write(folder, one, new byte[] {1});
     }
     assertThat(refusedFolder()).contains(named);
+  }
+
+  @ParameterizedTest
+  @CsvSource({
+    "weights.safetensors, model, true",
+    "last.ckpt, model, true",
+    "diffusion_pytorch_model.fp16.safetensors, diffusion_pytorch_model, true",
+    "pytorch_model.bin, model, false",
+    "model-00001-of-00001.safetensors, model, false",
+    "adapter_model.bin, adapter_model, false",
+    "open_clip_model.safetensors, open_clip_model, false",
+    "open_clip_pytorch_model.bin, open_clip_model, false",
+  })
+  void weightsKeepTheNameThatTheirLibraryReadsOrAreNamed(String file, String weights, boolean named)
+      throws IOException {
+    add(file);
+    try (Checkpoint checkpoint = Checkpoint.open(folder)) {
+      assertThat(FolderLayout.of(checkpoint.metadata(), Set.of()).weights()).isEqualTo(weights);
+      assertThat(checkpoint.leftOut())
+          .hasSize(named ? 1 : 0)
+          .allMatch(line -> line.contains(file) && line.endsWith(" " + weights + ".safetensors"));
+    }
   }
 }
