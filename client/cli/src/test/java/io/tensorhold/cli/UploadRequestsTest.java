@@ -305,4 +305,22 @@ class UploadRequestsTest extends Uploading {
     assertThat(hub.get("/api/models/" + name + "/refs?include_prs=1").json().has("pullRequests"))
         .isTrue();
   }
+
+  @Test
+  void whatTheEndpointLacksIsNotReportedAsAMissingRepository() throws Exception {
+    String url = "/api/models/" + created("team/plain");
+    assertThat(hub.post(url + "/super-squash/main", Map.of()).said()).startsWith("400");
+    assertThat(hub.send("PUT", url + "/settings", "application/json", text("{}")).said())
+        .startsWith("400");
+    assertThat(hub.post("/api/repos/move", Map.of()).said()).contains("400", "tensorhold mv");
+    assertThat(hub.get("/api/datasets/team/plain").response().headers().firstValue("X-Error-Code"))
+        .contains("RepoNotFound");
+  }
+
+  @Test
+  void mainIsABranchAndNoTag() throws Exception {
+    hub.commit(created("team/branch"), Map.of("README.md", text("card"))).json();
+    JsonNode references = hub.get("/api/models/team/branch/refs").json();
+    assertThat(references.get("tags").findValuesAsText("name")).containsExactly("commit-1");
+  }
 }

@@ -52,6 +52,8 @@ final class HubApi {
       ModelHandle model = revisions.model(client, String.join("/", path.subList(0, resolve)));
       String file = String.join("/", path.subList(resolve + 2, path.size()));
       file(client, exchange, model, path.get(resolve + 1), file);
+    } else if (exchange.rawPath().matches("/api/(datasets|spaces)/.+")) {
+      throw new TensorholdException("MODEL_UNKNOWN", "this server has no datasets or spaces");
     } else {
       return false;
     }

@@ -215,7 +215,11 @@ final class HubListings {
         .versions(model)
         .tags()
         .forEach(
-            (tag, version) -> tags.add(reference("tags", tag, revisions.commit(client, version))));
+            (tag, version) -> {
+              if (!tag.equals(Revisions.MAIN)) {
+                tags.add(reference("tags", tag, revisions.commit(client, version)));
+              }
+            });
     String present = revisions.find(client, model, Revisions.MAIN).commit();
     return Map.of(
         "branches", List.of(reference("heads", Revisions.MAIN, present)),

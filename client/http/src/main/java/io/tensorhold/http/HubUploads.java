@@ -95,6 +95,12 @@ final class HubUploads {
       return _ -> refuseXet(exchange);
     }
     boolean post = exchange.is(HttpMethod.POST);
+    if (post && ofModel && path.get(n - 2).equals("super-squash")) {
+      return lacking("commits are not squashed here: delete old ones with tensorhold rm");
+    }
+    if (exchange.is(HttpMethod.PUT) && exchange.rawPath().matches("/api/models/.+/settings")) {
+      return lacking("repositories have no settings here: see tensorhold access for who may read");
+    }
     if (!post && !exchange.is(HttpMethod.DELETE)) {
       return null;
     }
@@ -111,7 +117,17 @@ final class HubUploads {
       case "POST /api/repos/create" -> client -> create(client, exchange);
       case "DELETE /api/repos/delete" -> client -> delete(client, exchange);
       case "POST /api/validate-yaml" -> _ -> acceptCard(exchange);
+      case "POST /api/repos/move" -> lacking("repositories are not moved here: use tensorhold mv");
       default -> null;
+    };
+  }
+
+  /**
+   * Refuses a call of the Hub that this server lacks. Clients take 404 for a missing repository.
+   */
+  private static Change lacking(String message) {
+    return _ -> {
+      throw new TensorholdException("REQUEST_INVALID", message);
     };
   }
 
