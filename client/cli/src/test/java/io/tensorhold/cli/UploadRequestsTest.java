@@ -246,7 +246,9 @@ class UploadRequestsTest extends Uploading {
     List<String> parts = List.of("model-1.safetensors", "model-2.safetensors");
     UploadedFiles.Tensor moved = new UploadedFiles.Tensor("moved", "F32", 2, 1);
     Map<String, byte[]> files = new TreeMap<>();
-    files.put(WEIGHTS + ".index.json", UploadedFiles.index(parts));
+    files.put(
+        WEIGHTS + ".index.json",
+        UploadedFiles.index(parts, part -> part.equals(parts.get(0)) ? "frozen" : "head"));
     files.put(parts.get(0), UploadedFiles.safetensors(FROZEN));
     files.put(parts.get(1), UploadedFiles.safetensors(moved, head(1)));
     hub.commit(name, files).json();
@@ -302,5 +304,23 @@ class UploadRequestsTest extends Uploading {
     assertThat(info.path("library_name").asText()).isEqualTo("transformers");
     assertThat(hub.get("/api/models/" + name + "/refs?include_prs=1").json().has("pullRequests"))
         .isTrue();
+  }
+
+  @Test
+  void whatTheEndpointLacksIsNotReportedAsAMissingRepository() throws Exception {
+    String url = "/api/models/" + created("team/plain");
+    assertThat(hub.post(url + "/super-squash/main", Map.of()).said()).startsWith("400");
+    assertThat(hub.send("PUT", url + "/settings", "application/json", text("{}")).said())
+        .startsWith("400");
+    assertThat(hub.post("/api/repos/move", Map.of()).said()).contains("400", "tensorhold mv");
+    assertThat(hub.get("/api/datasets/team/plain").response().headers().firstValue("X-Error-Code"))
+        .contains("RepoNotFound");
+  }
+
+  @Test
+  void mainIsABranchAndNoTag() throws Exception {
+    hub.commit(created("team/branch"), Map.of("README.md", text("card"))).json();
+    JsonNode references = hub.get("/api/models/team/branch/refs").json();
+    assertThat(references.get("tags").findValuesAsText("name")).containsExactly("commit-1");
   }
 }
