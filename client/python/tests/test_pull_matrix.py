@@ -6,7 +6,7 @@ fp8_e4m3; nf4 and q8_linear are as docs/formats.md draws them.
 
 from __future__ import annotations
 
-import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
@@ -19,6 +19,7 @@ from tensorhold import Tensor, _map, _shared
 from tensorhold._specs import COMPUTABLE, NUMPY
 
 SHAPE, BLOCK = (3, 7001), 4096  # six blocks; the last one ends inside of a group
+LARGE = 300_000  # a whole block of the default size, and a short one
 PART = (slice(1, 3), slice(900, 7000))
 CODECS = ("f32", "f16", "bf16", "q8_0", "fp8_e4m3", "q4_0", "nf4", "q8_linear")
 NF4 = np.array(
@@ -80,7 +81,27 @@ def stored(client) -> dict[str, np.ndarray]:
     return has
 
 
-def pull_all(client: tensorhold.Client, stored: dict[str, np.ndarray], wrong: list[str]) -> None:
+@pytest.fixture(scope="module")
+def large(client) -> dict[str, np.ndarray]:
+    """A model that takes several answers, each smaller than the server expects."""
+    values = np.random.default_rng(6).standard_normal(LARGE).astype(np.float32)
+    codecs = {f"{codec}.{i}": codec for codec in CODECS for i in range(2)}
+    client.create_model(
+        "pull-matrix-large", {name: Tensor((LARGE,), codec=one) for name, one in codecs.items()}
+    )
+    client.push("pull-matrix-large", dict.fromkeys(codecs, values))
+    return {name: coded(codec, values) for name, codec in codecs.items()}
+
+
+def pull_all(
+    client: tensorhold.Client,
+    stored: dict[str, np.ndarray],
+    large: dict[str, np.ndarray],
+    wrong: list[str],
+) -> None:
+    for _ in range(2):
+        pulled = client.pull("pull-matrix-large")
+        wrong += [name for name in large if not np.array_equal(pulled[name], large[name])]
     model = client.model("pull-matrix")
     floats = [name for name in stored if "." in name]
     for codec in (None, *CODECS):
@@ -95,7 +116,7 @@ def pull_all(client: tensorhold.Client, stored: dict[str, np.ndarray], wrong: li
 
 
 @pytest.mark.parametrize("way", ["shared memory", "socket", "tcp", "grpcio"])
-def test_all_that_is_stored_comes_each_time(server, stored, monkeypatch, way):
+def test_all_that_is_stored_comes_each_time(server, stored, large, monkeypatch, way):
     if way in ("tcp", "grpcio"):
         monkeypatch.setattr(_map, "use_socket", lambda *_: None)
     wrong: list[str] = []
@@ -109,11 +130,7 @@ def test_all_that_is_stored_comes_each_time(server, stored, monkeypatch, way):
             if not _shared.has_space():
                 pytest.skip("little or no shared memory")
             slots_of(client, server.address)
-        several = [
-            threading.Thread(target=pull_all, args=(client, stored, wrong)) for _ in range(2)
-        ]
-        for thread in several:
-            thread.start()
-        for thread in several:
-            thread.join()
+        with ThreadPoolExecutor(2) as threads:
+            for one in [threads.submit(pull_all, client, stored, large, wrong) for _ in range(2)]:
+                one.result()
     assert not wrong
