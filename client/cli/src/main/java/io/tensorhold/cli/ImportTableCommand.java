@@ -59,8 +59,8 @@ final class ImportTableCommand implements Callable<Integer> {
       names = "--key",
       paramLabel = "COLUMN",
       description =
-          "The column of a .csv or .tsv file that has the keys; those before it are left out"
-              + " (default: the first).")
+          "The column, or array of a .npz file, that has the keys (default: keys). In a text,"
+              + " columns before it are left out (default: the first).")
   private @Nullable String column;
 
   @Option(
@@ -69,6 +69,12 @@ final class ImportTableCommand implements Callable<Integer> {
           "In files of text: integer, or text, of which the hash is the key (default: integer if"
               + " all are integers).")
   private @Nullable KeyType type;
+
+  @Option(
+      names = "--header",
+      negatable = true,
+      description = "Whether the first line of a text names the columns (default: as it looks).")
+  private @Nullable Boolean header;
 
   /** What keys are. */
   enum KeyType {
@@ -83,7 +89,10 @@ final class ImportTableCommand implements Callable<Integer> {
 
   @Override
   public Integer call() throws Exception {
-    KeyColumn keyed = new KeyColumn(column, type == null ? null : type == KeyType.TEXT);
+    if (column != null && header != null && !header) {
+      throw new CliFailure("--key names a column of the header: leave it out, or --no-header");
+    }
+    KeyColumn keyed = new KeyColumn(column, type == null ? null : type == KeyType.TEXT, header);
     try (Checkpoint checkpoint = TableFile.open(file, keyed);
         TensorholdClient client = globals.connect()) {
       long rows = TableImport.rows(checkpoint);
@@ -112,7 +121,7 @@ final class ImportTableCommand implements Callable<Integer> {
                       Output.count(rows, "row"),
                       state ? " with their state" : "",
                       keys,
-                      TableFile.keyColumn(checkpoint),
+                      TableFile.keyColumn(checkpoint, keyed),
                       seconds));
     } catch (BadTable bad) {
       throw bad.of(file);

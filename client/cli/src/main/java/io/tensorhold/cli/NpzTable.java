@@ -82,30 +82,32 @@ final class NpzTable implements Checkpoint {
     }
   }
 
-  private NpzTable(Path file, ZipFile zip) throws IOException {
+  private NpzTable(Path file, ZipFile zip, String keys) throws IOException {
     this.file = file;
     this.zip = zip;
     for (String name : List.of(TableFile.KEYS, TableFile.VALUES)) {
-      ZipEntry entry = zip.getEntry(name + SUFFIX);
+      String called = name.equals(TableFile.KEYS) ? keys : name;
+      ZipEntry entry = zip.getEntry(called + SUFFIX);
       if (entry == null) {
         String there = String.join(", ", zip.stream().limit(9).map(ZipEntry::getName).toList());
         throw new CheckpointException(
             file,
-            "has no array %s, but %s: write it with np.savez(file, keys=…, values=…)"
-                .formatted(name, quote(there)));
+            "has no array %s, but %s: write it with np.savez(file, keys=…, values=…), or name that of the keys with --key"
+                .formatted(called, quote(there)));
       }
       add(name, entry);
     }
   }
 
-  static NpzTable open(Path path) throws IOException {
+  /** Opens a file whose keys are in the array of a name. */
+  static NpzTable open(Path path, String keys) throws IOException {
     if (!Files.exists(path)) {
       throw new CheckpointException(path, "no such file");
     }
     try {
       ZipFile zip = new ZipFile(path.toFile());
       try {
-        return new NpzTable(path, zip);
+        return new NpzTable(path, zip, keys);
       } catch (Throwable e) {
         zip.close();
         throw e;

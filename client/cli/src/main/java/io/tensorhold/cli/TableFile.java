@@ -86,8 +86,8 @@ final class TableFile {
   }
 
   /** Where a file has its keys, in words. */
-  static String keyColumn(Checkpoint file) {
-    String name = file instanceof StreamedTable text ? text.keyName() : KEYS;
+  static String keyColumn(Checkpoint file, KeyColumn keyed) {
+    String name = file instanceof StreamedTable text ? text.keyName() : nameOf(keyed);
     return name == null ? "the first column" : "the column " + CheckpointException.quote(name);
   }
 
@@ -95,20 +95,24 @@ final class TableFile {
     if (TextTable.isNamed(file)) {
       return TextTable.open(file, keyed);
     }
-    if (keyed.name() != null) {
-      throw new CliFailure(
-          "--key is for .csv and .tsv files: call the column keys in %s".formatted(file));
-    }
     String name = file.toString().toLowerCase(Locale.ROOT);
     if (name.endsWith(".npz")) {
-      return NpzTable.open(file);
-    }
-    Checkpoint vectors = name.matches(".*\\.bin(\\.gz)?") ? BinaryVectors.open(file, keyed) : null;
-    if (vectors != null) {
-      return vectors;
+      return NpzTable.open(file, nameOf(keyed));
     }
     Optional<ColumnFormat> columns = format(file);
-    return columns.isPresent() ? columns.get().open(file) : Checkpoint.openFile(file);
+    if (columns.isPresent()) {
+      return columns.get().open(file, nameOf(keyed));
+    }
+    if (!nameOf(keyed).equals(KEYS)) {
+      throw new CliFailure(
+          "--key is for text, .parquet and .npz files: call the tensor keys in %s".formatted(file));
+    }
+    Checkpoint vectors = name.matches(".*\\.bin(\\.gz)?") ? BinaryVectors.open(file, keyed) : null;
+    return vectors == null ? Checkpoint.openFile(file) : vectors;
+  }
+
+  private static String nameOf(KeyColumn keyed) {
+    return keyed.name() == null ? KEYS : keyed.name();
   }
 
   /** The format of files of columns that a name says; none: tensors. */

@@ -86,13 +86,16 @@ final class TextTable {
     aligned = separator == ' ' && (GAP.matcher(first).find() || GAP.matcher(sample).find());
     String top = unpadded(first);
     String row = unpadded(sample);
-    long[] announced = separator == ' ' && !alone ? announced(top, row) : null;
+    Boolean said = keyed.header();
+    boolean may = said == null || said;
+    long[] announced = may && separator == ' ' && !alone ? announced(top, row) : null;
     rows = announced == null ? -1 : announced[0];
     String names = isComment(top, row, keyed) ? top.substring(COMMENT.length()) : top;
     before = keyed.name() == null ? 0 : column(names, keyed.name());
     int values = fields(row.substring(start(row, row.length()))).length - 1;
     dim = announced == null ? Math.min(values, width(row)) : Math.toIntExact(announced[1]);
-    boolean named = keyed.name() != null || (announced == null && isHeader(names, row));
+    boolean named =
+        keyed.name() != null || (announced == null && (said == null ? isHeader(names, row) : said));
     header = named || announced != null;
     String name = named ? unquoted(fields(names)[before]) : "";
     keyName = name.isEmpty() ? null : name;
@@ -199,8 +202,10 @@ final class TextTable {
    * column of keys has a usual name, or the line is unlike the next one: by its key, or since that
    * has fractions. The column of keys may be the 0 of that count. Other ascending integers, such as
    * years, take two of these three signs.
+   *
+   * @throws CheckpointException if it counts from 0 above fractions, and nothing else tells
    */
-  private boolean isHeader(String first, String second) {
+  private boolean isHeader(String first, String second) throws CheckpointException {
     String[] fields = fields(first);
     String[] next = fields(second);
     if (separator == ' ' && fields.length != next.length) {
@@ -234,11 +239,19 @@ final class TextTable {
         Stream.of(usual, isNumber(next[0], separator), fractions && fields.length > 2)
             .filter(sign -> sign)
             .count();
-    return (texts && anyName)
-        || (ascending && !isNumber(name, separator) && signs >= 2)
-        || allCount
-        || (fromZero && usual)
-        || ((fromZero || fromOne) && unlike);
+    boolean header =
+        (texts && anyName)
+            || (ascending && !isNumber(name, separator) && signs >= 2)
+            || allCount
+            || (fromZero && usual)
+            || ((fromZero || fromOne) && unlike);
+    if (!header && fromZero && fractions && !isNumber(name, separator)) {
+      throw new CheckpointException(
+          file,
+          "its first line, %s, may be a header or a row: say --header or --no-header"
+              .formatted(quote(first)));
+    }
+    return header;
   }
 
   /** A line's key; its values go into an array. */

@@ -102,6 +102,36 @@ class KeysInFilesTest {
   }
 
   @Test
+  void aFirstLineThatMayBeAHeaderIsAskedAbout() throws IOException {
+    Path file = text("user,0,1|alice,0.5,0.25");
+    assertThatThrownBy(() -> keys(file)).hasMessageContaining("--header or --no-header");
+    assertThat(keys(file, new KeyColumn(null, null, true))).containsExactly(Table.key("alice"));
+    assertThat(keys(file, new KeyColumn(null, null, false))).hasSize(2);
+    assertThat(keys(text("id,0|7,0.5"), new KeyColumn(null, null, false))).hasSize(2);
+  }
+
+  @Test
+  void anyColumnOfParquetMayHaveTheKeys() throws IOException {
+    Path file = folder.resolve("users.parquet");
+    List<TensorSpec> columns =
+        List.of(
+            new TensorSpec("keys", DType.I64, Shape.of(1)),
+            new TensorSpec("user", DType.I64, Shape.of(1)),
+            new TensorSpec("values", DType.F32, Shape.of(1, 2)));
+    try (CheckpointWriter writer =
+        TableFile.format(file).orElseThrow().create(file, columns, Map.of())) {
+      for (int i = 0; i < columns.size(); i++) {
+        writer.write(columns.get(i).name(), 0, ByteBuffer.allocate(8).put(0, (byte) (i + 1)));
+      }
+      writer.finish();
+    }
+    assertThat(keys(file)).containsExactly(1);
+    assertThat(keys(file, new KeyColumn("user", null))).containsExactly(2);
+    assertThatThrownBy(() -> keys(file, new KeyColumn("uesr", null)))
+        .hasMessageContaining("keys, user, values");
+  }
+
+  @Test
   void aHeaderMayNumberTheColumnOfKeysToo() throws IOException {
     assertThat(keys(text("0,1,2,3|1001,0.5,1,2|-2,1,2,3"))).containsExactly(1001, -2);
     assertThat(keys(text("0,1,2,3|1,4,5,6"))).containsExactly(0, 1);
@@ -156,7 +186,7 @@ class KeysInFilesTest {
       })
   void theColumnOfKeysIsNamedAsItsHeaderDoes(String lines, String said) throws IOException {
     try (Checkpoint table = TableFile.open(text(lines))) {
-      assertThat(TableFile.keyColumn(table)).isEqualTo(said);
+      assertThat(TableFile.keyColumn(table, KeyColumn.FOUND)).isEqualTo(said);
     }
   }
 

@@ -26,6 +26,7 @@ class NpzTableTest {
     try (ZipOutputStream zip = new ZipOutputStream(Files.newOutputStream(file))) {
       zip.setLevel(Deflater.NO_COMPRESSION);
       add(zip, "keys", "<U4", keys.getBytes(StandardCharsets.UTF_32LE));
+      add(zip, "ids", "<i4", new byte[] {7, 0, 0, 0, 9, 0, 0, 0});
       add(zip, "values", "<f4", VALUES.getBytes(StandardCharsets.US_ASCII));
     }
     return file;
@@ -46,6 +47,13 @@ class NpzTableTest {
     try (Checkpoint table = TableFile.open(saved("the\0\ufeffthe"))) {
       assertThat(new TableRows(table).keys(0, 2))
           .containsExactly(Table.key("the"), Table.key("\ufeffthe"));
+    }
+  }
+
+  @Test
+  void anyArrayMayHaveTheKeys() throws IOException {
+    try (Checkpoint table = TableFile.open(saved("kingpawn"), new KeyColumn("ids", null))) {
+      assertThat(new TableRows(table).keys(0, 2)).containsExactly(7, 9);
     }
   }
 

@@ -1,5 +1,8 @@
 package io.tensorhold.parquet;
 
+import static io.tensorhold.client.checkpoint.CheckpointException.quote;
+import static java.util.stream.Collectors.joining;
+
 import io.tensorhold.client.KeyTexts;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
@@ -25,7 +28,9 @@ import org.apache.parquet.hadoop.metadata.CompressionCodecName;
 import org.apache.parquet.hadoop.metadata.ParquetMetadata;
 import org.apache.parquet.io.LocalInputFile;
 import org.apache.parquet.schema.LogicalTypeAnnotation.DecimalLogicalTypeAnnotation;
+import org.apache.parquet.schema.MessageType;
 import org.apache.parquet.schema.PrimitiveType;
+import org.apache.parquet.schema.Type;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -36,7 +41,7 @@ final class ParquetColumns implements Checkpoint {
   private static final Set<CompressionCodecName> READ =
       EnumSet.complementOf(EnumSet.of(CompressionCodecName.BROTLI, CompressionCodecName.LZO));
 
-  private static final String KEYS = "keys";
+  static final String KEYS = "keys";
 
   /** Characters of a reason. */
   private static final int REASON = 300;
@@ -50,19 +55,32 @@ final class ParquetColumns implements Checkpoint {
 
   private record Source(ColumnDescriptor column, ColumnKind kind, int elements) {}
 
-  private ParquetColumns(Path file, ParquetMetadata footer) throws IOException {
+  private ParquetColumns(Path file, ParquetMetadata footer, String keys) throws IOException {
     this.file = file;
     this.metadata = Map.copyOf(footer.getFileMetaData().getKeyValueMetaData());
     long rows = 0;
     for (BlockMetaData group : footer.getBlocks()) {
       rows = Math.addExact(rows, group.getRowCount());
     }
-    hasTexts = footer.getFileMetaData().getSchema().containsField(ColumnKind.TEXTS);
-    for (ColumnDescriptor column : footer.getFileMetaData().getSchema().getColumns()) {
+    MessageType schema = footer.getFileMetaData().getSchema();
+    boolean renamed = !keys.equals(KEYS);
+    if (renamed && !schema.containsField(keys)) {
+      String there =
+          schema.getFields().stream().map(Type::getName).limit(20).collect(joining(", "));
+      throw new CheckpointException(
+          file, "has no column %s: name one of %s".formatted(quote(keys), quote(there)));
+    }
+    hasTexts = !renamed && schema.containsField(ColumnKind.TEXTS);
+    for (ColumnDescriptor column : schema.getColumns()) {
+      String own = column.getPath()[0];
+      boolean ofKeys = own.equals(keys);
+      if (renamed && !ofKeys && (own.equals(KEYS) || own.equals(ColumnKind.TEXTS))) {
+        continue; // they belong to other keys
+      }
       PrimitiveType type = column.getPrimitiveType();
-      ColumnKind kind = column.getPath()[0].equals(KEYS) ? ofKeys(type) : ColumnKind.of(type);
+      ColumnKind kind = ofKeys ? ofKeys(type) : ColumnKind.of(type);
       if (kind != null && column.getMaxRepetitionLevel() <= 1) {
-        add(column, kind, rows, values(footer, column));
+        add(ofKeys ? KEYS : own, column, kind, rows, values(footer, column));
       }
     }
   }
@@ -78,7 +96,8 @@ final class ParquetColumns implements Checkpoint {
         : ColumnKind.of(type);
   }
 
-  static ParquetColumns open(Path file) throws IOException {
+  /** Opens a file, whose column of a name is to be called keys. */
+  static ParquetColumns open(Path file, String keys) throws IOException {
     if (!Files.exists(file)) {
       throw new CheckpointException(file, "no such file");
     }
@@ -87,7 +106,7 @@ final class ParquetColumns implements Checkpoint {
       try (ParquetFileReader reader = reader(file)) {
         ParquetMetadata footer = reader.getFooter();
         checkExtents(file, footer);
-        return new ParquetColumns(file, footer);
+        return new ParquetColumns(file, footer, keys);
       }
     } catch (CheckpointException e) {
       throw e;
@@ -155,9 +174,8 @@ final class ParquetColumns implements Checkpoint {
     return values;
   }
 
-  private void add(ColumnDescriptor column, ColumnKind kind, long rows, long values)
+  private void add(String name, ColumnDescriptor column, ColumnKind kind, long rows, long values)
       throws IOException {
-    String name = column.getPath()[0];
     boolean list = column.getMaxRepetitionLevel() == 1;
     long elements = list ? values / Math.max(1, rows) : 1;
     if (elements * rows != values) {

@@ -18,7 +18,12 @@ public final class ParquetFormat implements ColumnFormat {
 
   @Override
   public Checkpoint open(Path file) throws IOException {
-    return ParquetColumns.open(file);
+    return open(file, ParquetColumns.KEYS);
+  }
+
+  @Override
+  public Checkpoint open(Path file, String keys) throws IOException {
+    return ParquetColumns.open(file, keys);
   }
 
   @Override

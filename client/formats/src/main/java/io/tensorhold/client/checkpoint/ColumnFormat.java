@@ -26,6 +26,18 @@ public interface ColumnFormat {
   Checkpoint open(Path file) throws IOException;
 
   /**
+   * The same of a table: the column of this name becomes the tensor {@code keys}.
+   *
+   * @throws CheckpointException if there is no such column, or the format can't rename one
+   */
+  default Checkpoint open(Path file, String keys) throws IOException {
+    if (!keys.equals("keys")) {
+      throw new CheckpointException(file, "must call its column of keys \"keys\"");
+    }
+    return open(file);
+  }
+
+  /**
    * Starts a file. Its columns are written side by side: some rows of each, then the next rows.
    *
    * @param columns tensors of the same number of rows
