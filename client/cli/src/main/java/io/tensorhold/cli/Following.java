@@ -19,9 +19,6 @@ import org.jspecify.annotations.Nullable;
  * of the model that has the name, which can be another one from some time on.
  */
 final class Following implements Closeable {
-  /** How long a new version is waited for before the name is looked at again. */
-  private static final Duration LOOK = Duration.ofMinutes(1);
-
   /** Opens the copy of a model. */
   interface Opening {
     /**
@@ -96,7 +93,7 @@ final class Following implements Closeable {
     for (int i = 0; i < count || !told; ) {
       Version updated = null;
       try {
-        updated = update(told ? LOOK : PassingFailures.AGAIN);
+        updated = update();
         failures.passed();
       } catch (TensorholdException e) {
         boolean unnamed = e.is(Reason.MODEL_UNKNOWN);
@@ -129,21 +126,17 @@ final class Following implements Closeable {
     }
   }
 
-  /** Brings the copy to the next version as soon as there is one; null if the time runs out. */
-  private @Nullable Version update(Duration patience) throws IOException {
+  /**
+   * Brings the copy to the next version as soon as there is one. Returns null after some seconds
+   * without: servers do not end a wait for versions when another model takes the name.
+   */
+  private @Nullable Version update() throws IOException {
     Version next = null;
     if (replaced() || !copy.whole()) { // the version that it was fetching may be gone
       next = present(versions, named.version());
     }
     if (next == null) {
-      List<Version> sealed;
-      long end = System.nanoTime() + patience.toNanos();
-      do {
-        sealed = next(versions, named.version(), last);
-      } while (sealed.isEmpty()
-          && System.nanoTime() - end < 0
-          && copy.whole()
-          && !Terminal.readerHasLeft());
+      List<Version> sealed = next(versions, named.version(), last);
       next = sealed.isEmpty() ? null : sealed.getLast();
       if (next != null && replaced()) { // its model was set aside meanwhile
         next = present(versions, named.version());
