@@ -93,3 +93,35 @@ def test_a_tag_may_be_on_an_upload_with_other_tensors_than_the_newest(
     with pytest.raises(tensorhold.TensorholdError, match="must start with its checkpoint"):
         updates.update("main")
     assert (updates.update("production"), updates.version) == (1, "v1")
+
+
+def test_a_checkpoint_of_half_bytes_is_not_called_damaged(versions, tmp_path):
+    header = b'{"w": {"dtype": "F4", "shape": [2], "data_offsets": [0, 1]}}'
+    (tmp_path / "model.safetensors").write_bytes(len(header).to_bytes(8, "little") + header + b"0")
+    with pytest.raises(tensorhold.TensorholdError, match="w is F4") as refused:
+        versions.engine_folder(tmp_path / "updates", tmp_path, "sglang")
+    assert refused.value.reason == "DTYPE_INVALID"
+
+
+def test_a_file_is_no_folder_for_updates(versions, tmp_path):
+    with pytest.raises(tensorhold.TensorholdError, match="is a file: name a folder"):
+        versions.engine_folder(tmp_path / "model.safetensors", tmp_path, "sglang")
+
+
+def test_the_log_says_why_an_update_has_the_whole_model(versions, tmp_path, caplog):
+    (tmp_path / "model.safetensors").chmod(0o444)
+    updates = versions.engine_folder(tmp_path / "updates", tmp_path, "sglang")
+    updates.update("v1")
+    updates.update("v1")
+    (tmp_path / "model.safetensors").unlink()
+    (tmp_path / "model.safetensors").write_bytes(save(WEIGHTS, {"another": "size"}))
+    updates.update("v1")
+    versions.seal("v2")
+    versions.delete("v1")
+    (tmp_path / "updates/.weights.safetensors").unlink()
+    versions.engine_folder(tmp_path / "updates", tmp_path, "sglang").update("v2")
+    first, third, fourth = (line for line in caplog.messages if "has the whole model" in line)
+    assert "update 1 " in first
+    assert "read-only" in first
+    assert "checkpoint was replaced" in third
+    assert "v1 is gone" in fourth

@@ -133,8 +133,8 @@ def differing(old: Array, new: Array) -> NDArray[np.int64]:
 class EngineFiles(Protocol):
     """The numbered updates of one kind of engine."""
 
-    def takes_changes(self, names: Iterable[str]) -> bool:
-        """Whether changes will do against the tensors that were read from the checkpoint."""
+    def unchangeable(self, names: Iterable[str]) -> str:
+        """Why changes against the tensors read from the checkpoint won't do; "" if they will."""
 
     def exists(self, number: int) -> bool:
         """Whether an update is there."""
@@ -165,9 +165,9 @@ class SparseDiskFiles:
         for begun in folder.glob(".patch-*"):  # by a process that was killed
             begun.unlink()
 
-    def takes_changes(self, names: Iterable[str]) -> bool:
-        """Not if several files have a tensor: vLLM chooses among them unlike transformers."""
-        return _has_each_once(self._checkpoint, names)
+    def unchangeable(self, names: Iterable[str]) -> str:
+        """Several files may have a tensor: vLLM chooses among them unlike transformers."""
+        return _not_each_once(self._checkpoint, names)
 
     def _file(self, number: int) -> Path:
         return self._folder / f"patch-{number:012d}.safetensors"
@@ -259,15 +259,16 @@ class WeightVersionFiles:
     def __init__(self, folder: Path, checkpoint: Path) -> None:
         self._folder, self._checkpoint = folder, checkpoint
 
-    def takes_changes(self, names: Iterable[str]) -> bool:
-        """Whether SGLang can change its copy of the checkpoint, which has the same permissions.
+    def unchangeable(self, names: Iterable[str]) -> str:
+        """Why SGLang can't change its copy of the checkpoint, which has the same permissions.
 
         It looks for a tensor in all .safetensors files, also in those that it does not load, and
         changes the last that it finds.
         """
-        files = self._checkpoint.glob("[!.]*.safetensors")
-        writable = all(file.stat().st_mode & stat.S_IWUSR for file in files)
-        return writable and _has_each_once(self._checkpoint, names)
+        for file in self._checkpoint.glob("[!.]*.safetensors"):
+            if not file.stat().st_mode & stat.S_IWUSR:
+                return f"{file} is read-only, as SGLang's copy of it would be"
+        return _not_each_once(self._checkpoint, names)
 
     def _version(self, number: int) -> Path:
         return self._folder / f"weight_v{number:06d}"
@@ -350,15 +351,18 @@ class WeightVersionFiles:
             shutil.rmtree(self._version(number))
 
 
-def _has_each_once(checkpoint: Path, names: Iterable[str]) -> bool:
-    """Whether each tensor is in exactly one .safetensors file of a folder."""
+def _not_each_once(checkpoint: Path, names: Iterable[str]) -> str:
+    """Why a tensor may not be in exactly one .safetensors file of a folder; "" if each is."""
     copies: Counter[str] = Counter()
     for file in checkpoint.glob("[!.]*.safetensors"):
         try:
             copies.update(read_safetensors(file).keys())
         except (*NO_SAFETENSORS, TensorholdError):
-            return False
-    return all(copies[name] == 1 for name in names)
+            return f"engines may load {file}, which can't be read"
+    for name in names:
+        if copies[name] != 1:
+            return f'{checkpoint} has "{name}" in {copies[name]} .safetensors files, not in one'
+    return ""
 
 
 def _highest(folder: Path, pattern: str) -> int:

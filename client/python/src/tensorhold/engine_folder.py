@@ -94,6 +94,8 @@ class EngineFolder:
                 "FOLDER_IN_USE",
                 f"{folder} is the checkpoint, of which updates would seem a part: name another",
             )
+        if self._folder.is_file():
+            raise error("FOLDER_IN_USE", f"{folder} is a file: name a folder for the updates")
         state, start = self._state(), self._start()
         self._versions = self._edition(start)
         model = self._versions.core.model
@@ -153,6 +155,8 @@ class EngineFolder:
         """The tensors that the engine starts with."""
         try:
             return self._read_start()
+        except TensorholdError:  # some are a ValueError, too
+            raise
         except (OSError, *NO_SAFETENSORS) as why:
             raise error(
                 "CHECKPOINT_INVALID",
@@ -259,8 +263,8 @@ class EngineFolder:
             self._check(model, self._weights)
             self._versions, self._copy = self._versions._of(model), None
             self._ledger["model"] = model.id
-        known = start == self._ledger["checkpoint"] and (self._exact or self._restore())
-        known = known and (self._last is not None or self._files.takes_changes(self._weights))
+        unknown = self._why_whole(start)
+        known = not unknown
         candidates = set(self._weights)
         # A call that is interrupted may leave it ahead of the weights, or still being written to.
         copy, self._copy = self._copy, None
@@ -290,6 +294,8 @@ class EngineFolder:
             if self._files.exists(number):  # no other update may get its number
                 self._last = updates[-1]
         self._copy, self._exact = copy, True
+        if unknown:
+            logger.warning("%s: update %d has the whole model: %s", self._folder, number, unknown)
         try:  # before the ledger names a new checkpoint, so that a killed process repeats it
             self._files.tidy(number, self._weights, not known)
         except (OSError, MemoryError) as why:  # the update is there
@@ -297,6 +303,15 @@ class EngineFolder:
         self._ledger["checkpoint"] = start
         self._save(updates, _boot())
         return number
+
+    def _why_whole(self, start: str) -> str:
+        """Why changes against the weights won't do, even once they are restored; "" if they do."""
+        if start != self._ledger["checkpoint"]:
+            return "the checkpoint was replaced"
+        restored = self._exact or self._restore()
+        if self._last is None:
+            return self._files.unchangeable(self._weights)
+        return "" if restored else f"what engines have is unknown: {self._last['version']} is gone"
 
     def _take_tensors_of_checkpoint(self, model: Any) -> None:
         """Another one may have more or fewer names of a tied tensor, or be of another model."""
