@@ -99,8 +99,8 @@ def pull_all(
     large: dict[str, np.ndarray],
     wrong: list[str],
 ) -> None:
-    for _ in range(2):
-        pulled = client.pull("pull-matrix-large")
+    for codec in (None, "f32") * 2:
+        pulled = client.pull("pull-matrix-large", codec=codec)
         wrong += [name for name in large if not np.array_equal(pulled[name], large[name])]
     model = client.model("pull-matrix")
     floats = [name for name in stored if "." in name]
