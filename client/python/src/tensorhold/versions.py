@@ -193,7 +193,8 @@ class AsyncVersions:
         if first_version.model_id != last_version.model_id:
             raise error(
                 "REQUEST_INVALID",
-                f'an upload lies between "{old}" and "{new}": compare them with tensorhold diff',
+                f'"{old}" and "{new}" have tensors and files of their own, from a load or an '
+                "upload: compare them with tensorhold diff",
             )
         if last_version.model_id != self.model.id:
             edition = await self.model_of(last_version)
@@ -302,7 +303,7 @@ class AsyncModelCopy:
             if other:
                 raise error(
                     "PARAMETER_UNKNOWN",
-                    f'version "{to.name}" was uploaded with other tensors than this copy has, such '
+                    f'version "{to.name}" has other tensors than this copy, such '
                     f"as {min(other)}: make a new copy",
                 )
             self._begin(AsyncVersions(self._versions._cluster, model))

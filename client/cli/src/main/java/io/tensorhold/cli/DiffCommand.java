@@ -23,7 +23,7 @@ import picocli.CommandLine.Parameters;
     description =
         "Say which tensors differ between two versions: in how many blocks, by how many bytes, and"
             + " the largest change of an element; and which tables: in how many rows. Or between"
-            + " two models: in how many elements, and by how much.",
+            + " two models: in how many elements, and by how much. Files that differ are named.",
     footer = {
       "",
       "Examples:",
@@ -119,16 +119,21 @@ final class DiffCommand implements Callable<Integer> {
             List.of(table.name(), Output.count(changed.updated), Output.count(changed.evicted)));
       }
     }
-    globals.output().print(documents, () -> print(rows, tables));
+    List<FileDifference> files =
+        FileDifference.between(client, named, new ModelAt(named.model(), to));
+    files.forEach(file -> documents.add(file.document()));
+    globals.output().print(documents, () -> print(rows, tables, files));
   }
 
-  private static void print(List<List<String>> tensors, List<List<String>> tables) {
-    if (!tensors.isEmpty() || tables.isEmpty()) {
+  private static void print(
+      List<List<String>> tensors, List<List<String>> tables, List<FileDifference> files) {
+    if (!tensors.isEmpty() || (tables.isEmpty() && files.isEmpty())) {
       Output.table(List.of("TENSOR", "BLOCKS", "BYTES", "LARGEST CHANGE"), tensors);
     }
     if (!tables.isEmpty()) {
       Output.table(List.of("TABLE", "UPDATED ROWS", "EVICTED ROWS"), tables);
     }
+    FileDifference.print(files);
   }
 
   private static final class ChangedRows implements TableScan.Keys {

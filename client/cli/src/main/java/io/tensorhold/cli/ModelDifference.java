@@ -19,8 +19,8 @@ import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
 
 /**
- * What differs between two models, or two states of one: tensors and tables of the same name, and
- * those that one of them has alone. Every element is read.
+ * What differs between two models, or two states of one: tensors, tables and files of the same
+ * name, and those that one of them has alone. Every element is read.
  */
 final class ModelDifference {
   private final TensorholdClient client;
@@ -52,14 +52,17 @@ final class ModelDifference {
     try (Progress progress = new Progress("diff", bytes)) {
       pairs.forEach((name, pair) -> compare(name, pair, progress));
     }
+    List<FileDifference> files = FileDifference.between(client, left, right);
+    files.forEach(file -> documents.add(file.document()));
     output.print(
         documents,
         () -> {
-          if (rows.isEmpty()) {
+          if (documents.isEmpty()) {
             Output.line("%s and %s are the same", left.label(), right.label());
-          } else {
+          } else if (!rows.isEmpty()) {
             Output.table(List.of("TENSOR", "CHANGED", "LARGEST CHANGE", "RELATIVE CHANGE"), rows);
           }
+          FileDifference.print(files);
         });
   }
 

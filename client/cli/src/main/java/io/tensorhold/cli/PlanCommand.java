@@ -228,7 +228,7 @@ final class PlanCommand implements Callable<Integer> {
     rows.add(List.of("together", Output.bytes(training.total())));
     Output.table(List.of("A WORKER THAT TRAINS IT", "MEMORY"), rows);
     if (training.activations() == null) {
-      Output.line("activations are not known without a config.json");
+      Output.line("for activations, plan the config.json of the model");
     }
   }
 }
