@@ -27,9 +27,16 @@ import org.jspecify.annotations.Nullable;
  * Differences are phrases that follow "the checkpoint".
  */
 final class CheckpointFit {
-  /** What the Trainer of transformers saves beside weights, with another length each time. */
-  private static final Pattern TRAINING_LOG =
-      Pattern.compile("(?:trainer_state|(?:all|train|eval|test|predict)_results)\\.json");
+  /**
+   * Reports of training and evaluation beside the weights, which have another length or name each
+   * time. One of these words is in the name, and "config" is not.
+   */
+  private static final Pattern REPORT =
+      Pattern.compile(
+          "(?!.*config)(?:[^/]*[_.-])?"
+              + "(?:trainer_state|metrics|results?|eval|evaluation|report|history|logs?(?=\\.))"
+              + "(?![a-z])[^/]*",
+          Pattern.CASE_INSENSITIVE);
 
   private final Checkpoint checkpoint;
   private final ModelHandle model;
@@ -50,7 +57,10 @@ final class CheckpointFit {
     if (file.endsWith(".py")) { // code for trust_remote_code imports modules of any name
       return hasCode;
     }
-    return !FolderLayout.isOptional(file) && !TRAINING_LOG.matcher(file).matches();
+    if (file.startsWith("tokenizer.model.")) { // Mistral's end with their version
+      return true;
+    }
+    return !FolderLayout.isOptional(file) && !REPORT.matcher(file).matches();
   }
 
   /** The model's files that the checkpoint lacks. */
@@ -60,8 +70,21 @@ final class CheckpointFit {
         .toList();
   }
 
+  /**
+   * Whether an edition gets a file of the model that the checkpoint lacks. One that comes with
+   * files gets documentation alone, so that logs with new names don't pile up.
+   */
+  boolean carriesOver(Parameter file) {
+    return files.isEmpty() || FolderLayout.isDocumentation(file.name());
+  }
+
+  /** The model's files that it keeps if the checkpoint is written to its own parameters. */
+  List<Parameter> unwrittenFiles() {
+    return Stream.concat(missingFiles().stream(), resizedFiles().stream()).toList();
+  }
+
   /** The model's files that have another length in the checkpoint. */
-  List<Parameter> resizedFiles() {
+  private List<Parameter> resizedFiles() {
     return model.attachments().values().stream()
         .filter(file -> files.containsKey(file.name()))
         .filter(file -> files.get(file.name()).bytes() != file.bytes())

@@ -1,10 +1,10 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.BlockPayload;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
 import io.tensorhold.client.Session;
-import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.proto.v1.Durability;
@@ -12,6 +12,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
 import java.lang.foreign.MemorySegment;
+import java.nio.ByteBuffer;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -69,16 +70,16 @@ final class LoadedEdition {
     return spec.build();
   }
 
-  /** Copies a file of a version to the edition, which has one of its name and length. */
-  static void copy(Reader version, Parameter file, ModelHandle edition, Session session) {
-    Parameter target = edition.attachments().get(file.name());
-    MemorySegment bytes = MemorySegment.ofArray(new byte[Math.toIntExact(file.bytes())]);
-    version.pullBlocks(
-        file.model(),
-        List.of(TensorholdClient.range(file, 0, file.blocks())),
-        null,
-        (block, payload) ->
-            bytes.asSlice((long) block.getBlock() * file.blockElements()).copyFrom(payload));
-    var _ = session.push(target, Operation.ASSIGN, target.codec(), bytes).join();
+  /** Copies a file of a version, block by block, to a model with one of its name and length. */
+  static void copy(Reader version, Parameter file, ModelHandle model, Session session) {
+    Parameter target = model.attachments().get(file.name());
+    StoredTensors stored = new StoredTensors(version, file.model());
+    for (int block = 0; block < target.blocks(); block++) {
+      ByteBuffer bytes = ByteBuffer.allocate(target.elementsIn(block));
+      stored.read(file, (long) block * target.blockElements(), bytes);
+      BlockPayload payload =
+          new BlockPayload(target, block, target.codec(), MemorySegment.ofArray(bytes.array()));
+      var _ = session.pushBlocks(model, Operation.ASSIGN, List.of(payload)).join();
+    }
   }
 }

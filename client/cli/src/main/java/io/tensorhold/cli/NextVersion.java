@@ -29,7 +29,6 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.function.LongConsumer;
 import java.util.stream.Collectors;
-import java.util.stream.Stream;
 
 /**
  * The load of a checkpoint as the next version of a model that exists.
@@ -103,8 +102,11 @@ final class NextVersion {
       throw refused(obstacle.get());
     }
     if (edition) {
-      List<Parameter> kept = fit.missingFiles();
+      Map<Boolean, List<Parameter>> missing =
+          fit.missingFiles().stream().collect(Collectors.partitioningBy(fit::carriesOver));
+      List<Parameter> kept = missing.get(true);
       sayKept(kept);
+      say("only in former versions: ", missing.get(false).stream().map(Parameter::name).toList());
       ModelSpec spec = LoadedEdition.spec(model, checkpoint, asNew.get(), kept);
       ModelHandle loaded = loadEdition(client, checkpoint, spec, kept, progress);
       sayLacking(fit.missingTensors());
@@ -115,7 +117,7 @@ final class NextVersion {
           "another load or upload of model %s has not finished: wait for it, or 15 s if it was killed, and load %s again"
               .formatted(model.name(), name));
     }
-    sayKept(Stream.concat(fit.missingFiles().stream(), fit.resizedFiles().stream()).toList());
+    sayKept(fit.unwrittenFiles());
     say("left out: files that the model has not: ", fit.addedFiles());
     say("kept as the model has it, for all of its versions: metadata ", fit.otherMetadata());
     loadInPlace(client, checkpoint, progress);
@@ -170,7 +172,11 @@ final class NextVersion {
       requireNewName(); // now that no other load can take it
       ModelLoader.requireFinite(checkpoint, model);
       keepPresentState();
-      versions.tag(MAIN, LoadTags.UNFINISHED);
+      Reader main = versions.reader(versions.tag(MAIN, LoadTags.UNFINISHED).getName());
+      // The present state may have the files of a version that was taken back, or of a killed load.
+      for (Parameter file : new CheckpointFit(checkpoint, model).unwrittenFiles()) {
+        LoadedEdition.copy(main, file, model, writer.session());
+      }
       ModelLoader loader = new ModelLoader(client, progress);
       loader.loadRecorded(checkpoint, model, writer.session());
       if (model.model().getSpec().getDurability() == Durability.CHECKPOINTED) {
@@ -202,6 +208,11 @@ final class NextVersion {
     List<Version> all = versions.list();
     if (all.stream().anyMatch(one -> one.getName().equals(name))) {
       throw new CliFailure("model %s has a version named %s already".formatted(model.name(), name));
+    }
+    if (all.stream().anyMatch(one -> one.getName().equals(MAIN))) {
+      throw new CliFailure(
+          "model %s has a version named main, which load needs as a tag: delete that version, or load under another name"
+              .formatted(model.name()));
     }
     if (versions.tags().containsKey(name)) {
       throw new CliFailure(

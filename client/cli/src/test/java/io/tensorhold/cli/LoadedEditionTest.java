@@ -226,6 +226,67 @@ class LoadedEditionTest {
   }
 
   @Test
+  void bareWeightsGetTheFilesOfMain() throws IOException {
+    Map<String, String> good = Map.of("config.json", "{\"base\": 1}", "empty.txt", "");
+    Map<String, String> bad = Map.of("config.json", "{\"base\": 5}", "empty.txt", "");
+    done("load", folder(good, 1), "--name=taken back", "--seal=v1");
+    done("load", folder(bad, 2), "--name=taken back", "--seal=v2");
+    done("tag", "taken back@v1", "main");
+    done("load", folder(Map.of(), 3), "--name=taken back", "--seal=v3");
+    assertHas("taken back@v3", good, 3);
+    assertHas("taken back@v2", bad, 2);
+  }
+
+  @Test
+  void reportsNeitherEndPushesNorAreMissed() throws IOException {
+    Map<String, String> first =
+        Map.of("config.json", "{}", "metrics.json", "[1]", "eval_night1.json", "[]");
+    Map<String, String> second =
+        Map.of("config.json", "{}", "metrics.json", "[0.5]", "eval_night2.json", "[]");
+    done("load", folder(first, 1), "--name=reported", "--seal=v1");
+    done("load", folder(second, 2), "--name=reported", "--seal=v2");
+    assertThat(client.model("reported").model().getReadOnly()).isFalse();
+  }
+
+  @Test
+  void formerLogsDoNotPileUp() throws IOException {
+    Map<String, String> first = Map.of("config.json", "{}", "README.md", "#", "night1.log", "ok");
+    done("load", folder(first, 1), "--name=logged", "--seal=v1");
+    assertThat(done("load", folder(LONG, 2), "--name=logged", "--seal=v2").err())
+        .contains("only in former versions: night1.log");
+    assertHas("logged", Map.of("config.json", LONG.get("config.json"), "README.md", "#"), 2);
+  }
+
+  @Test
+  void weightsDoNotGetTheFormerTokenizerOfAnyEnding() throws IOException {
+    Map<String, String> first = Map.of("config.json", "{}", "tokenizer.model.v3", "a");
+    Map<String, String> second = Map.of("config.json", "{}", "tokenizer.model.v3", "a b");
+    done("load", folder(first, 1), "--name=more tokens", "--seal=v1");
+    done("load", folder(second, 2), "--name=more tokens", "--seal=v2");
+    assertHas("more tokens", second, 2);
+  }
+
+  @Test
+  void diffNamesFiles() throws IOException {
+    done("load", folder(Map.of("config.json", "[]"), 1), "--name=configured", "--seal=v1");
+    done("load", folder(SHORT, 1), "--name=configured", "--seal=v2");
+    Map<String, String> more = Map.of("config.json", "{}", "vocab.txt", "a");
+    done("load", folder(more, 1), "--name=configured", "--seal=v3");
+    assertThat(done("diff", "configured@v1", "v2").out()).containsPattern("config.json +content");
+    assertThat(done("diff", "configured@v2", "v3").out())
+        .containsPattern("vocab.txt +only in configured@v3")
+        .doesNotContain("config.json", "the same");
+  }
+
+  @Test
+  void versionNamedMainIsRefusedWithAWayOut() throws IOException {
+    done("load", folder(SHORT, 1), "--name=sealed as main");
+    done("seal", "sealed as main", "main");
+    assertThat(run("load", folder(SHORT, 2), "--name=sealed as main", "--seal=v2").err())
+        .contains("delete that version");
+  }
+
+  @Test
   void diffTakesATagBeforeAModelOfThatName() throws IOException {
     done("load", folder(SHORT, 1, 2), "--name=compared", "--seal=v1");
     done("load", folder(LONG, 1, 3), "--name=compared", "--seal=v2");
