@@ -203,7 +203,7 @@ final class TextTable {
    * has fractions. The column of keys may be the 0 of that count. Other ascending integers, such as
    * years, take two of these three signs.
    *
-   * @throws CheckpointException if it counts from 0 above fractions, and nothing else tells
+   * @throws CheckpointException if it counts and is unlike the next line, but may still be a row
    */
   private boolean isHeader(String first, String second) throws CheckpointException {
     String[] fields = fields(first);
@@ -245,7 +245,14 @@ final class TextTable {
             || allCount
             || (fromZero && usual)
             || ((fromZero || fromOne) && unlike);
-    if (!header && fromZero && fractions && !isNumber(name, separator)) {
+    // pandas numbers the column of keys too, or begins again after a Series: 0,1,2 and 0,0,1.
+    boolean doubtful =
+        name.equals("0")
+            ? (fromZero || fromOne) && (fractions || !isNumber(next[0], separator))
+            : !isNumber(name, separator)
+                && (fromZero || (fromOne && fields.length > 2))
+                && fractions;
+    if (!header && doubtful) {
       throw new CheckpointException(
           file,
           "its first line, %s, may be a header or a row: say --header or --no-header"

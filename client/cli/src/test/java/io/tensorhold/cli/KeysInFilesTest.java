@@ -110,6 +110,22 @@ class KeysInFilesTest {
     assertThat(keys(text("id,0|7,0.5"), new KeyColumn(null, null, false))).hasSize(2);
   }
 
+  @ParameterizedTest
+  @ValueSource(
+      strings = {
+        "0,1,2|1001.0,0.5,0.25",
+        "0,1|1001.0,0.5",
+        "0,0,1,2|1001,0.5,0.25,1.0",
+        "0,1,2,3|alice,5,3,1",
+        "user,1,2|alice,0.5,0.25"
+      })
+  void numberedColumnsAreNoRowUnlessThatIsSaid(String lines) throws IOException {
+    Path file = text(lines);
+    assertThatThrownBy(() -> keys(file)).hasMessageContaining("--header or --no-header");
+    assertThat(keys(file, new KeyColumn(null, null, true))).hasSize(1);
+    assertThat(keys(file, new KeyColumn(null, null, false))).hasSize(2);
+  }
+
   @Test
   void anyColumnOfParquetMayHaveTheKeys() throws IOException {
     Path file = folder.resolve("users.parquet");
