@@ -313,8 +313,17 @@ class UploadRequestsTest extends Uploading {
     assertThat(hub.send("PUT", url + "/settings", "application/json", text("{}")).said())
         .startsWith("400");
     assertThat(hub.post("/api/repos/move", Map.of()).said()).contains("400", "tensorhold mv");
+    assertThat(hub.post(url + "/duplicate", Map.of()).said()).contains("400", "tensorhold fork");
+    assertThat(hub.get(url + "/discussions?p=0").said()).startsWith("400");
+    assertThat(hub.get(url + "/lfs-files").said()).startsWith("400");
     assertThat(hub.get("/api/datasets/team/plain").response().headers().firstValue("X-Error-Code"))
         .contains("RepoNotFound");
+  }
+
+  @Test
+  void aPathOfWindowsIsRefusedWithItsReason() throws Exception {
+    assertThat(hub.commit(created("team/windows"), Map.of("a\\b.txt", text("x"))).said())
+        .contains("400", "backslashes");
   }
 
   @Test

@@ -37,6 +37,13 @@ final class HubUploads {
   private static final List<String> KINDS = List.of("preupload", "commit", "tag", "branch");
   private static final String LINKS = "uploads";
 
+  /** What to say to calls below {@code /api/models/OWNER/NAME} that this server lacks. */
+  private static final Map<String, String> LACKING =
+      Map.of(
+          "duplicate", "repositories are not duplicated here: use tensorhold fork",
+          "discussions", "repositories have no discussions or pull requests here: commit to main",
+          "lfs-files", "large files belong to their commits here: see tensorhold versions");
+
   /** Of a list of files: clients name 256 at a time, each with its first 512 bytes. */
   private static final int LIST_BYTES = 384 << 10;
 
@@ -93,6 +100,12 @@ final class HubUploads {
     boolean ofModel = n >= 5 && path.subList(0, 2).equals(List.of("api", "models"));
     if (ofModel && path.get(n - 2).equals("xet-write-token")) {
       return _ -> refuseXet(exchange);
+    }
+    if (ofModel
+        && n == 5
+        && !HubListings.KINDS.contains(path.get(3))
+        && LACKING.containsKey(path.getLast())) {
+      return lacking(LACKING.get(path.getLast()));
     }
     boolean post = exchange.is(HttpMethod.POST);
     if (post && ofModel && path.get(n - 2).equals("super-squash")) {
