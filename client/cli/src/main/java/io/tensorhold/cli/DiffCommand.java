@@ -23,7 +23,7 @@ import picocli.CommandLine.Parameters;
     description =
         "Say which tensors differ between two versions: in how many blocks, by how many bytes, and"
             + " the largest change of an element; and which tables: in how many rows. Or between"
-            + " two models: in how many elements, and by how much. Files that differ are named.",
+            + " two models: in how many elements, and by how much. Without --json, files that differ are named.",
     footer = {
       "",
       "Examples:",
@@ -121,7 +121,6 @@ final class DiffCommand implements Callable<Integer> {
     }
     List<FileDifference> files =
         FileDifference.between(client, named, new ModelAt(named.model(), to));
-    files.forEach(file -> documents.add(file.document()));
     globals.output().print(documents, () -> print(rows, tables, files));
   }
 

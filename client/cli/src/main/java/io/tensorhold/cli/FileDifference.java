@@ -6,13 +6,13 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
-import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
 
 /**
  * A file, such as config.json, that is not the same in two models or versions. Contents are
- * compared by the checksums of their blocks.
+ * compared by the checksums of their blocks. JSON leaves files out: programs expect a tensor or a
+ * table in each of its entries.
  *
  * @param changed how it differs, in words
  */
@@ -55,10 +55,5 @@ record FileDifference(String file, String changed) {
           List.of("FILE", "CHANGED"),
           all.stream().map(one -> List.of(one.file, one.changed)).toList());
     }
-  }
-
-  /** For JSON. */
-  Map<String, Object> document() {
-    return Map.of("file", file, "changed", changed);
   }
 }

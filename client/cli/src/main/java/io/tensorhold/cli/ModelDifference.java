@@ -53,11 +53,10 @@ final class ModelDifference {
       pairs.forEach((name, pair) -> compare(name, pair, progress));
     }
     List<FileDifference> files = FileDifference.between(client, left, right);
-    files.forEach(file -> documents.add(file.document()));
     output.print(
         documents,
         () -> {
-          if (documents.isEmpty()) {
+          if (rows.isEmpty() && files.isEmpty()) {
             Output.line("%s and %s are the same", left.label(), right.label());
           } else if (!rows.isEmpty()) {
             Output.table(List.of("TENSOR", "CHANGED", "LARGEST CHANGE", "RELATIVE CHANGE"), rows);

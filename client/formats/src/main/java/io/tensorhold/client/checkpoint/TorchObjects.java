@@ -238,7 +238,7 @@ final class TorchObjects {
       return new Unreadable(
           "is made by %s, and only dense tensors with bytes of their own can be read: save it as one,"
                   .formatted(quote(name))
-              + " such as tensor.to_dense() or tensor.dequantize()");
+              + " such as tensor.to_dense(), tensor.dequantize() or, of a DTensor, tensor.full_tensor()");
     }
     return NumpyArrays.CALLS.contains(name)
         ? new NumpyCall(name, arguments)
