@@ -23,6 +23,9 @@ def _traits(spec: types_pb2.ModelSpec) -> dict[str, Any]:
         "its durability": types_pb2.Durability.Name(spec.durability or types_pb2.LOGGED).lower(),
         "its staleness": spec.staleness,
         "its quorum": spec.quorum.size,
+        "its quorum's weighting": spec.quorum.Weighting.Name(spec.quorum.weighting).lower(),
+        "its quorum's drop_late": spec.quorum.drop_late,
+        "its quorum's merge": spec.quorum.Merge.Name(spec.quorum.merge).lower(),
         "its workers": spec.workers,
         "its optimizer": spec.optimizer.kind,
     }
