@@ -15,8 +15,10 @@ from torch import nn
 
 import tensorhold
 from tensorhold import Optimizer, Quorum
+from tensorhold._session import SessionCore
 from tensorhold._waits import training_status, waits
 from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module, pull_state_dict
+from tensorhold.v1 import types_pb2
 
 SGD = Optimizer("sgd", {"lr": 1.0})
 DAY = 86_400
@@ -308,3 +310,61 @@ def test_a_plan_of_another_handles_parameters_has_the_pulls_of_its_worker(client
         for _ in range(3):
             worker.finish(worker.begin(plan, values), {"w": np.ones(2, np.float32)})
     assert list(values["w"]) == [-3, -3]
+
+
+@pytest.mark.filterwarnings("ignore:a state is loaded")
+@pytest.mark.parametrize("loaded", [False, True])
+def test_a_stored_state_keeps_the_steps_made_meanwhile(client, name, loaded, monkeypatch):
+    net = line()
+    adam = Optimizer("adam", {"lr": 1.0, "beta1": 0, "beta2": 0})
+    create_from_module(client, name, net, optimizer=adam, quorum=1)
+    ones = {"weight": np.ones((1, 1), np.float32)}
+    send = SessionCore.send
+    with client.join(name) as worker, client.join(name) as other:
+
+        async def restore_after_a_step(session, model, pushes, **options):
+            if any(one.header.operation == types_pb2.RESTORE for one in pushes):
+                await other.core.step(ones, None)
+            return await send(session, model, pushes, **options)
+
+        other.step(ones)
+        remote = RemoteOptimizer(net, worker)
+        monkeypatch.setattr(SessionCore, "send", restore_after_a_step)
+        if loaded:
+            state = remote.state_dict()
+            state["state"][0].update(step=torch.tensor(9.0), exp_avg=torch.full((1, 1), 7.0))
+            remote.load_state_dict(state)
+        else:
+            remote.state[net.weight]["exp_avg"].fill_(7)
+        stored = remote.state_dict()["state"][0]
+    assert client.pull(name)["weight"].item() == pytest.approx(-2)
+    assert (stored["exp_avg"].item(), stored["step"].item()) == (7, 9 if loaded else 2)
+
+
+def test_a_changed_momentum_keeps_the_open_round(client, name):
+    net = line()
+    sgd = Optimizer("sgd", {"lr": 1.0, "momentum": 0.5})
+    create_from_module(client, name, net, optimizer=sgd, quorum=2, straggler_timeout=DAY)
+    with client.join(name) as worker, ThreadPoolExecutor() as threads:
+        remote = RemoteOptimizer(net, worker)
+        for _ in range(2):
+            net.weight.grad = torch.zeros(1, 1)
+            remote.step()
+        with client.join(name) as other:
+            waiting = threads.submit(other.step_and_pull, {"weight": np.full((1, 1), 2, "f4")})
+            while not waits(worker._loop.run(training_status(client.core.cluster, other.model.id))):
+                pass
+            remote.state[net.weight]["momentum_buffer"].fill_(4)
+            net.weight.grad = torch.zeros(1, 1)
+            remote.step()
+            assert net.weight.item() == waiting.result()["weight"].item() == -3
+
+
+@pytest.mark.parametrize("other", [{"drop_late": True}, {"merge": "direction"}])
+def test_an_existing_model_with_other_rounds_is_another_one(client, name, other):
+    for _ in range(2):
+        client.create_model(name, {"w": (2,)}, optimizer=SGD, quorum=2, exist_ok=True)
+    with pytest.raises(tensorhold.ExistsError, match=next(iter(other))):
+        client.create_model(
+            name, {"w": (2,)}, optimizer=SGD, quorum=Quorum(2, **other), exist_ok=True
+        )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from functools import partial
 
 import numpy as np
@@ -42,6 +42,8 @@ _SIGNED = ("momentum_buffer", "exp_avg", "grad_avg", "z")
 
 _HEADER_BYTES = 40
 _STEP, _WEIGHT_BYTES, _CRC = 16, 24, 32
+_SAME_STEP = -1
+"""In place of a step count: the block keeps its own."""
 _GROUP = 256
 _PORTION_BYTES = 64 << 20
 """Of blocks that are changed at once, so that memory is bounded."""
@@ -103,6 +105,20 @@ class Slots:
             stored[place] = values.view(np.uint8).data
         struct.pack_into("<I", stored, _CRC, _checksum(stored))
 
+    def alone(self, block: int, stored: memoryview, same_step: bool) -> memoryview:
+        """A stored block without its weights and its open round.
+
+        Args:
+            same_step: restoring it leaves the step count as it is.
+        """
+        slots = b"".join(stored[place] for _, _, place in self._places(block, stored))
+        alone = memoryview(bytearray(stored[:_HEADER_BYTES]) + slots)
+        struct.pack_into("<II", alone, _WEIGHT_BYTES, 0, len(slots))
+        if same_step:
+            struct.pack_into("<q", alone, _STEP, _SAME_STEP)
+        struct.pack_into("<I", alone, _CRC, _checksum(alone))
+        return alone
+
 
 def _checksum(stored: memoryview) -> int:
     return crc32c(stored[_HEADER_BYTES:], crc32c(stored[:_CRC]))
@@ -156,8 +172,17 @@ async def pull_states(cluster: Cluster, model: Model, names: Iterable[str]) -> d
     return states
 
 
-async def push_states(session: SessionCore, model: Model, states: Mapping[str, State]) -> None:
-    """Replaces the optimizer state of parameters; their weights stay as they are."""
+async def push_states(
+    session: SessionCore, model: Model, states: Mapping[str, State], same_steps: Container[str]
+) -> None:
+    """Replaces the optimizer state of parameters; their weights stay as they are.
+
+    Blocks are pulled, changed and restored, which undoes steps in between. A model with a quorum
+    takes the slots alone, so its other workers may go on meanwhile.
+
+    Args:
+        same_steps: parameters whose step count was not changed: rounds go on with theirs.
+    """
     header = data_pb2.PushHeader(
         model_id=model.id,
         operation=types_pb2.RESTORE,
@@ -174,7 +199,12 @@ async def push_states(session: SessionCore, model: Model, states: Mapping[str, S
         parts = []
         for one, block in some:
             stored = blocks[one.id, block]
-            Slots(one).write(states[one.name], block, stored)
+            # At step 0, SGD would replace the given momentum with its first gradient.
+            same_step = one.name in same_steps and any(stored[_STEP : _STEP + 8])
+            slots = Slots(one)
+            slots.write(states[one.name], block, stored)
+            if model.consistency == "quorum":
+                stored = slots.alone(block, stored, same_step)
             elements = one.elements_in(block)
             parts.append(BlockPart(one, block, one.codec, [stored], stored.nbytes, elements))
         pushes = [BlockPush(one, header) for one in messages(parts, model.shard_count)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import Any
 
 import numpy as np
@@ -53,7 +53,14 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         """Has the store take it over, without the weights: others may have made steps."""
         now = dict(super().items())
         sent = Origin(now)
-        await store_states(self._worker, self._tensors, now, with_values=False)
+        same_steps = {
+            name
+            for name, one in self._tensors.items()
+            if now.get(one) and self._pulled is not None and sent.has_step_of(self._pulled, one)
+        }
+        await store_states(
+            self._worker, self._tensors, now, with_values=False, same_steps=same_steps
+        )
         if self._pulled is not None:
             self._pulled = sent
 
@@ -156,6 +163,10 @@ class Origin:
         """Whether these have the values that it had, on whatever device."""
         return _checksums(states) == self._checksums
 
+    def has_step_of(self, other: Origin, place: Any) -> bool:
+        """Whether the state of a tensor has the same step count in both, or none."""
+        return self._checksums.get((place, "step")) == other._checksums.get((place, "step"))
+
 
 def _checksums(states: Mapping[Any, Mapping[str, Any]]) -> dict[tuple[Any, str], Any]:
     return {
@@ -193,9 +204,16 @@ def states_of(worker: Worker, tensors: Mapping[str, torch.Tensor]) -> States:
 
 
 async def store_states(
-    worker: Worker, tensors: Mapping[str, torch.Tensor], states: States, with_values: bool
+    worker: Worker,
+    tensors: Mapping[str, torch.Tensor],
+    states: States,
+    with_values: bool,
+    same_steps: Container[str] = (),
 ) -> None:
     """Gives tensors in the store a state, and if asked the values that they have here.
+
+    Args:
+        same_steps: as of `push_states`.
 
     Raises:
         InvalidError: OPTIMIZER_INVALID, SHAPE_INVALID; nothing was changed.
@@ -211,21 +229,25 @@ async def store_states(
         for name, one in some.items()
         if not _same(one, values[name])
     }
-    await _push(client, model, changed, made)
+    await _push(client, model, changed, made, same_steps)
 
 
 def create_states(client: Client, model: Model, states: Mapping[str, Mapping[str, Any]]) -> None:
     """Gives a new model the state that torch.optim has for its parameters, by their names."""
     made = {key: _state(model[key], one) for key, one in states.items() if model[key].optimizer}
-    client._loop.run(_push(client.core, model, {}, made))
+    client._loop.run(_push(client.core, model, {}, made, ()))
 
 
 async def _push(
-    client: aio.AsyncClient, model: Model, values: Mapping[str, Array], states: Mapping[str, State]
+    client: aio.AsyncClient,
+    model: Model,
+    values: Mapping[str, Array],
+    states: Mapping[str, State],
+    same_steps: Container[str],
 ) -> None:
     async with await client.open_session("optimizer state") as session:
         await session.push(model, "assign", session.parts(model, values, {}, None))
-        await push_states(session, model, states)
+        await push_states(session, model, states, same_steps)
 
 
 def _state(parameter: Parameter, given: Mapping[str, Any]) -> State:

@@ -119,6 +119,17 @@ public final class BlockLayout {
     memory.asSlice(HEADER_BYTES).copyFrom(from.asSlice(HEADER_BYTES));
   }
 
+  /**
+   * Copies the optimizer slots of a block without weights, and its step count unless that is
+   * negative. The weights, and what follows the slots, stay.
+   */
+  public static void restoreSlots(MemorySegment memory, MemorySegment from) {
+    if (step(from) >= 0) {
+      setStep(memory, step(from));
+    }
+    memory.asSlice(stateOffset(memory)).copyFrom(from.asSlice(HEADER_BYTES));
+  }
+
   /** Whether two blocks have the same weights, optimizer state and step count. */
   public static boolean same(MemorySegment one, MemorySegment other) {
     return step(one) == step(other)

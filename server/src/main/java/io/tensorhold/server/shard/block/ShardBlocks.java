@@ -108,8 +108,9 @@ public final class ShardBlocks {
       return true;
     }
     boolean replaces =
-        part.runs().length == 0
-            && (push.operation() == Operation.ASSIGN || push.operation() == Operation.RESTORE);
+        push.operation() == Operation.RESTORE
+            ? !parameter.restoresSlots(part.block(), part.payloadBytes())
+            : push.operation() == Operation.ASSIGN && part.runs().length == 0;
     BlockBuffer block = writable(index, key, parameter, replaces);
     if (block != null && block.lost()) {
       return false;

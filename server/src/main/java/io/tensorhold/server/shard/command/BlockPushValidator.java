@@ -138,7 +138,8 @@ public final class BlockPushValidator {
 
   private static void checkStoredLength(String name, ParameterRecord parameter, Part part) {
     long expected = parameter.blockBytes(part.block());
-    if (part.payloadBytes() != expected) {
+    if (part.payloadBytes() != expected
+        && !parameter.restoresSlots(part.block(), part.payloadBytes())) {
       throw new Refusal(
               Reason.PAYLOAD_LENGTH,
               "block %d of %s takes %d bytes as it is stored, with its optimizer state: value=%d"
@@ -162,9 +163,11 @@ public final class BlockPushValidator {
       throw new Refusal(Reason.CHECKSUM, "block %d of %s: %s".formatted(part.block(), name, fault))
           .with("parameter", name);
     }
+    boolean slotsAlone = parameter.restoresSlots(part.block(), part.payloadBytes());
     if (BlockLayout.codec(stored) != parameter.codec().id()
         || BlockLayout.elements(stored) != parameter.elementsIn(part.block())
-        || BlockLayout.weightBytes(stored) != parameter.weightBytes(part.block())) {
+        || BlockLayout.weightBytes(stored)
+            != (slotsAlone ? 0 : parameter.weightBytes(part.block()))) {
       throw new Refusal(
               Reason.REQUEST_INVALID,
               "block %d of %s has %d elements of %s: value=%d of the codec %d"

@@ -167,6 +167,16 @@ public record ParameterRecord(
     return BlockLayout.bytes(weightBytes(block), stateBytes(block));
   }
 
+  /**
+   * Whether a RESTORE of so many bytes has a block's optimizer slots alone. Only parameters with
+   * rounds take one: every server that knows rounds can apply it.
+   */
+  public boolean restoresSlots(int block, long bytes) {
+    return rounds != null
+        && updates != null
+        && bytes == BlockLayout.bytes(0, updates.stateBytes(elementsIn(block)));
+  }
+
   /** Whether the parameter takes gradients. */
   public boolean trained() {
     return updates != null;

@@ -46,7 +46,12 @@ public final class BlockUpdate extends ElementUpdate {
       return;
     }
     if (operation == Operation.RESTORE) {
-      BlockLayout.restore(block, push.payload().asSlice(offset, part.payloadBytes()));
+      MemorySegment stored = push.payload().asSlice(offset, part.payloadBytes());
+      if (record.restoresSlots(part.block(), part.payloadBytes())) {
+        BlockLayout.restoreSlots(block, stored);
+      } else {
+        BlockLayout.restore(block, stored);
+      }
       return;
     }
     if (operation == Operation.CLOSE_ROUND) {
