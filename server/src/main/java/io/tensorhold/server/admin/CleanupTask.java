@@ -8,7 +8,7 @@ import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ShardLog;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
@@ -37,7 +37,7 @@ interface CleanupTask {
   }
 
   /** Whether a shard has done it. */
-  boolean done(ShardMachine shard);
+  boolean done(ShardState shard);
 
   /** Does it on a shard that this server leads. */
   void work(ShardLog shard);
@@ -89,7 +89,7 @@ interface CleanupTask {
     }
 
     @Override
-    public boolean done(ShardMachine shard) {
+    public boolean done(ShardState shard) {
       return ids.first() == 0 || shard.dropped(ids.first(), ids.last());
     }
 
@@ -124,7 +124,7 @@ interface CleanupTask {
     }
 
     @Override
-    public boolean done(ShardMachine shard) {
+    public boolean done(ShardState shard) {
       return shard.versionGone(version);
     }
 

@@ -7,7 +7,7 @@ import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.ShardStatus;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -137,8 +137,8 @@ public final class ClusterSurvey {
   private List<String> done(int shard, List<CleanupTask> chores) {
     ShardLog replica = node.shard(shard);
     try {
-      ShardMachine machine = replica.machine();
-      return chores.stream().filter(chore -> chore.done(machine)).map(CleanupTask::name).toList();
+      ShardState state = replica.state();
+      return chores.stream().filter(chore -> chore.done(state)).map(CleanupTask::name).toList();
     } catch (Refusal notReady) {
       return List.of();
     }

@@ -199,7 +199,7 @@ public final class Controller implements AutoCloseable {
     for (ShardStatus held : node.held()) {
       ShardLog shard = node.shard(held.shard());
       for (CleanupTask task : tasks) {
-        if (!task.done(shard.machine()) && shard.leadership().leads()) {
+        if (!task.done(shard.state()) && shard.leadership().leads()) {
           task.work(shard);
         }
       }

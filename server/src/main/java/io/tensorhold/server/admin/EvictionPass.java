@@ -60,11 +60,11 @@ final class EvictionPass {
 
   /** Evicts rows, until none is left to evict or {@code stop} is true. */
   void run(BooleanSupplier stop) {
-    ParameterRecord table = shard.machine().parameter(id);
+    ParameterRecord table = shard.state().parameter(id);
     if (table == null) {
       return; // nothing was pushed yet
     }
-    ShardRows rows = shard.machine().rows();
+    ShardRows rows = shard.state().rows();
     if (spec.getMaxRows() > 0 || spec.getKeepRows() > 0) {
       try (RowScan scan = rows.scan(table, Long.MIN_VALUE)) {
         for (int count = scan.next(); count > 0 && !stop.getAsBoolean(); count = scan.next()) {

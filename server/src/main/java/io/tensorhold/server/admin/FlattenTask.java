@@ -3,9 +3,9 @@ package io.tensorhold.server.admin;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.log.CatalogCommand;
-import io.tensorhold.server.raft.ParameterRecords;
+import io.tensorhold.server.shard.ParameterRecords;
 import io.tensorhold.server.raft.ShardLog;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.Command.EvictRows;
 import io.tensorhold.server.shard.command.Command.TakeRows;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -41,11 +41,11 @@ final class FlattenTask implements CleanupTask {
   }
 
   @Override
-  public boolean done(ShardMachine shard) {
+  public boolean done(ShardState shard) {
     return heirs.stream().noneMatch(heir -> dependsOnVersion(shard, heir));
   }
 
-  private boolean dependsOnVersion(ShardMachine shard, ParameterRecord heir) {
+  private boolean dependsOnVersion(ShardState shard, ParameterRecord heir) {
     ParameterRecord known = shard.parameter(heir.id());
     return known == null || known.parent(due.version()) != null;
   }
@@ -57,7 +57,7 @@ final class FlattenTask implements CleanupTask {
     long touched = 0;
     int bytes = 0;
     for (ParameterRecord heir : heirs) {
-      if (!dependsOnVersion(shard.machine(), heir)) {
+      if (!dependsOnVersion(shard.state(), heir)) {
         continue;
       }
       if (bytes > Limits.ENTRY_TARGET_BYTES) { // many small tensors
@@ -67,7 +67,7 @@ final class FlattenTask implements CleanupTask {
       }
       commands.add(EntryFormat.register(heir)); // changes nothing where the shard knows it
       bytes += commands.getLast().length;
-      if (heir.table() != null) {
+      if (heir.isTable()) {
         append(shard, commands);
         takeRows(shard, heir);
       }
@@ -91,17 +91,17 @@ final class FlattenTask implements CleanupTask {
 
   private void takeRows(ShardLog shard, ParameterRecord heir) {
     ForkParent parent = Objects.requireNonNull(heir.parent(due.version()));
-    ParameterRecord source = shard.machine().parameter(parent.parameter());
+    ParameterRecord source = shard.state().parameter(parent.parameter());
     if (source == null) {
       return;
     }
     TakenRows taken = new TakenRows(shard, heir);
-    try (RowScan rows = shard.machine().rows().scan(source, due.version(), Long.MIN_VALUE)) {
+    try (RowScan rows = shard.state().rows().scan(source, due.version(), Long.MIN_VALUE)) {
       taken.addAll(rows, i -> true);
     }
     taken.log(); // an entry has its keys in order
     if (heir.parents().size() > 1) { // tombstones hide the rows of parents that stay
-      try (RowScan own = shard.machine().rows().scanOwn(source, due.version())) {
+      try (RowScan own = shard.state().rows().scanOwn(source, due.version())) {
         taken.addAll(own, own::evicted);
       }
     }

@@ -33,7 +33,7 @@ final class ModelUsage implements SteppedTask<MeasureModelResponse> {
     try {
       StorageUsageScan counting = count;
       if (counting == null) {
-        count = node.shard(shard).machine().count(parameters);
+        count = node.shard(shard).state().count(parameters);
       } else if (!counting.step()) {
         add(counting.figures());
         nextShard();

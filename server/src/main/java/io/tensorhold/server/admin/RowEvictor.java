@@ -81,7 +81,7 @@ public final class RowEvictor implements AutoCloseable {
       return;
     }
     shard.append(LogEntry.of(EntryFormat.time(unixMillis.getAsLong()))).join();
-    long now = shard.machine().rows().logTime(); // a reading that is far off does not count
+    long now = shard.state().rows().logTime(); // a reading that is far off does not count
     for (StoredModel model : models) {
       boolean hiding = node.catalog().state().hidesRows(model);
       for (ParameterSpec table : model.decode().getSpec().getParametersList()) {

@@ -10,10 +10,10 @@ import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.raft.ClusterNode;
-import io.tensorhold.server.raft.Replication;
+import io.tensorhold.server.raft.ReplicationStatus;
 import io.tensorhold.server.raft.ShardStatus;
 import io.tensorhold.server.store.ShardStore;
-import io.tensorhold.server.training.Trainer;
+import io.tensorhold.server.training.WritePath;
 import java.time.Instant;
 import java.util.Comparator;
 import java.util.HashSet;
@@ -42,7 +42,7 @@ public final class ServerMetrics implements MultiCollector {
 
   private final ClusterNode node;
   private final ServerReport report;
-  private final Trainer trainer;
+  private final WritePath writePath;
   private final ClusterSurvey survey;
   private final Readiness readiness;
   private final TrafficCounters traffic;
@@ -58,7 +58,7 @@ public final class ServerMetrics implements MultiCollector {
   public ServerMetrics(
       ClusterNode node,
       ServerReport report,
-      Trainer trainer,
+      WritePath writePath,
       ClusterSurvey survey,
       Readiness readiness,
       TrafficCounters traffic,
@@ -66,7 +66,7 @@ public final class ServerMetrics implements MultiCollector {
       Supplier<@Nullable Instant> certificateEnd) {
     this.node = node;
     this.report = report;
-    this.trainer = trainer;
+    this.writePath = writePath;
     this.survey = survey;
     this.readiness = readiness;
     this.traffic = traffic;
@@ -151,7 +151,7 @@ public final class ServerMetrics implements MultiCollector {
             "tensorhold_push_decoded_bytes",
             "What tensorhold_push_bytes_total would be without codecs, as f32.",
             status.getPushedDecodedBytes());
-    Map<String, Long> queues = new TreeMap<>(Map.of("log", trainer.queuedPushes()));
+    Map<String, Long> queues = new TreeMap<>(Map.of("log", writePath.queuedPushes()));
     traffic.queues().forEach((name, length) -> queues.put(name, length.getAsLong()));
     page.gauge(
         "tensorhold_queue_length",
@@ -164,7 +164,7 @@ public final class ServerMetrics implements MultiCollector {
     ClusterMap map = node.catalog().state().map();
     boolean leadsCatalog = node.catalog().leadership().leads();
     List<ShardStatus> held = node.held();
-    Map<Integer, Replication> led = node.replication();
+    Map<Integer, ReplicationStatus> led = node.replication();
     page.gauge("tensorhold_shards", "Shards of the cluster.", node.shardCount())
         .gauge("tensorhold_shards_held", "Shards that the server has a replica of.", held.size())
         .gauge(
@@ -194,7 +194,7 @@ public final class ServerMetrics implements MultiCollector {
         .gauge(
             "tensorhold_replication_lag_entries",
             "Log entries that the slowest live follower lacks of a shard led by the server.",
-            led.values().stream().mapToLong(Replication::lag).max().orElse(0))
+            led.values().stream().mapToLong(ReplicationStatus::lag).max().orElse(0))
         .gauge(
             "tensorhold_catalog_voters",
             "Servers that vote on the catalog, as the server knows them.",
@@ -338,7 +338,7 @@ public final class ServerMetrics implements MultiCollector {
   private int stragglers(long model) {
     Set<Integer> ranks = new HashSet<>();
     try {
-      trainer.status(model, false).getShardsList().stream()
+      writePath.status(model, false).getShardsList().stream()
           .flatMap(shard -> shard.getWaitsList().stream())
           .filter(wait -> wait.getAgeMs() > STRAGGLER_MILLIS)
           .map(StepWait::getMissingList)

@@ -13,7 +13,7 @@ import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.ConsistencyStatus;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.statemachine.ReplicaChecksum;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -97,17 +97,17 @@ public final class ServerReport {
           .setComparedIndex(Math.max(0, comparison.index()))
           .setDifference(comparison.difference());
       try {
-        ShardMachine machine = node.shard(shard).machine();
-        memory += machine.memoryBytes();
-        rowsRead += machine.rows().rowsRead();
-        rowsFromDisk += machine.rows().rowsFromDisk();
+        ShardState state = node.shard(shard).state();
+        memory += state.memoryBytes();
+        rowsRead += state.rows().rowsRead();
+        rowsFromDisk += state.rows().rowsFromDisk();
         ReplicaChecksum checksum = checksums ? node.shard(shard).checksum() : null;
-        synchronized (machine) {
+        synchronized (state) {
           replica
-              .setAppliedIndex(machine.appliedIndex())
-              .setFlushedIndex(machine.flushedIndex())
-              .setMemoryBytes(machine.memoryBytes())
-              .setDirtyBytes(machine.dirtyBytes());
+              .setAppliedIndex(state.appliedIndex())
+              .setFlushedIndex(state.flushedIndex())
+              .setMemoryBytes(state.memoryBytes())
+              .setDirtyBytes(state.dirtyBytes());
         }
         if (checksum != null) {
           replica.setAppliedIndex(checksum.index()).setChecksum(checksum.value());

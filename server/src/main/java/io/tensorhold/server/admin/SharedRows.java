@@ -4,7 +4,7 @@ import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Parent;
 import io.tensorhold.server.admin.SharingReport.State;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.store.RowLayout;
 import java.util.HashMap;
@@ -27,13 +27,13 @@ final class SharedRows {
 
   private static final long NOW = Long.MAX_VALUE;
 
-  private final ShardMachine machine;
+  private final ShardState shard;
 
   /** By table and version, the states that reach it; version 0 is the present state. */
   private final Map<State, Set<State>> reaching = new HashMap<>();
 
-  SharedRows(ShardMachine machine) {
-    this.machine = machine;
+  SharedRows(ShardState shard) {
+    this.shard = shard;
   }
 
   /** Adds a model as it is now, or as it was in one of its versions. */
@@ -59,10 +59,10 @@ final class SharedRows {
 
   /** Counts the rows of a table. */
   void count(ParameterRecord table, Visitor visitor) {
-    TreeMap<Long, Long> versions = new TreeMap<>(machine.seals(table.id()));
+    TreeMap<Long, Long> versions = new TreeMap<>(shard.seals(table.id()));
     TreeSet<Long> seals = new TreeSet<>(versions.values());
     Map<Run, Long> runs = new HashMap<>();
-    machine
+    shard
         .rows()
         .forEachOwn(
             table,

@@ -10,7 +10,7 @@ import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.ModelSizes;
 import io.tensorhold.server.catalog.StoredModel;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.wire.ShardHash;
 import java.util.HashMap;
@@ -50,18 +50,18 @@ public final class SharingReport {
   private final Map<State, long[]> ofStates = new HashMap<>();
   private final SharedRows rows;
 
-  private SharingReport(ShardMachine machine, int shards) {
-    this.rows = new SharedRows(machine);
-    this.shard = machine.shard();
+  private SharingReport(ShardState replica, int shards) {
+    this.rows = new SharedRows(replica);
+    this.shard = replica.shard();
     this.shards = shards;
   }
 
   /** The report of a shard. */
-  public static Sharing of(ShardMachine machine, int shards, CatalogState catalog) {
-    SharingReport report = new SharingReport(machine, shards);
-    for (ParameterRecord parameter : machine.parameters()) {
+  public static Sharing of(ShardState replica, int shards, CatalogState catalog) {
+    SharingReport report = new SharingReport(replica, shards);
+    for (ParameterRecord parameter : replica.parameters()) {
       report.records.put(parameter.id(), parameter);
-      report.stored.put(parameter.id(), machine.stored(parameter));
+      report.stored.put(parameter.id(), replica.stored(parameter));
     }
     for (StoredModel stored : catalog.all()) {
       if (stored.state() != ModelState.DELETING) {
@@ -161,7 +161,7 @@ public final class SharingReport {
     Map<Long, long[]> ofModels = new TreeMap<>();
     long[] ofRows = new long[2];
     for (ParameterRecord parameter : records.values()) {
-      if (parameter.table() != null) {
+      if (parameter.isTable()) {
         rows.count(parameter, (states, bytes) -> addRows(states, bytes, ofModels, ofRows));
       }
     }

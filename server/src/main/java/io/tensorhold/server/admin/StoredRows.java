@@ -106,7 +106,7 @@ public final class StoredRows implements AutoCloseable {
     try {
       CachedModel cached = node.catalogCache().model(model.id(), true);
       for (ParameterRecord parameter : cached.records().values()) {
-        if (parameter.table() != null) {
+        if (parameter.isTable()) {
           bytes += rowBytes(parameter, cached.rowShards(parameter.id(), node.shardCount()));
         }
       }
@@ -122,7 +122,7 @@ public final class StoredRows implements AutoCloseable {
     for (int i = 0; i < places.spread(); i++) {
       try {
         int shard = (places.first() + i) % places.shards();
-        bytes += node.shard(shard).machine().rowBytes(table.id());
+        bytes += node.shard(shard).state().rowBytes(table.id());
         held++;
       } catch (Refusal noReplica) {
         // The others stand for it.

@@ -6,7 +6,7 @@ import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardLog;
-import io.tensorhold.server.training.Trainer;
+import io.tensorhold.server.training.WritePath;
 import java.util.List;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
@@ -20,7 +20,7 @@ import org.slf4j.LoggerFactory;
  * the shards that have no other replica: their leadership was not transferred, so they have
  * acknowledged pushes after the checkpoint of the transfer.
  */
-record FinalCheckpoint(ClusterLogs node, Trainer trainer) {
+record FinalCheckpoint(ClusterLogs node, WritePath writePath) {
   private static final Logger log = LoggerFactory.getLogger(FinalCheckpoint.class);
 
   /** Longest wait while a shard applies nothing; a large overlay may take longer as a whole. */
@@ -67,20 +67,20 @@ record FinalCheckpoint(ClusterLogs node, Trainer trainer) {
 
   private void checkpoint(ShardLog shard, StoredModel stored)
       throws ExecutionException, InterruptedException, TimeoutException {
-    FutureTask<Trainer.Checkpointed> logged =
+    FutureTask<WritePath.Checkpointed> logged =
         new FutureTask<>(
             () -> {
               CachedModel model = node.catalogCache().model(stored.id(), true);
-              return trainer.checkpoint(model.model(), shard.shard(), model.records(), 0).join();
+              return writePath.checkpoint(model.model(), shard.shard(), model.records(), 0).join();
             });
     Thread.ofVirtual().name("final-checkpoint").start(logged);
     while (true) {
-      long before = shard.machine().appliedIndex();
+      long before = shard.state().appliedIndex();
       try {
         var _ = logged.get(STALL_SECONDS, TimeUnit.SECONDS);
         return;
       } catch (TimeoutException slow) {
-        if (shard.machine().appliedIndex() == before) {
+        if (shard.state().appliedIndex() == before) {
           throw slow;
         }
       }

@@ -26,7 +26,7 @@ import io.tensorhold.server.rpc.peer.PeerCalls;
 import io.tensorhold.server.rpc.peer.ReplicaClient;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.training.DeadlockDetector;
-import io.tensorhold.server.training.Trainer;
+import io.tensorhold.server.training.WritePath;
 import io.tensorhold.wire.TlsFiles;
 import io.tensorhold.wire.channel.TlsIdentity;
 import java.io.IOException;
@@ -166,11 +166,11 @@ public final class TensorholdServer implements AutoCloseable {
                 .formatted(me.getId(), clusterId));
       }
       node.awaitLeadingAlone();
-      Trainer trainer = add(new Trainer(node, bspBuffer.bytes()));
-      add(new DeadlockDetector(node, trainer, others::steps));
-      finalCheckpoint = new FinalCheckpoint(node, trainer);
-      traffic.watchMemory("gradients", bspBuffer.bytes(), trainer::waitingBytes);
-      node.beforeHandOver(trainer::checkpointAll);
+      WritePath writePath = add(new WritePath(node, bspBuffer.bytes()));
+      add(new DeadlockDetector(node, writePath, others::steps));
+      finalCheckpoint = new FinalCheckpoint(node, writePath);
+      traffic.watchMemory("gradients", bspBuffer.bytes(), writePath::waitingBytes);
+      node.beforeHandOver(writePath::checkpointAll);
       if (config.training().evictInterval() > 0) {
         add(new RowEvictor(node, config.training().evictInterval(), System::currentTimeMillis));
       }
@@ -181,7 +181,7 @@ public final class TensorholdServer implements AutoCloseable {
       Exposure exposure = new Exposure(hosts, tls != null, node.catalog().state()::access);
       ServerReport report =
           new ServerReport(
-              node, data.files(), budget, traffic, disk, trainer::waitedMillis, exposure);
+              node, data.files(), budget, traffic, disk, writePath::waitedMillis, exposure);
       var _ =
           add(AuditFile.open(ApiServer.AUDIT_LOG + me.getId(), data.files(), config.log().audit()));
       Readiness ready = add(new Readiness(node, () -> answers(far), disk));
@@ -201,7 +201,7 @@ public final class TensorholdServer implements AutoCloseable {
           new ServerMetrics(
               node,
               report,
-              trainer,
+              writePath,
               survey,
               readiness,
               traffic,
@@ -217,7 +217,7 @@ public final class TensorholdServer implements AutoCloseable {
                   me.getId(),
                   data.files().access(),
                   node,
-                  trainer,
+                  writePath,
                   report,
                   survey,
                   calls,
@@ -423,7 +423,7 @@ public final class TensorholdServer implements AutoCloseable {
         .forEach(ClusterNode::handOver);
     for (AutoCloseable part : parts.reversed()) {
       try {
-        if (part instanceof Trainer && finalCheckpoint != null) { // the API is closed by now
+        if (part instanceof WritePath && finalCheckpoint != null) { // the API is closed by now
           stoppedCleanly &= finalCheckpoint.run();
         }
         if (part instanceof ClusterNode node) {

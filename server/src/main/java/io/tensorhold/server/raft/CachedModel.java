@@ -1,5 +1,6 @@
 package io.tensorhold.server.raft;
 
+import io.tensorhold.server.shard.ParameterRecords;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.base.Reason;

@@ -16,7 +16,7 @@ import org.jspecify.annotations.Nullable;
 
 /**
  * The catalog as requests look it up: decoded models, and verified sessions. A server has one, from
- * {@link ClusterLogs#catalogCache}, for all of its services and trainers. Thread-safe.
+ * {@link ClusterLogs#catalogCache}, for all of its services and pushes. Thread-safe.
  *
  * <p>The catalog keeps the specification of a model as bytes, and a session's number has a message
  * authentication code: to decode the one or verify the other for each push would take longer than

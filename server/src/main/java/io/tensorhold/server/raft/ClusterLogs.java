@@ -6,7 +6,7 @@ import java.util.function.Predicate;
 
 /**
  * The replicated logs of a cluster, and this server's replicas of them: the interface of Raft for
- * services and trainers. {@link ClusterNode} implements it with Apache Ratis.
+ * services and pushes. {@link ClusterNode} implements it with Apache Ratis.
  */
 public interface ClusterLogs {
   CatalogLog catalog();

@@ -546,10 +546,10 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   }
 
   /** How the replicas of the shards that this server leads keep up, by shard. */
-  public Map<Integer, Replication> replication() {
-    Map<Integer, Replication> led = new HashMap<>();
+  public Map<Integer, ReplicationStatus> replication() {
+    Map<Integer, ReplicationStatus> led = new HashMap<>();
     for (ShardReplica shard : shards) {
-      Replication replication = raft.groups().replication(shard.group());
+      ReplicationStatus replication = raft.groups().replication(shard.group());
       if (replication != null) {
         led.put(shard.shard(), replication);
       }

@@ -2,6 +2,7 @@ package io.tensorhold.server.raft;
 
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.raft.ratis.CloseDeadlockBreaker;
+import io.tensorhold.server.raft.snapshot.ApiAddress;
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
@@ -125,15 +126,11 @@ final class RaftGroups {
                     listeners.stream().map(RaftGroups::peer).toList())));
   }
 
-  /**
-   * A server as a member of its groups. The address for data streams, which Ratis does not use
-   * here, is that of the API: a server that must fetch the catalog itself finds others by it.
-   */
+  /** A server as a member of its groups. */
   static RaftPeer peer(Server server) {
-    return RaftPeer.newBuilder()
+    return ApiAddress.set(RaftPeer.newBuilder(), server.getAddress())
         .setId(server.getId())
         .setAddress(server.getRaftAddress())
-        .setDataStreamAddress(server.getAddress())
         .build();
   }
 
@@ -173,7 +170,7 @@ final class RaftGroups {
   }
 
   /** How the voters of a group keep up; null if this server does not lead it. */
-  @Nullable Replication replication(RaftGroupId group) {
+  @Nullable ReplicationStatus replication(RaftGroupId group) {
     RaftServer.Division division = raft.division(group);
     if (division == null || !division.getInfo().isLeader()) {
       return null;
@@ -196,7 +193,7 @@ final class RaftGroups {
         }
       }
     }
-    return new Replication(live, lag);
+    return new ReplicationStatus(live, lag);
   }
 
   private static List<String> ids(Collection<RaftPeer> peers) {

@@ -1,7 +1,7 @@
 package io.tensorhold.server.raft;
 
 import io.tensorhold.server.raft.statemachine.ReplicaChecksum;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.LogEntry;
 import java.time.Duration;
 import java.util.List;
@@ -40,7 +40,7 @@ public interface ShardLog {
    *
    * @return the replica; one that has replaced it since may be older
    */
-  CompletableFuture<ShardMachine> within(Duration staleness);
+  CompletableFuture<ShardState> within(Duration staleness);
 
   /** Ids of the servers that vote on the log, as this replica knows them; empty without one. */
   List<String> members();
@@ -64,5 +64,5 @@ public interface ShardLog {
    *
    * @throws io.tensorhold.server.base.Refusal if it has none, or it is being replaced
    */
-  ShardMachine machine();
+  ShardState state();
 }

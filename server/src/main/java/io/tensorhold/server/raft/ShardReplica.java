@@ -8,7 +8,7 @@ import io.tensorhold.server.raft.log.EntryMessage;
 import io.tensorhold.server.raft.statemachine.ReplicaChecksum;
 import io.tensorhold.server.raft.statemachine.ReplicaChecksums;
 import io.tensorhold.server.raft.statemachine.ShardStateMachine;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.LogEntry;
 import io.tensorhold.server.store.StoreScan;
 import java.time.Duration;
@@ -32,7 +32,7 @@ final class ShardReplica implements ShardLog {
   private final int shard;
   private final RaftGroupId group;
   private final Supplier<ShardStateMachine> machines;
-  private final BoundedStaleness<ShardMachine> staleness;
+  private final BoundedStaleness<ShardState> staleness;
   private final AtomicLong refetched = new AtomicLong();
 
   /** Held while the state machine is replaced. */
@@ -54,7 +54,7 @@ final class ShardReplica implements ShardLog {
     this.group = group;
     this.machines = machines;
     this.stateMachine = machines.get();
-    this.staleness = new BoundedStaleness<>(this::machine, this::fence, System::nanoTime);
+    this.staleness = new BoundedStaleness<>(this::state, this::fence, System::nanoTime);
   }
 
   RaftGroupId group() {
@@ -109,7 +109,7 @@ final class ShardReplica implements ShardLog {
 
   @Override
   public ReplicaChecksum checksum() {
-    machine(); // refuses if the replica is damaged or not there
+    state(); // refuses if the replica is damaged or not there
     return checksum.get( // it reads all that is stored, however many ask
         () -> {
           try (StoreScan scan = stateMachine.scan()) {
@@ -183,7 +183,7 @@ final class ShardReplica implements ShardLog {
   }
 
   @Override
-  public CompletableFuture<ShardMachine> within(Duration bound) {
+  public CompletableFuture<ShardState> within(Duration bound) {
     return staleness.within(bound);
   }
 
@@ -198,7 +198,7 @@ final class ShardReplica implements ShardLog {
   }
 
   @Override
-  public ShardMachine machine() {
+  public ShardState state() {
     String damage = stateMachine.damage();
     if (damage != null) {
       throw new Refusal(
@@ -206,7 +206,7 @@ final class ShardReplica implements ShardLog {
           "this server's replica of shard %d is damaged and is not served: %s"
               .formatted(shard, damage));
     }
-    ShardMachine now = stateMachine.machine();
+    ShardState now = stateMachine.state();
     if (now == null) {
       throw new Refusal(
           Reason.UNAVAILABLE, "this server's replica of shard %d is not ready".formatted(shard));

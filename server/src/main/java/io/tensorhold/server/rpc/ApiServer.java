@@ -45,7 +45,7 @@ import io.tensorhold.server.rpc.peer.ReplicationService;
 import io.tensorhold.server.rpc.peer.SealCoordinator;
 import io.tensorhold.server.rpc.peer.SealingService;
 import io.tensorhold.server.rpc.pull.LocalPull;
-import io.tensorhold.server.training.Trainer;
+import io.tensorhold.server.training.WritePath;
 import io.tensorhold.wire.channel.ChannelSettings;
 import io.tensorhold.wire.frame.DataMethods;
 import java.io.IOException;
@@ -95,7 +95,7 @@ public final class ApiServer implements AutoCloseable {
       String me,
       Path closed,
       ClusterNode node,
-      Trainer trainer,
+      WritePath writePath,
       ServerReport report,
       ClusterSurvey survey,
       PeerCalls calls,
@@ -129,7 +129,7 @@ public final class ApiServer implements AutoCloseable {
     ServiceContext context =
         new ServiceContext(
             node,
-            trainer,
+            writePath,
             errors,
             traffic,
             disk,

@@ -85,7 +85,7 @@ final class BlocksService implements BindableService {
               server.node().catalogCache().requireSession(request.getSession());
               if (!server.disk().refusesWrites()) {
                 server
-                    .trainer()
+                    .writePath()
                     .endSession(request.getSession(), new TreeSet<>(request.getShardsList()));
               }
               return EndSessionResponse.getDefaultInstance();
@@ -102,7 +102,7 @@ final class BlocksService implements BindableService {
               server.requireDiskSpace(server.node().shard(request.getShard()).leadership());
               CachedModel cached = server.node().catalogCache().model(request.getModelId(), true);
               return server
-                  .trainer()
+                  .writePath()
                   .checkpoint(
                       cached.model(), request.getShard(), cached.records(), request.getExpectTerm())
                   .thenApply(

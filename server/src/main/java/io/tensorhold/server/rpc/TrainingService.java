@@ -94,7 +94,7 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
                       known -> {
                         CachedModel cached = cache.model(request.getModelId(), false);
                         return server
-                            .trainer()
+                            .writePath()
                             .claim(cached.model(), request.getShard(), request.getSession());
                       },
                       server.executor())
@@ -115,7 +115,7 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
             reply,
             () ->
                 server
-                    .trainer()
+                    .writePath()
                     .workers()
                     .heartbeat(request.getSession(), request.getReportsList()));
   }
@@ -129,7 +129,7 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
             () -> {
               WorkerSession worker = server.node().catalog().state().worker(request.getSession());
               return server
-                  .trainer()
+                  .writePath()
                   .workers()
                   .end(request.getSession(), request.getFinished())
                   .thenApply(
@@ -158,6 +158,6 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
     server
         .errors()
         .respondNow(
-            reply, () -> server.trainer().status(request.getModelId(), request.getReports()));
+            reply, () -> server.writePath().status(request.getModelId(), request.getReports()));
   }
 }

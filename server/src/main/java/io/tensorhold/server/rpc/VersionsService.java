@@ -32,7 +32,7 @@ import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.SealCoordinator;
-import io.tensorhold.server.shard.state.SealedVersion;
+import io.tensorhold.server.shard.metadata.SealedVersion;
 import io.tensorhold.wire.BackupVersion;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
@@ -203,7 +203,7 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
           return log.fence()
               .thenApply(
                   led -> {
-                    SealedVersion seal = log.machine().seal(first, request.getVersion());
+                    SealedVersion seal = log.state().seal(first, request.getVersion());
                     return SealedSteps.newBuilder()
                         .setSteps(ByteString.copyFrom(seal.steps()))
                         .setLogIndex(seal.index())
@@ -222,7 +222,7 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
           var _ = log.leadership().requireLeads();
           return log.fence()
               .thenApplyAsync(
-                  led -> SharingReport.of(log.machine(), node.shardCount(), node.catalog().state()),
+                  led -> SharingReport.of(log.state(), node.shardCount(), node.catalog().state()),
                   server.executor());
         });
   }

@@ -4,9 +4,9 @@ import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.shard.block.BlockOverlay;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.Command.AppliedPushes;
 import io.tensorhold.server.shard.command.Command.SessionRange;
@@ -18,11 +18,11 @@ import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.row.RowOverlay;
-import io.tensorhold.server.shard.state.ModelSteps;
-import io.tensorhold.server.shard.state.RankProgress;
-import io.tensorhold.server.shard.state.SessionTable;
-import io.tensorhold.server.shard.state.ShardState;
-import io.tensorhold.server.shard.state.StepTable;
+import io.tensorhold.server.shard.metadata.ModelSteps;
+import io.tensorhold.server.shard.metadata.RankProgress;
+import io.tensorhold.server.shard.metadata.SessionTable;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
+import io.tensorhold.server.shard.metadata.StepTable;
 import io.tensorhold.wire.RowRange;
 import java.util.ArrayList;
 import java.util.BitSet;
@@ -45,11 +45,11 @@ import org.jspecify.annotations.Nullable;
  * pushes are tracked for each model separately, because a checkpoint of one says nothing about the
  * others.
  *
- * <p>Public methods are atomic with those of {@link ShardMachine}; the others run under its lock.
+ * <p>Public methods are atomic with those of {@link ShardState}; the others run under its lock.
  */
 public final class Overlay {
-  private final ShardMachine machine;
-  private final ShardState logged;
+  private final ShardState state;
+  private final ShardMetadata logged;
   private final BlockOverlay blocks;
   private final RowOverlay rows;
   private final TreeMap<Long, SessionTable> sessions = new TreeMap<>(Long::compareUnsigned);
@@ -57,17 +57,17 @@ public final class Overlay {
   private volatile long term;
   private long pushes;
 
-  Overlay(ShardMachine machine, ShardState logged, BlockOverlay blocks, RowOverlay rows) {
-    this.machine = machine;
+  Overlay(ShardState state, ShardMetadata logged, BlockOverlay blocks, RowOverlay rows) {
+    this.state = state;
     this.logged = logged;
     this.blocks = blocks;
     this.rows = rows;
   }
 
-  private <T extends @Nullable Object> T read(Supplier<T> state) {
-    synchronized (machine) {
-      machine.requireOpen();
-      return state.get();
+  private <T extends @Nullable Object> T read(Supplier<T> reading) {
+    synchronized (state) {
+      state.requireOpen();
+      return reading.get();
     }
   }
 
@@ -100,7 +100,7 @@ public final class Overlay {
       Push push,
       @Nullable StepPart step,
       Map<Long, ParameterRecord> parameters) {
-    synchronized (machine) {
+    synchronized (state) {
       Outcome rejection = rejection(leaderTerm, model, push, step);
       if (rejection != null) {
         return rejection;
@@ -256,15 +256,15 @@ public final class Overlay {
 
   /** Removes blocks that the log contains now, unless a push has changed them since. */
   public void blocksLogged(Map<BlockKey, BlockBuffer> checkpointed) {
-    synchronized (machine) {
+    synchronized (state) {
       blocks.logged(checkpointed);
     }
   }
 
   /** Freezes the changed rows of the tables from first to last for a checkpoint. */
   public void freezeRows(long leaderTerm, long first, long last) {
-    synchronized (machine) {
-      machine.requireOpen();
+    synchronized (state) {
+      state.requireOpen();
       enter(leaderTerm);
       rows.freeze(first, last);
     }
@@ -282,8 +282,8 @@ public final class Overlay {
 
   /** Removes the frozen rows of a table: the log contains them now. */
   public void rowsLogged(long leaderTerm, long table) {
-    synchronized (machine) {
-      machine.requireOpen();
+    synchronized (state) {
+      state.requireOpen();
       if (leaderTerm == term) {
         rows.logged(table);
       }

@@ -4,7 +4,7 @@ import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.shard.block.ShardBlocks;
 import io.tensorhold.server.shard.row.RowFlush;
 import io.tensorhold.server.shard.row.ShardRows;
-import io.tensorhold.server.shard.state.ShardState;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.FlushBatch;
 import io.tensorhold.server.store.ShardStore;
 
@@ -22,16 +22,16 @@ public record ShardFlush(
     long term,
     long index) {
   /** Begins a flush; under the shard's lock. */
-  static ShardFlush begin(ShardStore store, ShardState state, ShardBlocks blocks, ShardRows rows) {
+  static ShardFlush begin(ShardStore store, ShardMetadata metadata, ShardBlocks blocks, ShardRows rows) {
     RowFlush dirtyRows = rows.beginFlush();
     FlushBatch batch =
         new FlushBatch(
             blocks.cache().beginFlush(),
-            state.toBytes(),
-            state.parameters.beginFlush(),
+            metadata.toBytes(),
+            metadata.parameters.beginFlush(),
             dirtyRows,
             blocks.versions().beginFlush());
-    return new ShardFlush(store, batch, state.beginFlush(), dirtyRows, state.term, state.index);
+    return new ShardFlush(store, batch, metadata.beginFlush(), dirtyRows, metadata.term, metadata.index);
   }
 
   /** Writes the state where the log loses nothing; see the other method. */
@@ -40,7 +40,7 @@ public record ShardFlush(
   }
 
   /**
-   * Writes the state, on any thread, while the machine continues.
+   * Writes the state, on any thread, while the shard continues.
    *
    * @param syncLog makes all entries durable that were applied so far. If a loss of power took some
    *     that the database has, the log could not be sent to a server that is behind. Rows may even
@@ -56,12 +56,12 @@ public record ShardFlush(
   }
 
   /** Ends the flush; under the shard's lock. */
-  void end(boolean written, ShardState state, ShardBlocks blocks, ShardRows rows) {
+  void end(boolean written, ShardMetadata metadata, ShardBlocks blocks, ShardRows rows) {
     blocks.endFlush(written);
     rows.endFlush(dirtyRows, written);
-    state.parameters.endFlush(written);
+    metadata.parameters.endFlush(written);
     if (!written) {
-      state.undoFlush(dropped);
+      metadata.undoFlush(dropped);
     }
   }
 }

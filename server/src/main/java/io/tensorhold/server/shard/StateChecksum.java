@@ -3,11 +3,11 @@ package io.tensorhold.server.shard;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.RowKey;
 import io.tensorhold.server.shard.block.ShardBlocks;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.row.ShardRows;
-import io.tensorhold.server.shard.state.ShardState;
-import io.tensorhold.server.shard.state.VersionTable;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
+import io.tensorhold.server.shard.metadata.VersionTable;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.RowLayout;
 import io.tensorhold.server.store.StoreScan;
@@ -27,7 +27,7 @@ import java.util.function.Function;
  * checksum field), of every row, parameter record and of the state record. As a sum, it does not
  * depend on their order.
  *
- * <p>It is the same for a machine's memory and for its database after a flush.
+ * <p>It is the same for a shard's memory and for its database after a flush.
  */
 public final class StateChecksum implements StoreScan.Visitor {
   private final MessageDigest digest = sha256();
@@ -36,17 +36,17 @@ public final class StateChecksum implements StoreScan.Visitor {
   private VersionTable versions = new VersionTable();
   private final Map<Long, NavigableSet<Long>> seals = new HashMap<>();
 
-  /** The checksum of a machine's memory and disk; {@code stored} gives a parameter's blocks. */
+  /** The checksum of a shard's memory and disk; {@code stored} gives a parameter's blocks. */
   static long of(
-      ShardState state,
+      ShardMetadata metadata,
       ShardBlocks blocks,
       ShardRows rows,
       Function<ParameterRecord, NavigableMap<BlockKey, Boolean>> stored) {
     StateChecksum checksum = new StateChecksum();
-    checksum.add(state.toBytes());
-    for (ParameterRecord parameter : state.parameters.all()) {
+    checksum.add(metadata.toBytes());
+    for (ParameterRecord parameter : metadata.parameters.all()) {
       checksum.add(parameter.toBytes());
-      if (parameter.table() != null) {
+      if (parameter.isTable()) {
         rows.forEach(parameter, checksum::row);
         rows.forEachKept(
             parameter,
@@ -125,10 +125,10 @@ public final class StateChecksum implements StoreScan.Visitor {
 
   @Override
   public void state(byte[] record) {
-    ShardState state = new ShardState();
-    state.read(record);
-    index = state.index;
-    versions = state.versions;
+    ShardMetadata metadata = new ShardMetadata();
+    metadata.read(record);
+    index = metadata.index;
+    versions = metadata.versions;
     add(record);
   }
 

@@ -25,7 +25,7 @@ public final class StorageUsageScan {
 
   private static final long STEP_BYTES = 16 << 20;
 
-  private final ShardMachine machine;
+  private final ShardState state;
   private final BlockCache cache;
   private final ShardRows rows;
   private final ShardStore store;
@@ -56,8 +56,8 @@ public final class StorageUsageScan {
 
   /** A scan of parameters, by ids in ascending unsigned order. */
   StorageUsageScan(
-      ShardMachine machine, BlockCache cache, ShardRows rows, ShardStore store, List<Long> ids) {
-    this.machine = machine;
+      ShardState state, BlockCache cache, ShardRows rows, ShardStore store, List<Long> ids) {
+    this.state = state;
     this.cache = cache;
     this.rows = rows;
     this.store = store;
@@ -71,8 +71,8 @@ public final class StorageUsageScan {
    */
   public boolean step() {
     if (current != null || nextId < ids.size()) {
-      synchronized (machine) {
-        machine.requireOpen();
+      synchronized (state) {
+        state.requireOpen();
         countInMemory();
       }
       return true;
@@ -93,13 +93,13 @@ public final class StorageUsageScan {
   private void countInMemory() {
     Counted parameter = current;
     if (parameter == null) {
-      ParameterRecord record = machine.parameter(ids.get(nextId++));
+      ParameterRecord record = state.parameter(ids.get(nextId++));
       if (record == null) {
         return;
       }
       parameter = new Counted(record);
       parameters.put(record.id(), parameter);
-      if (record.table() != null) {
+      if (record.isTable()) {
         tables.add(record);
         memoryBytes += rows.bytes(record.id());
       }

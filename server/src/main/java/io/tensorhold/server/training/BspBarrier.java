@@ -10,7 +10,7 @@ import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.ScaleFactors;
@@ -117,7 +117,7 @@ final class BspBarrier {
       if (push.ofStep().withoutPayload()) {
         Outcome objection = objection(key, push);
         if (objection == null) {
-          throw Refusals.unknownStep();
+          throw PushRefusals.unknownStep();
         }
         answer(key, push, objection);
         return push.done();
@@ -261,7 +261,7 @@ final class BspBarrier {
       }
       Set<Integer> members = sink.members(key.model(), key.number());
       if (members != null && !members.contains(push.rank())) {
-        throw Refusals.of(Outcome.CLOSED);
+        throw PushRefusals.of(Outcome.CLOSED);
       }
       List<Arrival> former = step.replacedBy(push);
       late = former.stream().anyMatch(Arrival::underWay);
@@ -312,13 +312,13 @@ final class BspBarrier {
 
   private static Refusal replacement(ClientPush former, ClientPush push) {
     return former.session() != push.session()
-        ? Refusals.fenced()
+        ? PushRefusals.fenced()
         : new Refusal(Reason.UNAVAILABLE, "the step was sent anew; this is a former gradient");
   }
 
   private BitSet applied(BspStep.Key key, ClientPush push) {
     ClientPush.RowPieces pieces = push.ofStep().pieces();
-    return sink.machine()
+    return sink.state()
         .overlay()
         .applied(
             key.model(), key.number(), push.push(), pieces == null ? List.of() : pieces.ranges());
@@ -554,7 +554,7 @@ final class BspBarrier {
         memory.applied(batch);
         step.progressed(nanos.getAsLong());
       } else {
-        boolean ofOneRank = failure == null || Refusals.ofOneRank(failure);
+        boolean ofOneRank = failure == null || PushRefusals.ofOneRank(failure);
         // The rank that is to blame has sent more: nothing of it goes on before it is looked at.
         (ofOneRank ? step.arrivals : batch.arrivals()).forEach(arrival -> arrival.refused = true);
       }
@@ -576,7 +576,7 @@ final class BspBarrier {
     }
     for (Arrival arrival : refused) {
       arrival.refused = false;
-      if (failure == null || Refusals.ofOneRank(failure)) {
+      if (failure == null || PushRefusals.ofOneRank(failure)) {
         admit(step.key, arrival.push);
       } else {
         refuse(arrival.push, failure);
@@ -653,7 +653,7 @@ final class BspBarrier {
         removeIfEmpty(step);
       }
     }
-    ended.forEach(push -> refuse(push, Refusals.ended(push.session())));
+    ended.forEach(push -> refuse(push, PushRefusals.ended(push.session())));
   }
 
   /** Applies straggler policies to the steps whose ranks are late. */

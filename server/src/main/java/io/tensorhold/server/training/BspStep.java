@@ -7,7 +7,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.training.KnownNorms.Measured;
@@ -251,13 +251,13 @@ final class BspStep {
       }
       int order = Long.compareUnsigned(push.session(), arrival.push.session());
       if (order < 0) {
-        throw Refusals.fenced();
+        throw PushRefusals.fenced();
       }
       if (order > 0) {
         replaced.add(arrival);
       } else if (arrival.items.stream().anyMatch(item -> keys.contains(item.key))) {
         if (arrival.push.tag().seq() >= push.tag().ackedBelow()) {
-          throw Refusals.conflict();
+          throw PushRefusals.conflict();
         }
         replaced.add(arrival);
       }

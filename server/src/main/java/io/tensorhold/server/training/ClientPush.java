@@ -6,7 +6,7 @@ import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.ScaleFactors;

@@ -55,7 +55,7 @@ public final class DeadlockDetector implements AutoCloseable {
   }
 
   private final ClusterLogs node;
-  private final Trainer trainer;
+  private final WritePath writePath;
   private final Peers peers;
   private final Map<Long, Watch> watches = new HashMap<>();
   private final ExecutorService calls = Executors.newVirtualThreadPerTaskExecutor();
@@ -67,10 +67,10 @@ public final class DeadlockDetector implements AutoCloseable {
             return thread;
           });
 
-  /** Begins to watch the rounds of a trainer. */
-  public DeadlockDetector(ClusterLogs node, Trainer trainer, Peers peers) {
+  /** Begins to watch the rounds of this server. */
+  public DeadlockDetector(ClusterLogs node, WritePath writePath, Peers peers) {
     this.node = node;
-    this.trainer = trainer;
+    this.writePath = writePath;
     this.peers = peers;
     var _ =
         timer.scheduleWithFixedDelay(
@@ -79,7 +79,7 @@ public final class DeadlockDetector implements AutoCloseable {
 
   private void sweep() {
     try {
-      Map<Long, Long> waits = trainer.longestRoundWaits();
+      Map<Long, Long> waits = writePath.longestRoundWaits();
       watches.keySet().retainAll(waits.keySet());
       waits.forEach(this::watch);
     } catch (Refusal replaced) {
@@ -102,13 +102,13 @@ public final class DeadlockDetector implements AutoCloseable {
     }
     watch.periodsSinceLook = 0;
     List<ShardSteps> shards = allShards(model);
-    Deadlock now = Deadlock.of(trainer.workers().of(model).keySet(), shards);
+    Deadlock now = Deadlock.of(writePath.workers().of(model).keySet(), shards);
     watch.equalLooks = now != null && now.equals(watch.seen) ? watch.equalLooks + 1 : 1;
     watch.seen = now;
     if (now != null) {
-      trainer.breakDeadlock(model, now, true);
+      writePath.breakDeadlock(model, now, true);
       if (watch.equalLooks >= EQUAL_LOOKS) {
-        trainer.breakDeadlock(model, now.behind(), false);
+        writePath.breakDeadlock(model, now.behind(), false);
       }
     }
   }
@@ -125,7 +125,7 @@ public final class DeadlockDetector implements AutoCloseable {
     }
     List<ShardSteps> shards = new ArrayList<>();
     asked.forEach(answer -> shards.addAll(answer.join()));
-    shards.addAll(trainer.status(model, false).getShardsList());
+    shards.addAll(writePath.status(model, false).getShardsList());
     return shards;
   }
 

@@ -82,14 +82,14 @@ final class GradientBuffer {
   private long measured;
 
   private long lastId;
-  private final TreeMap<Place, Held> held = new TreeMap<>();
+  private final TreeMap<SendPosition, Held> held = new TreeMap<>();
 
   /** Those of {@link #held} that wait for others; the rest was measured, and can be sent again. */
-  private final TreeSet<Place> waiting = new TreeSet<>();
+  private final TreeSet<SendPosition> waiting = new TreeSet<>();
 
-  private final IdentityHashMap<RefCountedMemory, Place> places = new IdentityHashMap<>();
+  private final IdentityHashMap<RefCountedMemory, SendPosition> places = new IdentityHashMap<>();
 
-  private final TreeMap<Place, Dropped> dropped = new TreeMap<>();
+  private final TreeMap<SendPosition, Dropped> dropped = new TreeMap<>();
 
   /** The model whose turn it is, since when, and whether it has made something since. */
   private long turn;
@@ -130,8 +130,8 @@ final class GradientBuffer {
   private synchronized boolean take(ClientPush push, Holder holder, List<ClientPush> former) {
     long bytes = push.push().heldBytes();
     ClientPush.Step of = push.ofStep();
-    Place place =
-        new Place(
+    SendPosition place =
+        new SendPosition(
             push.stepModel(),
             of.number(),
             of.position(),
@@ -168,8 +168,8 @@ final class GradientBuffer {
   }
 
   /** Whether its session still has to send a part of an earlier step again. */
-  private boolean overtakes(Place place, ClientPush push) {
-    return dropped.subMap(Place.first(place.model()), place).entrySet().stream()
+  private boolean overtakes(SendPosition place, ClientPush push) {
+    return dropped.subMap(SendPosition.first(place.model()), place).entrySet().stream()
         .anyMatch(
             one ->
                 one.getKey().step() < place.step()
@@ -179,7 +179,7 @@ final class GradientBuffer {
   }
 
   /** Drops gradients that can wait longer than a push, until that fits or there are none. */
-  private void makeSpace(Place place, long bytes) {
+  private void makeSpace(SendPosition place, long bytes) {
     if (taken + bytes > limit) {
       drop(bytes, true, candidate -> true);
       boolean isFirst = isFirst(place);
@@ -188,7 +188,7 @@ final class GradientBuffer {
   }
 
   /** Whether gradients can wait longer than others, which may be the first of their model. */
-  private boolean yields(Place candidate, Place other, boolean isFirst) {
+  private boolean yields(SendPosition candidate, SendPosition other, boolean isFirst) {
     if (candidate.model() == other.model()) {
       return candidate.compareMessage(other) > 0 && !areTogether(candidate, other);
     }
@@ -198,7 +198,7 @@ final class GradientBuffer {
   }
 
   /** Whether gradients can only be applied with others, and need not wait for anything else. */
-  private boolean areTogether(Place one, Place other) {
+  private boolean areTogether(SendPosition one, SendPosition other) {
     return one.meets(other) && isFirst(one);
   }
 
@@ -216,18 +216,18 @@ final class GradientBuffer {
   /** The next model from an id on of which something is here, or else the first. */
   private long next(long model) {
     long next =
-        Stream.of(held.ceilingKey(Place.first(model)), dropped.ceilingKey(Place.first(model)))
+        Stream.of(held.ceilingKey(SendPosition.first(model)), dropped.ceilingKey(SendPosition.first(model)))
             .filter(Objects::nonNull)
-            .map(Place::model)
+            .map(SendPosition::model)
             .min(Long::compareUnsigned)
             .orElse(0L);
     return next != 0 || model == 0 ? next : next(0);
   }
 
-  private void drop(long bytes, boolean answered, Predicate<Place> condition) {
-    Place next = held.isEmpty() ? null : held.lastKey();
+  private void drop(long bytes, boolean answered, Predicate<SendPosition> condition) {
+    SendPosition next = held.isEmpty() ? null : held.lastKey();
     while (next != null && taken + bytes > limit) {
-      Place candidate = next;
+      SendPosition candidate = next;
       next = held.lowerKey(candidate);
       Held gradients = held.get(candidate);
       if (condition.test(candidate)) {
@@ -244,25 +244,25 @@ final class GradientBuffer {
   }
 
   /** Whether no earlier gradients of the model wait, but those that may wait for these. */
-  private boolean isFirst(Place place) {
-    return isFirst(place, waiting.tailSet(Place.first(place.model())).stream())
+  private boolean isFirst(SendPosition place) {
+    return isFirst(place, waiting.tailSet(SendPosition.first(place.model())).stream())
         && isFirst(place, droppedFrom(place.model(), one -> !one.asked));
   }
 
   /** The places of some dropped pushes, in order, from those of a model on. */
-  private Stream<Place> droppedFrom(long model, Predicate<Dropped> which) {
-    return dropped.tailMap(Place.first(model)).entrySet().stream()
+  private Stream<SendPosition> droppedFrom(long model, Predicate<Dropped> which) {
+    return dropped.tailMap(SendPosition.first(model)).entrySet().stream()
         .filter(one -> which.test(one.getValue()))
         .map(Map.Entry::getKey);
   }
 
-  private static boolean isFirst(Place place, Stream<Place> all) {
+  private static boolean isFirst(SendPosition place, Stream<SendPosition> all) {
     return all.takeWhile(other -> other.compareMessage(place) < 0)
         .allMatch(other -> other.meets(place));
   }
 
   private void remove(RefCountedMemory payload) {
-    Place place = places.remove(payload);
+    SendPosition place = places.remove(payload);
     if (place != null) {
       long bytes = held.remove(place).bytes;
       taken -= bytes;
@@ -272,7 +272,7 @@ final class GradientBuffer {
 
   /** Notes that a push was sent again, and waits for the others. */
   synchronized void waits(ClientPush push) {
-    Place place = places.get(payload(push));
+    SendPosition place = places.get(payload(push));
     if (place != null && waiting.add(place)) {
       measured -= held.get(place).bytes;
     }
@@ -281,7 +281,7 @@ final class GradientBuffer {
   /** Notes that the norms of a push are answered: its memory is free for others from now on. */
   void measured(ClientPush push) {
     synchronized (this) {
-      Place place = places.get(payload(push));
+      SendPosition place = places.get(payload(push));
       if (place != null && waiting.remove(place)) {
         measured += held.get(place).bytes;
       }
@@ -315,8 +315,8 @@ final class GradientBuffer {
     synchronized (this) {
       long now = nanos.getAsLong();
       long free = limit - taken + measured - reserved(now);
-      for (Map.Entry<Place, Dropped> next : dropped.entrySet()) {
-        Place place = next.getKey();
+      for (Map.Entry<SendPosition, Dropped> next : dropped.entrySet()) {
+        SendPosition place = next.getKey();
         Dropped push = next.getValue();
         if (push.asked) {
           continue;
@@ -343,7 +343,7 @@ final class GradientBuffer {
    * Whether other gradients will give their memory to a dropped one when it comes. Not behind
    * earlier ones that are on their way: these take that memory first.
    */
-  private boolean getsSpace(Place place, long now) {
+  private boolean getsSpace(SendPosition place, long now) {
     return isFirst(place)
         && isFirst(place, droppedFrom(place.model(), one -> one.isOnItsWay(now)))
         && held.keySet().stream().anyMatch(one -> yields(one, place, true));
@@ -364,7 +364,7 @@ final class GradientBuffer {
 
   /** Forgets dropped pushes that do not come again, of those that were asked for. */
   void forget(Predicate<ClientPush> ended) {
-    Map<Place, Dropped> over;
+    Map<SendPosition, Dropped> over;
     synchronized (this) {
       over = new TreeMap<>(dropped);
     }

@@ -6,9 +6,9 @@ import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RowPush;
@@ -167,7 +167,7 @@ final class GradientMean {
       RowRange range,
       ParameterRecord table,
       float scale) {
-    int dim = table.form().dim();
+    int dim = table.settings().dim();
     long[] keys = keys(ofRanks, range);
     long rowBytes = 4L * dim;
     RefCountedMemory memory = RefCountedMemory.allocate(0, rowBytes * keys.length);

@@ -3,13 +3,13 @@ package io.tensorhold.server.training;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.shard.Overlay;
-import io.tensorhold.server.shard.ShardMachine;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.shard.ShardState;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.Command.PutRows;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
 import io.tensorhold.server.shard.command.ParameterRecord;
-import io.tensorhold.server.training.Trainer.Checkpointed;
+import io.tensorhold.server.training.WritePath.Checkpointed;
 import java.lang.foreign.MemorySegment;
 import java.util.Iterator;
 import java.util.List;
@@ -31,7 +31,7 @@ import org.jspecify.annotations.Nullable;
  * One at a time on a shard.
  */
 final class OverlayCheckpoint {
-  private final ShardMachine machine;
+  private final ShardState state;
   private final PushQueue queue;
   private final long term;
   private final Map<Long, ParameterRecord> parameters;
@@ -57,16 +57,16 @@ final class OverlayCheckpoint {
    */
   OverlayCheckpoint(
       PushQueue queue, long term, Map<Long, ParameterRecord> parameters, long first, long last) {
-    this.machine = queue.machine();
+    this.state = queue.state();
     this.queue = queue;
     this.term = term;
     this.parameters = parameters;
     this.tables =
-        new TreeMap<>(parameters).values().stream().filter(one -> one.table() != null).iterator();
-    synchronized (machine) {
-      machine.overlay().freezeRows(term, first, last);
-      blocks = machine.overlay().blocks(term, first, last);
-      pushes = machine.overlay().checkpoint(first);
+        new TreeMap<>(parameters).values().stream().filter(one -> one.isTable()).iterator();
+    synchronized (state) {
+      state.overlay().freezeRows(term, first, last);
+      blocks = state.overlay().blocks(term, first, last);
+      pushes = state.overlay().checkpoint(first);
     }
   }
 
@@ -79,7 +79,7 @@ final class OverlayCheckpoint {
     return before
         .thenApply(
             done -> {
-              machine.overlay().blocksLogged(blocks);
+              state.overlay().blocksLogged(blocks);
               return new Checkpointed(Math.max(lastIndex, done.logIndex()), blocks.size(), bytes);
             })
         .whenComplete((done, failure) -> blocks.values().forEach(BlockBuffer::release));
@@ -169,7 +169,7 @@ final class OverlayCheckpoint {
 
   /** Logs the sealed rows, one command after another; ends with the answer to the last. */
   private CompletableFuture<PushAck> logRows() {
-    Overlay rows = machine.overlay();
+    Overlay rows = state.overlay();
     while (next == keys.length) {
       if (table != null) {
         rows.rowsLogged(term, table.id());

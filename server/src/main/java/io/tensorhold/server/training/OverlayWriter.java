@@ -7,7 +7,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -16,8 +16,8 @@ import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart;
-import io.tensorhold.server.shard.state.RankProgress;
-import io.tensorhold.server.training.Trainer.Checkpointed;
+import io.tensorhold.server.shard.metadata.RankProgress;
+import io.tensorhold.server.training.WritePath.Checkpointed;
 import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.LinkedHashMap;
@@ -90,14 +90,14 @@ final class OverlayWriter implements PushSink {
   }
 
   @Override
-  public ShardMachine machine() {
-    return log.machine();
+  public ShardState state() {
+    return log.state();
   }
 
   @Override
   public @Nullable Outcome objection(StepPart stepPart, Push push) {
     long term = log.leadership().requireLeads().term();
-    return log.machine().overlay().rejection(term, stepPart.model(), push, stepPart);
+    return log.state().overlay().rejection(term, stepPart.model(), push, stepPart);
   }
 
   /**
@@ -109,7 +109,7 @@ final class OverlayWriter implements PushSink {
     if (expectTerm == 0 || expectTerm == term) {
       return;
     }
-    log.machine().dropOverlay(term);
+    log.state().dropOverlay(term);
     RankProgress survived =
         worker == null ? null : ranks(ParameterIds.of(model).first()).get(worker.getRank());
     long step = survived == null ? 0 : survived.step();
@@ -191,7 +191,7 @@ final class OverlayWriter implements PushSink {
       @Nullable StepPart stepPart,
       Set<ParameterRecord> parameters) {
     Outcome outcome =
-        log.machine().overlay().push(term, model, push, stepPart, ParameterRecord.byId(parameters));
+        log.state().overlay().push(term, model, push, stepPart, ParameterRecord.byId(parameters));
     return CompletableFuture.completedFuture(PushAck.of(outcome, 0, term));
   }
 
@@ -317,7 +317,7 @@ final class OverlayWriter implements PushSink {
    */
   long hold(
       Map<Long, ParameterRecord> parameters, long term, VersionChange version, boolean together) {
-    log.machine().dropOverlay(term); // steps of an earlier term are no longer in the memory
+    log.state().dropOverlay(term); // steps of an earlier term are no longer in the memory
     CompletableFuture<PushAck> sealed = new CompletableFuture<>();
     Supplier<CompletableFuture<PushAck>> seal = () -> seal(parameters, term, version);
     synchronized (gate) {

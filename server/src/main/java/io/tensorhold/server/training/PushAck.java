@@ -48,7 +48,7 @@ public record PushAck(
    */
   static PushAck of(Outcome outcome, long logIndex, long term) {
     if (outcome != Outcome.APPLIED && outcome != Outcome.DUPLICATE) {
-      throw Refusals.of(outcome);
+      throw PushRefusals.of(outcome);
     }
     return new PushAck(logIndex, term, outcome == Outcome.DUPLICATE);
   }

@@ -5,7 +5,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.AppendResult;
 import io.tensorhold.server.raft.ShardLog;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -100,13 +100,13 @@ final class PushQueue implements PushSink {
   }
 
   @Override
-  public ShardMachine machine() {
-    return log.machine();
+  public ShardState state() {
+    return log.state();
   }
 
   @Override
   public @Nullable Outcome objection(StepPart stepPart, Push push) {
-    return log.machine().rejection(push, stepPart);
+    return log.state().rejection(push, stepPart);
   }
 
   /** Queues a push; the log introduces parameters that the shard does not know yet. */
@@ -274,13 +274,13 @@ final class PushQueue implements PushSink {
   }
 
   private CompletableFuture<AppendResult> append(List<Waiting> batch) {
-    ShardMachine machine = log.machine();
+    ShardState state = log.state();
     Set<ParameterRecord> unknown = new LinkedHashSet<>();
     List<LogEntry> commands = new ArrayList<>();
     for (Waiting push : batch) {
       commands.add(push.command);
       for (ParameterRecord parameter : push.parameters) {
-        if (machine.parameter(parameter.id()) == null) {
+        if (state.parameter(parameter.id()) == null) {
           unknown.add(parameter);
         }
       }

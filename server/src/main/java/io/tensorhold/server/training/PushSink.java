@@ -1,13 +1,13 @@
 package io.tensorhold.server.training;
 
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart;
-import io.tensorhold.server.shard.state.RankProgress;
+import io.tensorhold.server.shard.metadata.RankProgress;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -35,30 +35,30 @@ interface PushSink {
   @Nullable Outcome objection(StepPart stepPart, Push push);
 
   /** This server's replica of the shard. */
-  ShardMachine machine();
+  ShardState state();
 
   /** How far the ranks of a model have come. */
   default Map<Integer, RankProgress> ranks(long model) {
-    return machine().overlay().ranks(model);
+    return state().overlay().ranks(model);
   }
 
   /** The last step that the ranks of a model have made together. */
   default long closedStep(long model) {
-    return machine().overlay().closedStep(model);
+    return state().overlay().closedStep(model);
   }
 
   /** The latest step of which something is applied. */
   default long begunStep(long model) {
-    return machine().overlay().begunStep(model);
+    return state().overlay().begunStep(model);
   }
 
   /** The ranks that a step in progress can still have; null if nothing of it is applied. */
   default @Nullable Set<Integer> members(long model, long step) {
-    return machine().overlay().members(model, step);
+    return state().overlay().members(model, step);
   }
 
   /** The scale factors of a model's latest step; null if it is another step or has none. */
   default @Nullable ScaleFactors factors(long model, long step) {
-    return machine().overlay().factors(model, step);
+    return state().overlay().factors(model, step);
   }
 }

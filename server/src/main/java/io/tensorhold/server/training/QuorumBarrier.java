@@ -7,9 +7,9 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.raft.Leadership;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.StepPart;
@@ -170,7 +170,7 @@ final class QuorumBarrier {
   }
 
   private Stored stored(ParameterRecord parameter, int block) {
-    BlockBuffer buffer = sink.machine().read(parameter, block);
+    BlockBuffer buffer = sink.state().read(parameter, block);
     try {
       MemorySegment round = RoundLayout.of(buffer.memory());
       return new Stored(
@@ -304,7 +304,7 @@ final class QuorumBarrier {
           long session = answer.push.session();
           if (ended.computeIfAbsent(session, roster::ended)) {
             round.answers.remove(answer);
-            unlocked.add(() -> answer.free.completeExceptionally(Refusals.ended(session)));
+            unlocked.add(() -> answer.free.completeExceptionally(PushRefusals.ended(session)));
           }
         }
       }

@@ -8,7 +8,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.shard.command.StepPart;
-import io.tensorhold.server.shard.state.RankProgress;
+import io.tensorhold.server.shard.metadata.RankProgress;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashMap;
@@ -291,7 +291,7 @@ final class SspBarrier {
   /** Answers pushes that need not wait for ended sessions any more, and logs long waits. */
   void sweep() {
     removeIf(one -> roster.ended(one.push.session()))
-        .forEach(one -> one.free.completeExceptionally(Refusals.ended(one.push.session())));
+        .forEach(one -> one.free.completeExceptionally(PushRefusals.ended(one.push.session())));
     removeIf(this::mayGo).forEach(one -> one.free.complete(null));
     List<Held> overdue = new ArrayList<>();
     long now = nanos.getAsLong();

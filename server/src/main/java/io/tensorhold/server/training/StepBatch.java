@@ -3,7 +3,7 @@ package io.tensorhold.server.training;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.RowPush;
@@ -62,7 +62,7 @@ record StepBatch(
   /** Whether the rows that all ranks have of consecutive slices fit an entry. */
   private static boolean fit(List<Item> slices) {
     List<Arrival> arrivals = BspStep.arrivals(slices);
-    int dim = arrivals.getFirst().push.parameters().iterator().next().form().dim();
+    int dim = arrivals.getFirst().push.parameters().iterator().next().settings().dim();
     long most = Math.min(WireLimits.MESSAGE_ROWS, WireLimits.STEP_PART_ROWS_BYTES / (8 + 4L * dim));
     List<long[]> keys = arrivals.stream().map(one -> ((RowPush) one.push.push()).keys()).toList();
     return keys.stream().mapToLong(some -> some.length).sum() <= most

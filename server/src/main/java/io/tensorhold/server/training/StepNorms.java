@@ -79,7 +79,7 @@ final class StepNorms {
     Map<Long, ParameterRecord> parameters =
         ParameterRecord.byId(arrivals.getFirst().push.parameters());
     Map<BlockKey, SquaredNorms> norms = new TreeMap<>();
-    for (SquaredNorms one : sink.machine().measure(scaled, parameters)) {
+    for (SquaredNorms one : sink.state().measure(scaled, parameters)) {
       norms.put(new BlockKey(one.parameter(), one.block()), one);
     }
     for (Item item : items) {

@@ -229,7 +229,7 @@ final class VersionGate {
     try {
       return !hold.together
           || hold.unfinished
-          || log.machine().overlay().closedStep(hold.version.first()) >= hold.step;
+          || log.state().overlay().closedStep(hold.version.first()) >= hold.step;
     } catch (Refusal replaced) {
       return false;
     }

@@ -22,9 +22,9 @@ import java.util.function.IntFunction;
  */
 public final class VersionSealer {
   private final ClusterLogs node;
-  private final IntFunction<ShardTrainer> shards;
+  private final IntFunction<PushPipeline> shards;
 
-  VersionSealer(ClusterLogs node, IntFunction<ShardTrainer> shards) {
+  VersionSealer(ClusterLogs node, IntFunction<PushPipeline> shards) {
     this.node = node;
     this.shards = shards;
   }
@@ -65,7 +65,7 @@ public final class VersionSealer {
     return new Steps(
         begun,
         together
-            ? OptionalLong.of(node.shard(shard).machine().overlay().closedStep(ids.first()))
+            ? OptionalLong.of(node.shard(shard).state().overlay().closedStep(ids.first()))
             : OptionalLong.empty());
   }
 

@@ -163,7 +163,7 @@ public final class Workers implements Roster {
     WorkerSession worker = state.worker(session);
     if (worker == null) {
       if (state.ended(session)) {
-        throw Refusals.ended(session);
+        throw PushRefusals.ended(session);
       }
       throw new Refusal(
               Reason.SESSION_UNKNOWN,

@@ -12,11 +12,11 @@ import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ClusterNode;
-import io.tensorhold.server.raft.ParameterRecords;
+import io.tensorhold.server.shard.ParameterRecords;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.SingleServerNode;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.Command.VersionChange.Kind;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -148,8 +148,8 @@ class RowEvictorTest {
   }
 
   private static int rows(ShardLog shard, Model model) {
-    ParameterRecord table = shard.machine().parameter(table(model).id());
-    try (RowScan rows = shard.machine().rows().scan(table, Long.MIN_VALUE)) {
+    ParameterRecord table = shard.state().parameter(table(model).id());
+    try (RowScan rows = shard.state().rows().scan(table, Long.MIN_VALUE)) {
       return rows.next();
     }
   }

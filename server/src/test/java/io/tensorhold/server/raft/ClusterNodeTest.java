@@ -461,8 +461,8 @@ class ClusterNodeTest {
 
       server.node().flush();
 
-      assertThat(server.node().shard(0).machine().flushedIndex()).isLessThan(0);
-      assertThat(server.node().shard(1).machine().flushedIndex()).isEqualTo(index);
+      assertThat(server.node().shard(0).state().flushedIndex()).isLessThan(0);
+      assertThat(server.node().shard(1).state().flushedIndex()).isEqualTo(index);
     }
   }
 

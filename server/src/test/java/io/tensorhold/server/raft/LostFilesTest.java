@@ -126,7 +126,7 @@ class LostFilesTest {
 
     try (SingleServerNode server = start()) { // creates the shard anew
       assertThat(left.directory()).doesNotExist();
-      assertThat(server.node().shard(0).machine().flushedIndex()).isNegative();
+      assertThat(server.node().shard(0).state().flushedIndex()).isNegative();
     }
   }
 }

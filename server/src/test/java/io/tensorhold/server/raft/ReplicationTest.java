@@ -5,7 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogCommand;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
 import java.io.IOException;
@@ -54,8 +54,8 @@ class ReplicationTest {
         "index %d on server %s".formatted(index, id),
         () -> {
           try {
-            ShardMachine machine = nodes.node(id).shard(0).machine();
-            return machine.appliedIndex() >= index;
+            ShardState state = nodes.node(id).shard(0).state();
+            return state.appliedIndex() >= index;
           } catch (Refusal replaced) {
             return false;
           }

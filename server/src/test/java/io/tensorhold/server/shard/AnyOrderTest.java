@@ -11,9 +11,9 @@ import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.SessionNumber;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.Command.AppliedPushes;
 import io.tensorhold.server.shard.command.Command.SessionRange;
@@ -29,8 +29,8 @@ import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.command.StepPart.Member;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.shard.command.TableSettings;
-import io.tensorhold.server.shard.state.FlushPressure;
-import io.tensorhold.server.shard.state.StepTable;
+import io.tensorhold.server.shard.metadata.FlushPressure;
+import io.tensorhold.server.shard.metadata.StepTable;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.wire.RowRange;
@@ -78,7 +78,7 @@ class AnyOrderTest {
       for (int index = 0; index < 1000; index++) {
         byte[] command = command(index);
         log.add(command);
-        if (tiny.machine.pressure() == FlushPressure.NOW) {
+        if (tiny.state.pressure() == FlushPressure.NOW) {
           tiny.flush();
         }
         byte[] outcome = apply(lives, command, index);
@@ -89,9 +89,9 @@ class AnyOrderTest {
         }
       }
       killed.replay(log, log.size() - 1);
-      long expected = lives.machine.checksum();
-      assertThat(tiny.machine.checksum()).as("tiny, seed %d", seed).isEqualTo(expected);
-      assertThat(killed.machine.checksum()).as("killed, seed %d", seed).isEqualTo(expected);
+      long expected = lives.state.checksum();
+      assertThat(tiny.state.checksum()).as("tiny, seed %d", seed).isEqualTo(expected);
+      assertThat(killed.state.checksum()).as("killed, seed %d", seed).isEqualTo(expected);
       assertThat(outcomes).contains(Outcome.APPLIED, Outcome.DUPLICATE, Outcome.INVALID);
       byte[] last = EntryFormat.register(tensor(IDS + 10, "", List.of()));
       assertThat(apply(lives, last, log.size())).containsExactly(Outcome.APPLIED.id);
@@ -101,10 +101,10 @@ class AnyOrderTest {
 
   private static byte[] apply(ReplayedShard shard, byte[] command, long index) {
     List<ByteBuffer> entry = List.of(ByteBuffer.wrap(command));
-    if (shard.machine.deletesRows(entry)) {
+    if (shard.state.deletesRows(entry)) {
       shard.endFlush();
     }
-    return shard.machine.apply(1, index, entry);
+    return shard.state.apply(1, index, entry);
   }
 
   private byte[] command(long index) {
@@ -185,9 +185,9 @@ class AnyOrderTest {
   }
 
   private static ParameterRecord table(long id, String optimizer, List<ForkParent> parents) {
-    TableSettings form = new TableSettings(DIM, Initializer.of("normal", Map.of(), DIM), id);
+    TableSettings settings = new TableSettings(DIM, Initializer.of("normal", Map.of(), DIM), id);
     UpdateRule rule = rule(optimizer);
-    return new ParameterRecord(id, DType.F32, Codec.F32, 0, 262_144, rule, form, parents);
+    return new ParameterRecord(id, DType.F32, Codec.F32, 0, 262_144, rule, settings, parents);
   }
 
   private byte[] drop() {

@@ -1,7 +1,7 @@
 package io.tensorhold.server.shard;
 
 import io.tensorhold.numerics.Optimizer;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import java.util.Map;
 import java.util.Random;

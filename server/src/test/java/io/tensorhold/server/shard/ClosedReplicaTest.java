@@ -10,9 +10,9 @@ import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RowPush;
@@ -116,7 +116,7 @@ class ClosedReplicaTest {
   }
 
   private static void replay(ReplayedShard shard, List<byte[]> log) {
-    for (long i = shard.machine.appliedIndex() + 1; i < log.size(); i++) {
+    for (long i = shard.state.appliedIndex() + 1; i < log.size(); i++) {
       shard.apply(log, i);
     }
   }
@@ -124,7 +124,7 @@ class ClosedReplicaTest {
   /** RocksDB would end the process. */
   @Test
   void readsAreRefusedWhileAReplicaIsClosed() throws Exception {
-    AtomicReference<ShardMachine> target = new AtomicReference<>();
+    AtomicReference<ShardState> target = new AtomicReference<>();
     AtomicLong refused = new AtomicLong();
     try (ExecutorService readers = Executors.newFixedThreadPool(4)) {
       List<Future<?>> all = new ArrayList<>();
@@ -134,7 +134,7 @@ class ClosedReplicaTest {
           replay(shard, log());
           shard.flush();
         }
-        target.set(shard.machine);
+        target.set(shard.state);
         AtomicLong reads = new AtomicLong();
         for (int reader = 0; reader < 4; reader++) {
           int first = reader * BLOCKS / 4;
@@ -153,10 +153,10 @@ class ClosedReplicaTest {
   }
 
   private static void readUntilRefused(
-      ShardMachine machine, int first, AtomicLong reads, AtomicLong refused) {
+      ShardState state, int first, AtomicLong reads, AtomicLong refused) {
     for (int i = first; ; i++) {
       try {
-        machine.read(TENSOR, i % BLOCKS).release();
+        state.read(TENSOR, i % BLOCKS).release();
         reads.incrementAndGet();
       } catch (Refusal closed) {
         refused.incrementAndGet();
@@ -169,8 +169,8 @@ class ClosedReplicaTest {
   void closedReplicaRefusesWhateverReadsItsState() {
     ReplayedShard shard = open();
     replay(shard, log());
-    ShardMachine machine = shard.machine;
-    RowScan scan = machine.rows().scan(TABLE, 0);
+    ShardState state = shard.state;
+    RowScan scan = state.rows().scan(TABLE, 0);
     shard.close();
     long[] keys = {1};
     try (Arena arena = Arena.ofConfined()) {
@@ -178,21 +178,21 @@ class ClosedReplicaTest {
       List<ThrowingCallable> uses =
           List.of(
               () -> shard.apply(log(), 2),
-              () -> machine.read(TENSOR, 0),
-              () -> machine.read(TENSOR, 0, 1),
-              () -> machine.unchanged(TENSOR, 0, 1, 0),
-              () -> machine.seal(7, 1),
-              () -> machine.stored(TENSOR),
-              () -> machine.checksum(),
-              () -> machine.parameters(),
-              () -> machine.parameter(7),
-              () -> machine.overlay().blocks(1, 7, 8),
-              () -> machine.overlay().ranks(7),
-              () -> machine.overlay().checkpoint(7),
-              () -> machine.overlay().freezeRows(1, 7, 8),
-              () -> machine.rows().read(TABLE, keys, 0, 1, Codec.F32, out, 0, null),
-              () -> machine.rows().scan(TABLE, 0),
-              () -> machine.rows().updatedBefore(0),
+              () -> state.read(TENSOR, 0),
+              () -> state.read(TENSOR, 0, 1),
+              () -> state.unchanged(TENSOR, 0, 1, 0),
+              () -> state.seal(7, 1),
+              () -> state.stored(TENSOR),
+              () -> state.checksum(),
+              () -> state.parameters(),
+              () -> state.parameter(7),
+              () -> state.overlay().blocks(1, 7, 8),
+              () -> state.overlay().ranks(7),
+              () -> state.overlay().checkpoint(7),
+              () -> state.overlay().freezeRows(1, 7, 8),
+              () -> state.rows().read(TABLE, keys, 0, 1, Codec.F32, out, 0, null),
+              () -> state.rows().scan(TABLE, 0),
+              () -> state.rows().updatedBefore(0),
               () -> scan.next());
       for (ThrowingCallable use : uses) {
         assertThatThrownBy(use)
@@ -202,8 +202,8 @@ class ClosedReplicaTest {
       }
     }
     scan.close();
-    assertThat(machine.memoryBytes()).isZero();
-    assertThat(machine.beginFlush()).isNull();
+    assertThat(state.memoryBytes()).isZero();
+    assertThat(state.beginFlush()).isNull();
   }
 
   /** A flush must not say that it holds rows which it could not copy any more. */
@@ -215,21 +215,21 @@ class ClosedReplicaTest {
     shard.flush();
     log.add(EntryFormat.of(List.of(blocks(), rows(2))));
     replay(shard, log);
-    ShardFlush flush = shard.machine.beginFlush();
+    ShardFlush flush = shard.state.beginFlush();
     assertThat(flush).isNotNull();
     log.add(blocks()); // so that the blocks being flushed are no longer the newest
     replay(shard, log);
-    shard.machine.close();
+    shard.state.close();
     assertThatThrownBy(flush::run).isInstanceOf(Refusal.class);
-    shard.machine.endFlush(flush, false);
+    shard.state.endFlush(flush, false);
     shard.close();
     try (ReplayedShard again = open();
         Arena arena = Arena.ofConfined()) {
-      assertThat(again.machine.appliedIndex()).isEqualTo(2);
+      assertThat(again.state.appliedIndex()).isEqualTo(2);
       replay(again, log);
       MemorySegment out = arena.allocate(4 * DIM);
       long[] keys = {ROWS - 1};
-      again.machine.rows().read(TABLE, keys, 0, 1, Codec.F32, out, 0, null);
+      again.state.rows().read(TABLE, keys, 0, 1, Codec.F32, out, 0, null);
       assertThat(out.get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0)).isEqualTo(2);
     }
   }

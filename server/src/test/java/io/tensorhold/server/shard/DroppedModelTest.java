@@ -8,8 +8,8 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Initializer;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RowPush;
@@ -58,16 +58,16 @@ class DroppedModelTest {
     try (RocksDbResources rocks = new RocksDbResources(1 << 20)) {
       ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks);
       shard.replay(log, 2);
-      ShardMachine machine = shard.machine;
-      machine.read(TENSOR, 0).release();
-      try (RowScan scan = machine.rows().scan(TABLE, 0)) {
+      ShardState state = shard.state;
+      state.read(TENSOR, 0).release();
+      try (RowScan scan = state.rows().scan(TABLE, 0)) {
         assertThat(scan.next()).isBetween(1, ROWS - 1);
         shard.replay(log, 3);
         List<ThrowingCallable> reads =
             List.of(
-                () -> machine.read(TENSOR, 0),
-                () -> machine.rows().read(TABLE, keys, 0, 1, Codec.F32, values, 0, null),
-                () -> machine.rows().scan(TABLE, 0),
+                () -> state.read(TENSOR, 0),
+                () -> state.rows().read(TABLE, keys, 0, 1, Codec.F32, values, 0, null),
+                () -> state.rows().scan(TABLE, 0),
                 scan::next);
         for (ThrowingCallable read : reads) {
           assertThatThrownBy(read)

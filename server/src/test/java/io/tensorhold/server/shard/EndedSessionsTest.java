@@ -2,12 +2,13 @@ package io.tensorhold.server.shard;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.SessionNumber;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Outcome;
-import io.tensorhold.server.shard.state.ShardState;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.RocksDbResources;
 import java.io.ByteArrayOutputStream;
 import java.io.DataOutputStream;
@@ -54,28 +55,28 @@ class EndedSessionsTest {
 
   private void log(byte[] entry) {
     for (ReplayedShard shard : List.of(leader, successor)) {
-      shard.machine.apply(1, index, List.of(ByteBuffer.wrap(entry)));
+      shard.state.apply(1, index, List.of(ByteBuffer.wrap(entry)));
     }
     index++;
   }
 
-  private static BlockPush empty(List<BlockPush.Tag> tags) {
-    return new BlockPush(tags, BlockPush.Operation.ADD, List.of(), MemorySegment.NULL);
+  private static BlockPush empty(List<Push.Tag> tags) {
+    return new BlockPush(tags, Push.Operation.ADD, List.of(), MemorySegment.NULL);
   }
 
   private static Outcome objection(ReplayedShard shard, long session, long seq) {
-    return shard.machine.overlay().rejection(MODEL, empty(push(session, seq)), null);
+    return shard.state.overlay().rejection(MODEL, empty(push(session, seq)), null);
   }
 
   @Test
   void endedSessionIsRefusedThoughALaterCheckpointHoldsItsPushes() {
     long session = session(5);
-    Overlay pushes = leader.machine.overlay();
+    Overlay pushes = leader.state.overlay();
     pushes.enter(1);
     pushes.applied(MODEL, empty(push(session, 1)), null);
     List<byte[]> checkpoint = pushes.checkpoint(MODEL);
-    log(Objects.requireNonNull(leader.machine.end(List.of(session))));
-    assertThat(leader.machine.end(List.of(session))).isNull();
+    log(Objects.requireNonNull(leader.state.end(List.of(session))));
+    assertThat(leader.state.end(List.of(session))).isNull();
     checkpoint.forEach(this::log);
     assertThat(objection(leader, session, 2)).isEqualTo(Outcome.EXPIRED);
     assertThat(objection(successor, session, 1)).isEqualTo(Outcome.EXPIRED);
@@ -85,7 +86,7 @@ class EndedSessionsTest {
   /** Their pushes are in the checkpoint: a successor of the leader must not apply them again. */
   @Test
   void sessionsExpiredInTheOverlayStayExpiredAfterACheckpoint() {
-    Overlay pushes = leader.machine.overlay();
+    Overlay pushes = leader.state.overlay();
     pushes.enter(1);
     for (long count = 2; count <= Limits.SESSIONS + 10; count++) {
       pushes.applied(MODEL, empty(push(session(count), 1)), null);
@@ -98,10 +99,10 @@ class EndedSessionsTest {
 
   @Test
   void plainSessionsDoNotExpireWhenTheyEnd() {
-    Overlay pushes = leader.machine.overlay();
+    Overlay pushes = leader.state.overlay();
     pushes.enter(1);
     pushes.applied(MODEL, empty(push(9, 1)), null);
-    assertThat(leader.machine.end(List.of(9L))).isNull();
+    assertThat(leader.state.end(List.of(9L))).isNull();
   }
 
   /** The record as format 5 has it, with sessions of before their numbers had tags. */
@@ -124,17 +125,17 @@ class EndedSessionsTest {
     for (int i = 0; i < 6; i++) { // steps, lives of rows, versions
       out.writeInt(0);
     }
-    ShardState state = new ShardState();
-    state.read(bytes.toByteArray());
-    assertThat(state.index).isEqualTo(30);
-    assertThat(state.sessions.rejection(3, 1)).isEqualTo(Outcome.EXPIRED);
-    assertThat(state.sessions.rejection(4, 1)).isNull();
-    assertThat(state.sessions.rejection(8, 6)).isEqualTo(Outcome.DUPLICATE);
-    assertThat(state.sessions.rejection(8, 5)).isNull();
+    ShardMetadata metadata = new ShardMetadata();
+    metadata.read(bytes.toByteArray());
+    assertThat(metadata.index).isEqualTo(30);
+    assertThat(metadata.sessions.rejection(3, 1)).isEqualTo(Outcome.EXPIRED);
+    assertThat(metadata.sessions.rejection(4, 1)).isNull();
+    assertThat(metadata.sessions.rejection(8, 6)).isEqualTo(Outcome.DUPLICATE);
+    assertThat(metadata.sessions.rejection(8, 5)).isNull();
 
-    ShardState again = new ShardState();
-    again.read(state.toBytes());
-    assertThat(again.toBytes()).isEqualTo(state.toBytes());
+    ShardMetadata again = new ShardMetadata();
+    again.read(metadata.toBytes());
+    assertThat(again.toBytes()).isEqualTo(metadata.toBytes());
     assertThat(again.sessions.rejection(3, 1)).isEqualTo(Outcome.EXPIRED);
   }
 }

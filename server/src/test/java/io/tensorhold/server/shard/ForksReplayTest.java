@@ -6,11 +6,11 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Initializer;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.EvictRows;
 import io.tensorhold.server.shard.command.Command.TakeRows;
 import io.tensorhold.server.shard.command.Command.VersionChange;
@@ -113,7 +113,7 @@ class ForksReplayTest {
       killed.flush();
       killed.sweep();
       compare(killed);
-      assertThat(killed.machine.checksum()).isEqualTo(lives.machine.checksum());
+      assertThat(killed.state.checksum()).isEqualTo(lives.state.checksum());
     }
     assertThat(OffHeap.allocated()).isEqualTo(allocated);
   }
@@ -422,7 +422,7 @@ class ForksReplayTest {
 
   private static float[] scanned(ReplayedShard shard, ParameterRecord table, long version) {
     float[] values = new float[BLOCKS];
-    try (RowScan scan = shard.machine.rows().scan(table, version, Long.MIN_VALUE)) {
+    try (RowScan scan = shard.state.rows().scan(table, version, Long.MIN_VALUE)) {
       for (int count = scan.next(); count > 0; count = scan.next()) {
         for (int i = 0; i < count; i++) {
           MemorySegment out = MemorySegment.ofArray(values);
@@ -439,15 +439,15 @@ class ForksReplayTest {
     if (tables) {
       long[] keys = LongStream.range(0, BLOCKS).toArray();
       MemorySegment out = MemorySegment.ofArray(values);
-      shard.machine.rows().read(record, version, keys, 0, BLOCKS, Codec.F32, out, 0, null);
+      shard.state.rows().read(record, version, keys, 0, BLOCKS, Codec.F32, out, 0, null);
       assertThat(scanned(shard, record, version)).isEqualTo(values);
       return values;
     }
     for (int block = 0; block < BLOCKS; block++) {
       BlockBuffer unit =
           version == 0
-              ? shard.machine.read(record, block)
-              : shard.machine.read(record, block, version);
+              ? shard.state.read(record, block)
+              : shard.state.read(record, block, version);
       values[block] = BlockLayout.weights(unit.memory()).get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0);
       unit.release();
     }

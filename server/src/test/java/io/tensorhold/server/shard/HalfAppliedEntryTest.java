@@ -7,11 +7,11 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -54,13 +54,13 @@ class HalfAppliedEntryTest {
   }
 
   private void replay(ReplayedShard shard) {
-    for (long i = shard.machine.appliedIndex() + 1; i < log.size(); i++) {
+    for (long i = shard.state.appliedIndex() + 1; i < log.size(); i++) {
       shard.apply(log, i);
     }
   }
 
   private static float first(ReplayedShard shard, int block) {
-    BlockBuffer unit = shard.machine.read(TENSOR, block);
+    BlockBuffer unit = shard.state.read(TENSOR, block);
     float value = BlockLayout.weights(unit.memory()).get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0);
     unit.release();
     return value;
@@ -100,7 +100,7 @@ class HalfAppliedEntryTest {
       shard.close();
       damage.repair();
       shard = new ReplayedShard(folder, 64 << 20, rocks);
-      assertThat(shard.machine.appliedIndex()).isEqualTo(2);
+      assertThat(shard.state.appliedIndex()).isEqualTo(2);
       replay(shard);
       assertThat(first(shard, 0)).isEqualTo(111);
       assertThat(first(shard, 1)).isEqualTo(201);
@@ -119,7 +119,7 @@ class HalfAppliedEntryTest {
         ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks)) {
       Map<Long, ParameterRecord> known = Map.of(TENSOR.id(), TENSOR);
       BlockPush push = blockPush(3, Operation.ADD, 1, 0, 1);
-      Overlay overlay = shard.machine.overlay();
+      Overlay overlay = shard.state.overlay();
       assertThatThrownBy(() -> overlay.push(1, TENSOR.id(), push, null, known))
           .isInstanceOf(StoreException.class);
       assertThat(first(shard, 0)).isEqualTo(100);

@@ -7,11 +7,11 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
@@ -71,8 +71,8 @@ class LostBlockTest {
   private void open() {
     rocks = new RocksDbResources(4 << 20);
     shard = new ReplayedShard(folder, 64 << 20, rocks);
-    shard.machine.close();
-    shard.machine = new ShardMachine(0, shard.store, () -> 64 << 20, Kernels.best(), () -> true);
+    shard.state.close();
+    shard.state = new ShardState(0, shard.store, () -> 64 << 20, Kernels.best(), () -> true);
   }
 
   private void close() {
@@ -99,8 +99,8 @@ class LostBlockTest {
 
   private Outcome replay() {
     Outcome last = Outcome.INVALID;
-    for (int i = (int) shard.machine.appliedIndex() + 1; i < log.size(); i++) {
-      last = Outcome.of(shard.machine.apply(1, i, List.of(ByteBuffer.wrap(log.get(i))))[0]);
+    for (int i = (int) shard.state.appliedIndex() + 1; i < log.size(); i++) {
+      last = Outcome.of(shard.state.apply(1, i, List.of(ByteBuffer.wrap(log.get(i))))[0]);
     }
     return last;
   }
@@ -108,8 +108,8 @@ class LostBlockTest {
   private float value(int block, long version) {
     BlockBuffer unit =
         version == 0
-            ? shard.machine.read(TENSOR, block)
-            : shard.machine.read(TENSOR, block, version);
+            ? shard.state.read(TENSOR, block)
+            : shard.state.read(TENSOR, block, version);
     float value = BlockLayout.weights(unit.memory()).get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0);
     unit.release();
     return value;
@@ -128,7 +128,7 @@ class LostBlockTest {
       assertThat(value(0, 0)).isEqualTo(102);
       assertThat(value(1, 0)).isEqualTo(103);
       assertThat(value(3, 0)).isEqualTo(104);
-      long checksum = shard.machine.checksum();
+      long checksum = shard.state.checksum();
       if (flushed) {
         shard.flush();
       }
@@ -136,7 +136,7 @@ class LostBlockTest {
       open();
       Outcome replayed = replay();
       assertThat(replayed).isEqualTo(flushed ? Outcome.INVALID : Outcome.DAMAGED);
-      assertThat(shard.machine.checksum()).isEqualTo(checksum);
+      assertThat(shard.state.checksum()).isEqualTo(checksum);
     }
     assertThat(apply(push(Operation.ADD, 1, 0))).isEqualTo(Outcome.APPLIED);
     assertThat(apply(push(Operation.ADD, 1, DAMAGED))).isEqualTo(Outcome.DAMAGED);
@@ -175,7 +175,7 @@ class LostBlockTest {
     shard.flush();
     close();
     open();
-    assertThat(shard.machine.parameters()).isEmpty();
-    assertThat(shard.machine.appliedIndex()).isEqualTo(log.size() - 1L);
+    assertThat(shard.state.parameters()).isEmpty();
+    assertThat(shard.state.appliedIndex()).isEqualTo(log.size() - 1L);
   }
 }

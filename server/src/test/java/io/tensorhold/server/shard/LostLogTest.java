@@ -5,8 +5,8 @@ import static org.assertj.core.api.Assertions.assertThat;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Initializer;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RowPush;
@@ -51,10 +51,10 @@ class LostLogTest {
     try (RocksDbResources rocks = new RocksDbResources(1 << 20);
         ReplayedShard shard = new ReplayedShard(folder, 1 << 20, rocks)) {
       shard.replay(log, 1);
-      ShardFlush flush = shard.machine.beginFlush();
+      ShardFlush flush = shard.state.beginFlush();
       shard.apply(log, 2);
-      flush.run(() -> synced.set(shard.machine.appliedIndex()));
-      shard.machine.endFlush(flush, true);
+      flush.run(() -> synced.set(shard.state.appliedIndex()));
+      shard.state.endFlush(flush, true);
 
       shard.reopen();
       log.subList(synced.intValue() + 1, log.size()).clear();
@@ -62,7 +62,7 @@ class LostLogTest {
       shard.replay(log, log.size() - 1);
 
       MemorySegment out = MemorySegment.ofArray(new float[1]);
-      shard.machine.rows().read(TABLE, new long[] {5}, 0, 1, Codec.F32, out, 0, null);
+      shard.state.rows().read(TABLE, new long[] {5}, 0, 1, Codec.F32, out, 0, null);
       assertThat(out.get(ValueLayout.JAVA_FLOAT, 0)).isEqualTo(7);
     }
   }
@@ -75,10 +75,10 @@ class LostLogTest {
     try (RocksDbResources rocks = new RocksDbResources(1 << 20);
         ReplayedShard shard = new ReplayedShard(folder, 1 << 20, rocks)) {
       shard.replay(log, 1);
-      ShardFlush flush = shard.machine.beginFlush();
-      flush.run(() -> synced.set(shard.machine.appliedIndex()));
-      shard.machine.endFlush(flush, true);
-      assertThat(synced).hasValue(shard.machine.flushedIndex());
+      ShardFlush flush = shard.state.beginFlush();
+      flush.run(() -> synced.set(shard.state.appliedIndex()));
+      shard.state.endFlush(flush, true);
+      assertThat(synced).hasValue(shard.state.flushedIndex());
     }
   }
 }

@@ -8,8 +8,8 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Initializer;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -54,8 +54,8 @@ class LostRowsTest {
   private void open() {
     rocks = new RocksDbResources(4 << 20);
     shard = new ReplayedShard(folder, 64 << 20, rocks);
-    shard.machine.close();
-    shard.machine = new ShardMachine(0, shard.store, () -> 64 << 20, Kernels.best(), () -> true);
+    shard.state.close();
+    shard.state = new ShardState(0, shard.store, () -> 64 << 20, Kernels.best(), () -> true);
   }
 
   private void close() {
@@ -77,15 +77,15 @@ class LostRowsTest {
 
   private Outcome replay() {
     Outcome last = Outcome.INVALID;
-    for (int i = (int) shard.machine.appliedIndex() + 1; i < log.size(); i++) {
-      last = Outcome.of(shard.machine.apply(1, i, List.of(ByteBuffer.wrap(log.get(i))))[0]);
+    for (int i = (int) shard.state.appliedIndex() + 1; i < log.size(); i++) {
+      last = Outcome.of(shard.state.apply(1, i, List.of(ByteBuffer.wrap(log.get(i))))[0]);
     }
     return last;
   }
 
   private float value(long key) {
     MemorySegment out = MemorySegment.ofArray(new float[DIM]);
-    shard.machine.rows().read(TABLE, new long[] {key}, 0, 1, Codec.F32, out, 0, null);
+    shard.state.rows().read(TABLE, new long[] {key}, 0, 1, Codec.F32, out, 0, null);
     return out.get(ValueLayout.JAVA_FLOAT, 0);
   }
 

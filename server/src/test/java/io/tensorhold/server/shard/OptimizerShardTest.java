@@ -15,12 +15,12 @@ import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Factors;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.BlockPushValidator;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -52,19 +52,19 @@ class OptimizerShardTest {
   @TempDir private Path folder;
   private RocksDbResources rocks = new RocksDbResources(4 << 20);
   private ShardStore store;
-  private ShardMachine machine;
+  private ShardState state;
   private long index;
   private final Random random = new Random(1);
 
   @BeforeEach
   void start() {
     store = new ShardStore(folder.resolve("db"), folder.resolve("staging"), rocks);
-    machine = new ShardMachine(0, store, () -> 64 << 20, Kernels.best());
+    state = new ShardState(0, store, () -> 64 << 20, Kernels.best());
   }
 
   @AfterEach
   void stop() {
-    machine.close();
+    state.close();
     store.close();
     rocks.close();
   }
@@ -84,7 +84,7 @@ class OptimizerShardTest {
 
   private Outcome log(byte[] command) {
     byte[] done =
-        machine.apply(1, index, List.of(ByteBuffer.wrap(EntryFormat.of(List.of(command)))));
+        state.apply(1, index, List.of(ByteBuffer.wrap(EntryFormat.of(List.of(command)))));
     index++;
     return Outcome.of(done[0]);
   }
@@ -109,7 +109,7 @@ class OptimizerShardTest {
   }
 
   private float[] weights(ParameterRecord parameter, int block) {
-    BlockBuffer unit = machine.read(parameter, block);
+    BlockBuffer unit = state.read(parameter, block);
     float[] w = BlockLayout.weights(unit.memory()).toArray(F32);
     unit.release();
     return w;
@@ -178,7 +178,7 @@ class OptimizerShardTest {
     g[0] = 100;
     g[1] = -1;
     BlockPush push = push(Operation.GRADIENT, parameter, 0, g);
-    List<SquaredNorms> sums = machine.measure(push, Map.of(1L, parameter));
+    List<SquaredNorms> sums = state.measure(push, Map.of(1L, parameter));
     assertThat(sums).containsExactly(new SquaredNorms(1, 0, 5, 0, 0));
     float scale = SquaredNorms.clipCoefficient(SquaredNorms.total(sums, SquaredNorms::gradient), 1);
     BlockPush known = push.with(new Factors(scale, new float[] {1}));
@@ -232,9 +232,9 @@ class OptimizerShardTest {
       List<SquaredNorms> sums = new java.util.ArrayList<>();
       for (int block = 0; block < 2; block++) {
         BlockPush push = push(Operation.GRADIENT, parameter, block, block(g, block));
-        long before = machine.checksum();
-        sums.addAll(machine.measure(push, Map.of(1L, parameter)));
-        assertThat(machine.checksum()).isEqualTo(before);
+        long before = state.checksum();
+        sums.addAll(state.measure(push, Map.of(1L, parameter)));
+        assertThat(state.checksum()).isEqualTo(before);
       }
       float ratio =
           SquaredNorms.trustRatio(
@@ -326,7 +326,7 @@ class OptimizerShardTest {
       for (int step = 0; step < 500; step++) {
         log(EntryFormat.push(push(Operation.GRADIENT, parameter, 0, one)));
       }
-      BlockBuffer unit = machine.read(parameter, 0);
+      BlockBuffer unit = state.read(parameter, 0);
       MemorySegment f32 = MemorySegment.ofArray(new byte[4 * BLOCK]);
       Codec.BF16.decode(Kernels.best(), BlockLayout.weights(unit.memory()), 0, f32, 0, BLOCK);
       unit.release();

@@ -11,15 +11,15 @@ import io.tensorhold.numerics.Schedule;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
-import io.tensorhold.server.shard.state.FlushPressure;
+import io.tensorhold.server.shard.metadata.FlushPressure;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
@@ -91,22 +91,22 @@ class ReplayTest {
         ReplayedShard killed = replica("killed", 64 << 20)) {
       for (int index = 0; index < log.size(); index++) {
         plenty.apply(log, index);
-        if (tiny.machine.pressure() == FlushPressure.NOW) {
+        if (tiny.state.pressure() == FlushPressure.NOW) {
           tiny.flush();
         }
         tiny.apply(log, index);
         killed.replayOrNot(random, log, index);
       }
       killed.replay(log, log.size() - 1);
-      long expected = plenty.machine.checksum();
-      assertThat(tiny.machine.checksum()).as("tiny, seed %d", seed).isEqualTo(expected);
-      assertThat(killed.machine.checksum()).as("killed, seed %d", seed).isEqualTo(expected);
+      long expected = plenty.state.checksum();
+      assertThat(tiny.state.checksum()).as("tiny, seed %d", seed).isEqualTo(expected);
+      assertThat(killed.state.checksum()).as("killed, seed %d", seed).isEqualTo(expected);
       killed.flush();
       assertThat(checksumOnDisk(killed.store)).as("on disk, seed %d", seed).isEqualTo(expected);
       killed.reopen();
-      assertThat(killed.machine.appliedIndex()).isEqualTo(log.size() - 1);
-      assertThat(killed.machine.checksum()).as("reopened, seed %d", seed).isEqualTo(expected);
-      compareWithModel(plenty.machine, seed);
+      assertThat(killed.state.appliedIndex()).isEqualTo(log.size() - 1);
+      assertThat(killed.state.checksum()).as("reopened, seed %d", seed).isEqualTo(expected);
+      compareWithModel(plenty.state, seed);
     }
   }
 
@@ -283,25 +283,25 @@ class ReplayTest {
     }
   }
 
-  private void compareWithModel(ShardMachine machine, long seed) {
-    assertThat(compare(machine, model, 0, "seed " + seed)).isPositive();
+  private void compareWithModel(ShardState state, long seed) {
+    assertThat(compare(state, model, 0, "seed " + seed)).isPositive();
     int compared = 0;
     for (Map.Entry<Long, Sealed> one : versions.entrySet()) {
       String what = "version %d, seed %d".formatted(one.getKey(), seed);
-      compared += compare(machine, one.getValue().values, one.getKey(), what);
+      compared += compare(state, one.getValue().values, one.getKey(), what);
     }
     assertThat(compared > 0 || versions.size() < 5).as("versions were compared").isTrue();
   }
 
   private int compare(
-      ShardMachine machine, Map<String, float[]> expected, long version, String what) {
+      ShardState state, Map<String, float[]> expected, long version, String what) {
     int compared = 0;
     for (Map.Entry<String, float[]> entry : expected.entrySet()) {
       int slash = entry.getKey().indexOf('/');
       ParameterRecord p = parameters.get(Long.parseLong(entry.getKey().substring(0, slash)));
       if (p != null && entry.getValue().length > 0) {
         int block = Integer.parseInt(entry.getKey().substring(slash + 1));
-        BlockBuffer unit = version == 0 ? machine.read(p, block) : machine.read(p, block, version);
+        BlockBuffer unit = version == 0 ? state.read(p, block) : state.read(p, block, version);
         float[] values = BlockLayout.weights(unit.memory()).toArray(F32);
         unit.release();
         assertThat(values).as("%s, %s", entry.getKey(), what).isEqualTo(entry.getValue());

@@ -24,7 +24,7 @@ final class ReplayedShard implements AutoCloseable {
   private final RocksDbResources rocks;
   private final DiskFaults faults;
   ShardStore store;
-  ShardMachine machine;
+  ShardState state;
   private @Nullable ShardFlush flush;
 
   ReplayedShard(Path directory, long budget, RocksDbResources rocks) {
@@ -37,7 +37,7 @@ final class ReplayedShard implements AutoCloseable {
     this.rocks = rocks;
     this.faults = faults;
     this.store = open();
-    this.machine = new ShardMachine(0, store, () -> budget, Kernels.best());
+    this.state = new ShardState(0, store, () -> budget, Kernels.best());
   }
 
   private ShardStore open() {
@@ -49,19 +49,19 @@ final class ReplayedShard implements AutoCloseable {
   void reopen() {
     close();
     store = open();
-    machine = new ShardMachine(0, store, () -> budget, Kernels.best());
+    state = new ShardState(0, store, () -> budget, Kernels.best());
   }
 
   void apply(List<byte[]> log, long index) {
     List<ByteBuffer> entry = List.of(ByteBuffer.wrap(log.get((int) index)));
-    if (machine.deletesRows(entry)) {
+    if (state.deletesRows(entry)) {
       endFlush();
     }
-    machine.apply(1, index, entry);
+    state.apply(1, index, entry);
   }
 
   void replay(List<byte[]> log, long until) {
-    for (long i = machine.appliedIndex() + 1; i <= until; i++) {
+    for (long i = state.appliedIndex() + 1; i <= until; i++) {
       apply(log, i);
     }
   }
@@ -75,7 +75,7 @@ final class ReplayedShard implements AutoCloseable {
       case 0 -> flush();
       case 1 -> reopen();
       case 2, 3 -> {
-        long applied = machine.appliedIndex();
+        long applied = state.appliedIndex();
         replay(log, applied + random.nextLong(index - applied));
         beginFlush();
         replay(log, index); // the flush takes rows as they are after this
@@ -100,7 +100,7 @@ final class ReplayedShard implements AutoCloseable {
   /** Begins a flush that is under way until {@link #endFlush}. */
   void beginFlush() {
     endFlush();
-    flush = machine.beginFlush();
+    flush = state.beginFlush();
   }
 
   void endFlush() {
@@ -126,15 +126,15 @@ final class ReplayedShard implements AutoCloseable {
         done = known;
       }
     } finally {
-      machine.endFlush(ending, done);
+      state.endFlush(ending, done);
     }
   }
 
   /** Frees the rows of deleted versions, as far as they are flushed. */
   void sweep() {
-    VersionSweep sweep = machine.rows().nextSweep();
+    VersionSweep sweep = state.rows().nextSweep();
     while (sweep != null) {
-      sweep = sweep.step() ? sweep : machine.rows().nextSweep();
+      sweep = sweep.step() ? sweep : state.rows().nextSweep();
     }
   }
 
@@ -179,7 +179,7 @@ final class ReplayedShard implements AutoCloseable {
 
   @Override
   public void close() {
-    machine.close();
+    state.close();
     store.close();
   }
 }

@@ -8,10 +8,10 @@ import io.tensorhold.numerics.Kernels;
 import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.Limits;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Contribution;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
@@ -46,24 +46,24 @@ class RoundsTest {
   private final Random random = new Random(1);
   private final List<byte[]> log = new ArrayList<>();
   private ShardStore store;
-  private ShardMachine machine;
+  private ShardState state;
 
   @BeforeEach
   void start() {
     store = new ShardStore(folder.resolve("db"), folder.resolve("staging"), rocks);
-    machine = new ShardMachine(0, store, () -> 64 << 20, Kernels.best());
+    state = new ShardState(0, store, () -> 64 << 20, Kernels.best());
   }
 
   @AfterEach
   void stop() {
-    machine.close();
+    state.close();
     store.close();
     rocks.close();
   }
 
   private Outcome log(byte[] entry) {
     log.add(entry);
-    return Outcome.of(machine.apply(1, log.size(), List.of(ByteBuffer.wrap(entry)))[0]);
+    return Outcome.of(state.apply(1, log.size(), List.of(ByteBuffer.wrap(entry)))[0]);
   }
 
   private BlockPush gradient(long anchor) {
@@ -88,7 +88,7 @@ class RoundsTest {
   }
 
   private MemorySegment block() {
-    BlockBuffer block = machine.read(machine.parameter(1), 0);
+    BlockBuffer block = state.read(state.parameter(1), 0);
     try {
       return MemorySegment.ofArray(block.memory().toArray(ValueLayout.JAVA_BYTE));
     } finally {
@@ -118,24 +118,24 @@ class RoundsTest {
     for (int round = 0; round < 4; round++) {
       contribute(round, 0, 1e30);
       if (round == 1) {
-        ShardFlush flush = machine.beginFlush();
+        ShardFlush flush = state.beginFlush();
         flush.run();
-        machine.endFlush(flush, true);
+        state.endFlush(flush, true);
       }
       contribute(0, Limits.WORKERS - 1, 3e30);
       close(round);
     }
     contribute(4, 7, 0.5);
-    long checksum = machine.checksum();
+    long checksum = state.checksum();
     assertThat(BlockLayout.step(block())).isEqualTo(4);
-    machine.close();
+    state.close();
 
-    machine = new ShardMachine(0, store, () -> 64 << 20, Kernels.scalar());
+    state = new ShardState(0, store, () -> 64 << 20, Kernels.scalar());
     for (int i = 0; i < log.size(); i++) {
-      var _ = machine.apply(1, i + 1, List.of(ByteBuffer.wrap(log.get(i))));
+      var _ = state.apply(1, i + 1, List.of(ByteBuffer.wrap(log.get(i))));
     }
 
-    assertThat(machine.checksum()).isEqualTo(checksum);
+    assertThat(state.checksum()).isEqualTo(checksum);
   }
 
   @Test

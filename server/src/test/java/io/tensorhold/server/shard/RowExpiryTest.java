@@ -9,8 +9,8 @@ import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.Admission;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.EvictRows;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
@@ -18,8 +18,8 @@ import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.TableSettings;
 import io.tensorhold.server.shard.row.RowScan;
-import io.tensorhold.server.shard.state.FrequencySketch;
-import io.tensorhold.server.shard.state.LogClock;
+import io.tensorhold.server.shard.metadata.FrequencySketch;
+import io.tensorhold.server.shard.metadata.LogClock;
 import io.tensorhold.server.store.RocksDbResources;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
@@ -66,9 +66,9 @@ class RowExpiryTest {
 
   private static ParameterRecord table(Admission admission) {
     UpdateRule sgd = UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0)));
-    TableSettings form =
+    TableSettings settings =
         new TableSettings(DIM, Initializer.of("constant", Map.of("value", 5.0), DIM), 7, admission);
-    return new ParameterRecord(TABLE, DType.F32, Codec.F32, 0, 262_144, sgd, form);
+    return new ParameterRecord(TABLE, DType.F32, Codec.F32, 0, 262_144, sgd, settings);
   }
 
   private void create(Admission admission) {
@@ -77,8 +77,8 @@ class RowExpiryTest {
   }
 
   private long apply(byte[] command) {
-    long index = Math.max(1, shard.machine.appliedIndex() + 1);
-    byte[] done = shard.machine.apply(1, index, List.of(ByteBuffer.wrap(command)));
+    long index = Math.max(1, shard.state.appliedIndex() + 1);
+    byte[] done = shard.state.apply(1, index, List.of(ByteBuffer.wrap(command)));
     assertThat(Outcome.of(done[0])).isEqualTo(Outcome.APPLIED);
     return index;
   }
@@ -98,7 +98,7 @@ class RowExpiryTest {
   private Map<Long, Float> live() {
     Map<Long, Float> rows = new TreeMap<>();
     MemorySegment row = MemorySegment.ofArray(new byte[4 * DIM]);
-    try (RowScan scan = shard.machine.rows().scan(table, Long.MIN_VALUE)) {
+    try (RowScan scan = shard.state.rows().scan(table, Long.MIN_VALUE)) {
       for (int count = scan.next(); count > 0; count = scan.next()) {
         for (int i = 0; i < count; i++) {
           scan.weights(i, Codec.F32, row, 0);
@@ -112,8 +112,8 @@ class RowExpiryTest {
   /** Rows that changed since an index: whether they are there. */
   private Map<Long, Boolean> changes(long since) {
     Map<Long, Boolean> rows = new TreeMap<>();
-    try (RowScan scan = shard.machine.rows().changes(table, 0, Long.MIN_VALUE, since)) {
-      assertThat(scan.version()).isEqualTo(shard.machine.appliedIndex());
+    try (RowScan scan = shard.state.rows().changes(table, 0, Long.MIN_VALUE, since)) {
+      assertThat(scan.version()).isEqualTo(shard.state.appliedIndex());
       for (int count = scan.next(); count > 0; count = scan.next()) {
         for (int i = 0; i < count; i++) {
           rows.put(scan.key(i), !scan.evicted(i));

@@ -7,8 +7,8 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Initializer;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -49,8 +49,8 @@ class RowOverlayTest {
   private final RocksDbResources rocks = new RocksDbResources(4 << 20);
   private long allocatedBefore;
   private ShardStore[] stores;
-  private ShardMachine leader;
-  private ShardMachine follower;
+  private ShardState leader;
+  private ShardState follower;
   private long seq;
   private long index;
 
@@ -58,8 +58,8 @@ class RowOverlayTest {
   void start() {
     allocatedBefore = OffHeap.allocated();
     stores = new ShardStore[] {store("leader"), store("follower")};
-    leader = new ShardMachine(0, stores[0], () -> 1 << 20, Kernels.best());
-    follower = new ShardMachine(0, stores[1], () -> 1 << 20, Kernels.best());
+    leader = new ShardState(0, stores[0], () -> 1 << 20, Kernels.best());
+    follower = new ShardState(0, stores[1], () -> 1 << 20, Kernels.best());
     log(EntryFormat.register(TABLE));
   }
 
@@ -79,8 +79,8 @@ class RowOverlayTest {
   }
 
   private void log(byte[] command) {
-    for (ShardMachine machine : new ShardMachine[] {leader, follower}) {
-      byte[] done = machine.apply(TERM, index, List.of(ByteBuffer.wrap(command)));
+    for (ShardState state : new ShardState[] {leader, follower}) {
+      byte[] done = state.apply(TERM, index, List.of(ByteBuffer.wrap(command)));
       assertThat(Outcome.of(done[0])).isEqualTo(Outcome.APPLIED);
     }
     index++;
@@ -106,9 +106,9 @@ class RowOverlayTest {
     return leader.overlay().push(term, TABLE.id(), push, null, Map.of(TABLE.id(), TABLE));
   }
 
-  private static float[] read(ShardMachine machine, long... keys) {
+  private static float[] read(ShardState state, long... keys) {
     MemorySegment out = MemorySegment.ofArray(new byte[4 * DIM * keys.length]);
-    machine.rows().read(TABLE, keys, 0, keys.length, Codec.F32, out, 0, null);
+    state.rows().read(TABLE, keys, 0, keys.length, Codec.F32, out, 0, null);
     float[] first = new float[keys.length];
     for (int i = 0; i < keys.length; i++) {
       first[i] = out.get(F32, 4L * DIM * i);

@@ -12,8 +12,8 @@ import io.tensorhold.numerics.Schedule;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -21,7 +21,7 @@ import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.TableSettings;
 import io.tensorhold.server.shard.row.RowHistograms;
 import io.tensorhold.server.shard.row.RowScan;
-import io.tensorhold.server.shard.state.FlushPressure;
+import io.tensorhold.server.shard.metadata.FlushPressure;
 import io.tensorhold.server.store.RocksDbResources;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
@@ -83,11 +83,11 @@ class RowScanTest {
   }
 
   private static void apply(ReplayedShard to, byte[] command) {
-    if (to.machine.pressure() != FlushPressure.NONE) {
+    if (to.state.pressure() != FlushPressure.NONE) {
       to.flush();
     }
     byte[] done =
-        to.machine.apply(TERM, to.machine.appliedIndex() + 1, List.of(ByteBuffer.wrap(command)));
+        to.state.apply(TERM, to.state.appliedIndex() + 1, List.of(ByteBuffer.wrap(command)));
     assertThat(Outcome.of(done[0])).isEqualTo(Outcome.APPLIED);
   }
 
@@ -120,7 +120,7 @@ class RowScanTest {
 
   private static NavigableMap<Long, Float> all(ReplayedShard of, long from) {
     TreeMap<Long, Float> rows = new TreeMap<>();
-    try (RowScan scan = of.machine.rows().scan(TABLE, from)) {
+    try (RowScan scan = of.state.rows().scan(TABLE, from)) {
       for (int count = scan.next(); count > 0; count = scan.next()) {
         take(scan, count, rows);
       }
@@ -141,7 +141,7 @@ class RowScanTest {
     assertThat(all(shard, Long.MIN_VALUE)).isEqualTo(expected);
     assertThat(all(shard, 17)).isEqualTo(expected.tailMap(17L));
     TreeMap<Long, Float> met = new TreeMap<>();
-    try (RowScan scan = shard.machine.rows().scan(TABLE, Long.MIN_VALUE)) {
+    try (RowScan scan = shard.state.rows().scan(TABLE, Long.MIN_VALUE)) {
       int count = scan.next();
       while (count > 0) {
         take(scan, count, met);
@@ -158,7 +158,7 @@ class RowScanTest {
     push(1, keys(0, 300));
     shard.flush();
     RowPush beside = command(Operation.ASSIGN, 2, 5, 299, 700);
-    shard.machine.overlay().push(TERM, TABLE.id(), beside, null, Map.of(TABLE.id(), TABLE));
+    shard.state.overlay().push(TERM, TABLE.id(), beside, null, Map.of(TABLE.id(), TABLE));
     NavigableMap<Long, Float> met = all(shard, Long.MIN_VALUE);
     assertThat(met).hasSize(301).containsEntry(4L, 1f).containsEntry(5L, 2f);
     assertThat(met).containsEntry(299L, 2f).containsEntry(700L, 2f);
@@ -182,7 +182,7 @@ class RowScanTest {
     try (ReplayedShard other = new ReplayedShard(folder.resolve("b"), 1 << 20, rocks);
         RowHistograms sums = new RowHistograms(TABLE, Kernels.best())) {
       apply(other, EntryFormat.register(TABLE));
-      try (RowScan scan = shard.machine.rows().scan(TABLE, Long.MIN_VALUE)) {
+      try (RowScan scan = shard.state.rows().scan(TABLE, Long.MIN_VALUE)) {
         for (int count = scan.next(); count > 0; count = scan.next()) {
           long[] keys = new long[count];
           MemorySegment rows = MemorySegment.ofArray(new byte[count * bytes]);
@@ -217,7 +217,7 @@ class RowScanTest {
     RowPush wrong =
         new RowPush(new Tag(1, 1, 1), Operation.RESTORE, TABLE.id(), Codec.F32, keys(0, 1), short1);
     byte[] done =
-        shard.machine.apply(TERM, 1, List.of(ByteBuffer.wrap(EntryFormat.rows(null, wrong))));
+        shard.state.apply(TERM, 1, List.of(ByteBuffer.wrap(EntryFormat.rows(null, wrong))));
     assertThat(Outcome.of(done[0])).isEqualTo(Outcome.INVALID);
     assertThat(all(shard, Long.MIN_VALUE)).isEmpty();
   }

@@ -14,8 +14,8 @@ import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.RowKey;
 import io.tensorhold.server.shard.command.Admission;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.EvictRows;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -25,7 +25,7 @@ import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.command.StepParts;
 import io.tensorhold.server.shard.command.TableSettings;
 import io.tensorhold.server.shard.row.RowScan;
-import io.tensorhold.server.shard.state.FlushPressure;
+import io.tensorhold.server.shard.metadata.FlushPressure;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreScan;
@@ -122,7 +122,7 @@ class RowsReplayTest {
         ReplayedShard killed = replica("killed", 64 << 20)) {
       for (int index = 0; index < log.size(); index++) {
         plenty.apply(log, index);
-        if (tiny.machine.pressure() != FlushPressure.NONE) {
+        if (tiny.state.pressure() != FlushPressure.NONE) {
           tiny.flush();
         }
         tiny.apply(log, index);
@@ -133,20 +133,20 @@ class RowsReplayTest {
         }
       }
       killed.replay(log, log.size() - 1);
-      long expected = plenty.machine.checksum();
-      assertThat(tiny.machine.checksum()).as("tiny, seed %d", seed).isEqualTo(expected);
-      assertThat(killed.machine.checksum()).as("killed, seed %d", seed).isEqualTo(expected);
+      long expected = plenty.state.checksum();
+      assertThat(tiny.state.checksum()).as("tiny, seed %d", seed).isEqualTo(expected);
+      assertThat(killed.state.checksum()).as("killed, seed %d", seed).isEqualTo(expected);
       killed.flush();
       assertThat(checksumOnDisk(killed.store)).as("on disk, seed %d", seed).isEqualTo(expected);
       killed.reopen();
-      assertThat(killed.machine.checksum()).as("reopened, seed %d", seed).isEqualTo(expected);
+      assertThat(killed.state.checksum()).as("reopened, seed %d", seed).isEqualTo(expected);
       killed.flush();
       killed.sweep();
-      assertThat(killed.machine.checksum()).as("swept, seed %d", seed).isEqualTo(expected);
-      compareWithModel(killed.machine, seed);
-      compareWithModel(plenty.machine, seed);
-      compareWithModel(tiny.machine, seed);
-      assertThat(tiny.machine.rows().bytes()).isLessThan(64 << 10);
+      assertThat(killed.state.checksum()).as("swept, seed %d", seed).isEqualTo(expected);
+      compareWithModel(killed.state, seed);
+      compareWithModel(plenty.state, seed);
+      compareWithModel(tiny.state, seed);
+      assertThat(tiny.state.rows().bytes()).isLessThan(64 << 10);
     }
   }
 
@@ -164,9 +164,9 @@ class RowsReplayTest {
       shard.flush();
       shard.reopen();
       shard.apply(log, 2);
-      assertThat(shard.machine.rows().rowsFromDisk()).isZero();
+      assertThat(shard.state.rows().rowsFromDisk()).isZero();
       shard.apply(log, 3);
-      assertThat(shard.machine.rows().rowsFromDisk()).isPositive();
+      assertThat(shard.state.rows().rowsFromDisk()).isPositive();
     }
   }
 
@@ -204,7 +204,7 @@ class RowsReplayTest {
         shard.flush();
         shard.sweep();
         versions.forEach(
-            (left, then) -> compare(shard.machine, tables.get(1L), left, then, version));
+            (left, then) -> compare(shard.state, tables.get(1L), left, then, version));
       }
       assertThat(keptOnDisk(shard)).isZero();
     }
@@ -218,11 +218,11 @@ class RowsReplayTest {
 
   /** Reads bring rows to memory, and push others out. */
   private void readSome(ReplayedShard replica) {
-    ParameterRecord table = replica.machine.parameter(1);
+    ParameterRecord table = replica.state.parameter(1);
     if (table != null) {
       long[] keys = keys(30);
       MemorySegment out = MemorySegment.ofArray(new byte[keys.length * DIM * 4]);
-      replica.machine.rows().read(table, keys, 0, keys.length, Codec.F32, out, 0, null);
+      replica.state.rows().read(table, keys, 0, keys.length, Codec.F32, out, 0, null);
     }
   }
 
@@ -341,9 +341,9 @@ class RowsReplayTest {
         first || random.nextBoolean()
             ? Admission.ALL
             : new Admission(random.nextBoolean() ? 1 : 0.3, 1 + random.nextInt(3), 256);
-    TableSettings form =
+    TableSettings settings =
         new TableSettings(DIM, Initializer.of("normal", Map.of(), DIM), id, admission);
-    ParameterRecord table = new ParameterRecord(id, DType.F32, codec, 0, 262_144, rule, form);
+    ParameterRecord table = new ParameterRecord(id, DType.F32, codec, 0, 262_144, rule, settings);
     tables.put(id, table);
     return table;
   }
@@ -440,17 +440,17 @@ class RowsReplayTest {
     return row.toArray(F32);
   }
 
-  private void compareWithModel(ShardMachine machine, long seed) {
+  private void compareWithModel(ShardState state, long seed) {
     ParameterRecord table = tables.get(1L);
     assertThat(model).isNotEmpty();
     model.forEach(
         (key, row) -> {
           MemorySegment out = MemorySegment.ofArray(new byte[4 * DIM]);
-          machine.rows().read(table, new long[] {key}, 0, 1, Codec.F32, out, 0, null);
+          state.rows().read(table, new long[] {key}, 0, 1, Codec.F32, out, 0, null);
           assertThat(out.toArray(F32)).as("row %d, seed %d", key, seed).isEqualTo(row);
         });
     Set<Long> live = new HashSet<>();
-    try (RowScan scan = machine.rows().scan(table, Long.MIN_VALUE)) {
+    try (RowScan scan = state.rows().scan(table, Long.MIN_VALUE)) {
       for (int count = scan.next(); count > 0; count = scan.next()) {
         for (int i = 0; i < count; i++) {
           live.add(scan.key(i));
@@ -458,17 +458,17 @@ class RowsReplayTest {
       }
     }
     assertThat(live).as("rows, seed %d", seed).isEqualTo(model.keySet());
-    versions.forEach((version, then) -> compare(machine, table, version, then, seed));
+    versions.forEach((version, then) -> compare(state, table, version, then, seed));
   }
 
   private void compare(
-      ShardMachine machine, ParameterRecord table, long version, Sealed sealed, long seed) {
+      ShardState state, ParameterRecord table, long version, Sealed sealed, long seed) {
     String what = "version %d, seed %d".formatted(version, seed);
     Map<Long, FloatBuffer> expected = new TreeMap<>();
     sealed.rows.forEach((key, row) -> expected.put(key, FloatBuffer.wrap(row)));
     Map<Long, FloatBuffer> scanned = new TreeMap<>();
     MemorySegment row = MemorySegment.ofArray(new byte[4 * DIM]);
-    try (RowScan scan = machine.rows().scan(table, version, Long.MIN_VALUE)) {
+    try (RowScan scan = state.rows().scan(table, version, Long.MIN_VALUE)) {
       assertThat(scan.version()).as(what).isEqualTo(sealed.index);
       for (int count = scan.next(); count > 0; count = scan.next()) {
         for (int i = 0; i < count; i++) {
@@ -481,7 +481,7 @@ class RowsReplayTest {
     long[] keys = touched.keySet().stream().mapToLong(RowKey::key).distinct().sorted().toArray();
     MemorySegment out = MemorySegment.ofArray(new byte[4 * DIM * keys.length]);
     Set<Long> absent = new HashSet<>();
-    machine
+    state
         .rows()
         .read(table, version, keys, 0, keys.length, Codec.F32, out, 0, i -> absent.add(keys[i]));
     Map<Long, FloatBuffer> read = new TreeMap<>();
@@ -493,13 +493,13 @@ class RowsReplayTest {
     }
     assertThat(read).as(what).isEqualTo(expected);
     if (version > versions.firstKey()) {
-      compareChanges(machine, table, version, versions.lowerEntry(version).getValue());
+      compareChanges(state, table, version, versions.lowerEntry(version).getValue());
     }
   }
 
   /** The changes from one version to another. */
   private void compareChanges(
-      ShardMachine machine, ParameterRecord table, long version, Sealed from) {
+      ShardState state, ParameterRecord table, long version, Sealed from) {
     Sealed to = versions.get(version);
     Map<Long, Boolean> expected = new TreeMap<>();
     to.touched.forEach(
@@ -509,7 +509,7 @@ class RowsReplayTest {
           }
         });
     Map<Long, Boolean> changes = new TreeMap<>();
-    try (RowScan scan = machine.rows().changes(table, version, Long.MIN_VALUE, from.index)) {
+    try (RowScan scan = state.rows().changes(table, version, Long.MIN_VALUE, from.index)) {
       for (int count = scan.next(); count > 0; count = scan.next()) {
         for (int i = 0; i < count; i++) {
           changes.put(scan.key(i), scan.evicted(i));

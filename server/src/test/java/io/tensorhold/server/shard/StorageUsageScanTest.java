@@ -5,9 +5,9 @@ import static org.assertj.core.api.Assertions.assertThat;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.store.RocksDbResources;
@@ -41,7 +41,7 @@ class StorageUsageScanTest {
         EntryFormat.push(
             new BlockPush(List.of(new Tag(1, ++seq, 0)), Operation.ASSIGN, parts, values));
     byte[] entry = EntryFormat.of(List.of(EntryFormat.register(parameter), push));
-    shard.machine.apply(1, shard.machine.appliedIndex() + 1, List.of(ByteBuffer.wrap(entry)));
+    shard.state.apply(1, shard.state.appliedIndex() + 1, List.of(ByteBuffer.wrap(entry)));
   }
 
   @Test
@@ -53,7 +53,7 @@ class StorageUsageScanTest {
       shard.flush();
       assign(shard, WIDE, 5, 7);
       assign(shard, SMALL, 2);
-      StorageUsageScan count = shard.machine.count(List.of(7L, 8L, 9L));
+      StorageUsageScan count = shard.state.count(List.of(7L, 8L, 9L));
       int steps = 0;
       while (count.step()) {
         steps++;
@@ -73,7 +73,7 @@ class StorageUsageScanTest {
     try (RocksDbResources rocks = new RocksDbResources(1 << 20);
         ReplayedShard shard = new ReplayedShard(folder, 8 << 20, rocks)) {
       assign(shard, SMALL, 1);
-      StorageUsageScan count = shard.machine.count(List.of(1L));
+      StorageUsageScan count = shard.state.count(List.of(1L));
       while (count.step()) {}
       assertThat(count.figures()).isEqualTo(new StorageUsage(0, 0, 0, 0, 0));
     }

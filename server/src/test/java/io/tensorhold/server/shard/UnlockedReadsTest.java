@@ -8,9 +8,9 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Initializer;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RowPush;
@@ -90,10 +90,10 @@ class UnlockedReadsTest {
             folder.resolve("staging"),
             rocks,
             _ -> {
-              locked.add(Thread.holdsLock(shard.machine));
+              locked.add(Thread.holdsLock(shard.state));
               return false;
             });
-    shard.machine = new ShardMachine(0, shard.store, () -> 64 << 20, Kernels.best());
+    shard.state = new ShardState(0, shard.store, () -> 64 << 20, Kernels.best());
   }
 
   @AfterEach
@@ -123,7 +123,7 @@ class UnlockedReadsTest {
 
   @Test
   void blocksOfAParameterAreListedWithoutTheLock() {
-    assertThat(shard.machine.stored(TENSOR)).hasSize(1);
+    assertThat(shard.state.stored(TENSOR)).hasSize(1);
     assertThat(locked).isNotEmpty().containsOnly(false);
   }
 
@@ -137,7 +137,7 @@ class UnlockedReadsTest {
 
   @Test
   void rowsAreScannedWithoutTheLock() {
-    try (RowScan scan = shard.machine.rows().scan(TABLE, 0)) {
+    try (RowScan scan = shard.state.rows().scan(TABLE, 0)) {
       locked.clear(); // it has looked whether there are any
       assertThatThrownBy(scan::next).isInstanceOf(StoreException.class);
     }
@@ -147,10 +147,10 @@ class UnlockedReadsTest {
   /** An event loop asks for it, which serves other clients too. */
   @Test
   void pullsThatHaveNoOverlayToDropDoNotWaitForTheLock() throws Exception {
-    ShardMachine machine = shard.machine;
-    machine.dropOverlay(3);
-    synchronized (machine) {
-      Thread pull = Thread.ofPlatform().start(() -> machine.dropOverlay(3));
+    ShardState state = shard.state;
+    state.dropOverlay(3);
+    synchronized (state) {
+      Thread pull = Thread.ofPlatform().start(() -> state.dropOverlay(3));
       assertThat(pull.join(Duration.ofSeconds(30))).isTrue();
     }
   }

@@ -20,11 +20,11 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.Leadership;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -111,8 +111,8 @@ class BspBarrierScenarioTest {
     }
 
     @Override
-    public ShardMachine machine() {
-      return shard.machine;
+    public ShardState state() {
+      return shard.state;
     }
 
     @Override
@@ -194,7 +194,7 @@ class BspBarrierScenarioTest {
 
   private void assertMadeOnceByBoth(long model) {
     assertThat(madeOf).containsExactly(2);
-    assertThat(shard.machine.overlay().closedStep(model)).isEqualTo(1);
+    assertThat(shard.state.overlay().closedStep(model)).isEqualTo(1);
     assertThat(shard.idle()).isTrue();
   }
 
@@ -523,7 +523,7 @@ class BspBarrierScenarioTest {
       assertThat(one).isCompleted();
       assertThat(two).isCompleted();
     }
-    assertThat(shard.machine.overlay().closedStep(1)).isEqualTo(2);
+    assertThat(shard.state.overlay().closedStep(1)).isEqualTo(2);
   }
 
   @Test

@@ -17,11 +17,11 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.Leadership;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
@@ -179,15 +179,15 @@ class BspBarrierTest {
   }
 
   private static float[] values(SimulatedShard shard, ParameterRecord parameter) {
-    if (parameter.table() != null) {
+    if (parameter.isTable()) {
       MemorySegment rows = MemorySegment.ofArray(new float[BLOCKS]);
       long[] keys = LongStream.range(0, BLOCKS).toArray();
-      shard.machine.rows().read(parameter, keys, 0, BLOCKS, Codec.F32, rows, 0, null);
+      shard.state.rows().read(parameter, keys, 0, BLOCKS, Codec.F32, rows, 0, null);
       return rows.toArray(F32);
     }
     float[] values = new float[BLOCKS];
     for (int block = 0; block < BLOCKS; block++) {
-      BlockBuffer buffer = shard.machine.read(parameter, block);
+      BlockBuffer buffer = shard.state.read(parameter, block);
       values[block] = BlockLayout.weights(buffer.memory()).get(F32, 4L * (block + 1));
       buffer.release();
     }
@@ -248,7 +248,7 @@ class BspBarrierTest {
     }
     takeOvers = 0;
     shard.refused = 0;
-    for (int events = 0; shard.machine.overlay().closedStep(parameter.id()) < STEPS; events++) {
+    for (int events = 0; shard.state.overlay().closedStep(parameter.id()) < STEPS; events++) {
       assertThat(events).as("model %d goes on", parameter.id()).isLessThan(20_000);
       Sim sim = sims[random.nextInt(WORKERS)];
       switch (random.nextInt(60)) {
@@ -349,7 +349,7 @@ class BspBarrierTest {
       }
     }
     if (closed) { // as the clients do
-      sim.step = Math.max(sim.step, shard.machine.overlay().closedStep(parameter.id()));
+      sim.step = Math.max(sim.step, shard.state.overlay().closedStep(parameter.id()));
     }
     if (sim.step < STEPS) {
       sim.step++;
@@ -365,8 +365,8 @@ class BspBarrierTest {
       blocks.add(block);
     }
     int fewest = memoryIsShort ? 3 : 1;
-    int parts = parameter.table() != null ? 1 : fewest + random.nextInt(BLOCKS + 1 - fewest);
-    if (parameter.table() == null && !memoryIsShort && random.nextInt(4) == 0) {
+    int parts = parameter.isTable() ? 1 : fewest + random.nextInt(BLOCKS + 1 - fewest);
+    if (!parameter.isTable() && !memoryIsShort && random.nextInt(4) == 0) {
       Collections.shuffle(blocks, random);
     }
     List<Sent> cut = new ArrayList<>();
@@ -394,7 +394,7 @@ class BspBarrierTest {
   private static Push push(ParameterRecord parameter, Sim sim, List<Integer> blocks) {
     List<Integer> there =
         blocks.stream().filter(block -> has(sim.rank, sim.step, sim.session, block)).toList();
-    int elements = parameter.table() != null ? 1 : BLOCK;
+    int elements = parameter.isTable() ? 1 : BLOCK;
     RefCountedMemory payload = RefCountedMemory.allocate(0, 4L * elements * there.size());
     for (int i = 0; i < there.size(); i++) {
       float gradient = gradient(sim.rank, sim.step, sim.session, there.get(i));
@@ -402,7 +402,7 @@ class BspBarrierTest {
         payload.content().set(F32, 4L * (elements * i + element), gradient);
       }
     }
-    if (parameter.table() != null) {
+    if (parameter.isTable()) {
       long[] keys = there.stream().mapToLong(Integer::longValue).toArray();
       MemorySegment values = payload.content();
       return new RowPush(
@@ -425,7 +425,7 @@ class BspBarrierTest {
     sim.seq = 0;
     shard.live.put(sim.rank, WorkerSession.newBuilder().setSession(sim.session).build());
     shard.command(EntryFormat.claim(parameter.id(), sim.rank, sim.session, true, 0));
-    sim.step = shard.machine.overlay().closedStep(parameter.id());
+    sim.step = shard.state.overlay().closedStep(parameter.id());
     sim.sent = List.of();
   }
 }

@@ -19,11 +19,11 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.Leadership;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.ScaleFactors;
@@ -161,7 +161,7 @@ class FactorsTest {
         schedule(seed);
         assertThat(made.get(0)).as("seed %d", seed).hasSize(STEPS).isEqualTo(made.get(1));
         for (int shard = 0; shard < 2; shard++) {
-          BlockBuffer unit = shards.get(shard).machine.read(parameter(seed), 1);
+          BlockBuffer unit = shards.get(shard).state.read(parameter(seed), 1);
           float[] values = BlockLayout.weights(unit.memory()).toArray(F32);
           long steps = BlockLayout.step(unit.memory());
           unit.release();
@@ -223,8 +223,8 @@ class FactorsTest {
 
   private long closed(long model) {
     return Math.min(
-        shards.get(0).machine.overlay().closedStep(model),
-        shards.get(1).machine.overlay().closedStep(model));
+        shards.get(0).state.overlay().closedStep(model),
+        shards.get(1).state.overlay().closedStep(model));
   }
 
   /** A retry on a new stream: only what has no answer. */

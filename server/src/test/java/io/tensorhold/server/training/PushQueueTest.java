@@ -16,7 +16,7 @@ import io.tensorhold.server.raft.ConsistencyStatus;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.statemachine.ReplicaChecksum;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.LogEntry;
@@ -105,7 +105,7 @@ class PushQueueTest {
     }
 
     @Override
-    public CompletableFuture<ShardMachine> within(Duration staleness) {
+    public CompletableFuture<ShardState> within(Duration staleness) {
       throw new UnsupportedOperationException();
     }
 
@@ -130,8 +130,8 @@ class PushQueueTest {
     }
 
     @Override
-    public ShardMachine machine() {
-      return shard.machine;
+    public ShardState state() {
+      return shard.state;
     }
   }
 
@@ -197,7 +197,7 @@ class PushQueueTest {
   void versionEndsWithStepsThatAreOnTheirWayAndNotWithLostOnes() {
     StepPart part = StepParts.numbered(1, 7, 0, 1, true, 0, 0);
     BlockPush nothing =
-        new BlockPush(List.of(), BlockPush.Operation.GRADIENT, List.of(), MemorySegment.NULL);
+        new BlockPush(List.of(), Push.Operation.GRADIENT, List.of(), MemorySegment.NULL);
     var _ = queue.append(1, 1, part, nothing, Set.of());
     assertThat(queue.hold(VersionChange.seal(1, 1, 1), true)).isEqualTo(7);
     entries.remove().completeExceptionally(new Refusal(Reason.NOT_LEADER, "elected another"));
@@ -211,11 +211,11 @@ class PushQueueTest {
     StepPart step = StepParts.numbered(1, 1, 0, 1, true, 0, 0);
     BlockPush push =
         new BlockPush(
-            List.of(new BlockPush.Tag(5, 1, 1)),
-            BlockPush.Operation.GRADIENT,
+            List.of(new Push.Tag(5, 1, 1)),
+            Push.Operation.GRADIENT,
             List.of(),
             MemorySegment.NULL);
-    assertThat(shard.machine.overlay().push(1, 1, push, step, Map.of())).isEqualTo(Outcome.APPLIED);
+    assertThat(shard.state.overlay().push(1, 1, push, step, Map.of())).isEqualTo(Outcome.APPLIED);
     assertThat(overlay.hold(Map.of(), 1, VersionChange.seal(1, 1, 1), true)).isEqualTo(1);
     overlay.gate().giveUp(1);
     overlay.releaseHeld();
@@ -232,38 +232,38 @@ class PushQueueTest {
     MemorySegment ones = MemorySegment.ofArray(new float[elements]).fill((byte) 1);
     for (int i = 0; i < blocks; i++) {
       BlockPush.Part part = new BlockPush.Part(1, i, Codec.F32, (int) ones.byteSize(), new int[0]);
-      BlockPush push = new BlockPush(List.of(), BlockPush.Operation.ADD, List.of(part), ones);
-      shard.machine.overlay().push(1, 1, push, null, parameters);
+      BlockPush push = new BlockPush(List.of(), Push.Operation.ADD, List.of(part), ones);
+      shard.state.overlay().push(1, 1, push, null, parameters);
     }
     var checkpoint = new OverlayCheckpoint(queue, 1, parameters, 1, 1).log();
     for (int index = 1; !checkpoint.isDone(); index++) {
       assertThat(queue.length()).isLessThan(10);
-      byte[] reply = shard.machine.apply(1, index, commands.element().pieces());
+      byte[] reply = shard.state.apply(1, index, commands.element().pieces());
       commands.remove().release();
       entries.remove().complete(new AppendResult(index, reply));
     }
     assertThat(checkpoint.join().blocks()).isEqualTo(blocks);
-    assertThat(shard.machine.dirtyBytes()).isGreaterThan((long) blocks * elements * Float.BYTES);
+    assertThat(shard.state.dirtyBytes()).isGreaterThan((long) blocks * elements * Float.BYTES);
   }
 
   /** Applies and answers what the log was given, until it is given no more. */
   private void applyAll() {
     while (!commands.isEmpty()) {
-      long index = shard.machine.appliedIndex() + 1;
-      byte[] reply = shard.machine.apply(1, index, commands.element().pieces());
+      long index = shard.state.appliedIndex() + 1;
+      byte[] reply = shard.state.apply(1, index, commands.element().pieces());
       commands.remove().release();
       entries.remove().complete(new AppendResult(index, reply));
     }
   }
 
   private void add(Push push) {
-    assertThat(shard.machine.overlay().push(1, 1, push, null, RECORDS)).isEqualTo(Outcome.APPLIED);
+    assertThat(shard.state.overlay().push(1, 1, push, null, RECORDS)).isEqualTo(Outcome.APPLIED);
   }
 
   private void addRow(long key) {
     MemorySegment one = MemorySegment.ofArray(new float[] {1});
-    BlockPush.Tag tag = new BlockPush.Tag(5, key, 1);
-    add(new RowPush(tag, BlockPush.Operation.ADD, 1, Codec.F32, new long[] {key}, one));
+    Push.Tag tag = new Push.Tag(5, key, 1);
+    add(new RowPush(tag, Push.Operation.ADD, 1, Codec.F32, new long[] {key}, one));
   }
 
   @Test
@@ -275,13 +275,13 @@ class PushQueueTest {
     addRow(2);
     BlockPush.Part block = new BlockPush.Part(2, 0, Codec.F32, Float.BYTES, new int[0]);
     MemorySegment one = MemorySegment.ofArray(new float[] {1});
-    add(new BlockPush(List.of(), BlockPush.Operation.ADD, List.of(block), one));
+    add(new BlockPush(List.of(), Push.Operation.ADD, List.of(block), one));
     var next = overlay.checkpoint(MODEL, 1, RECORDS);
     applyAll();
     assertThat(next).isCompleted();
-    shard.machine.dropOverlay(2); // what is left is in the log
+    shard.state.dropOverlay(2); // what is left is in the log
     List<Long> rows = new ArrayList<>();
-    shard.machine.rows().forEach(TABLE, (key, row) -> rows.add(key.key()));
+    shard.state.rows().forEach(TABLE, (key, row) -> rows.add(key.key()));
     assertThat(rows).containsExactlyInAnyOrder(1L, 2L);
   }
 
@@ -290,12 +290,12 @@ class PushQueueTest {
     OverlayWriter overlay = new OverlayWriter(new Log(), queue, () -> shard.nanos, () -> {});
     BlockPush nothing =
         new BlockPush(
-            List.of(new BlockPush.Tag(5, 1, 1)),
-            BlockPush.Operation.GRADIENT,
+            List.of(new Push.Tag(5, 1, 1)),
+            Push.Operation.GRADIENT,
             List.of(),
             MemorySegment.NULL);
     StepPart part = StepParts.numbered(1, 1, 0, 2, true, 0, 0);
-    assertThat(shard.machine.overlay().push(1, 1, nothing, part, Map.of()))
+    assertThat(shard.state.overlay().push(1, 1, nothing, part, Map.of()))
         .isEqualTo(Outcome.APPLIED);
     assertThat(overlay.hold(RECORDS, 1, VersionChange.seal(1, 1, 2), true)).isEqualTo(1);
     CompletableFuture<PushAck> sealed = overlay.seal(1, 1, false);

@@ -4,7 +4,7 @@ import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
 import io.tensorhold.server.shard.command.Outcome;
@@ -35,7 +35,7 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
 
   private final RocksDbResources rocks = new RocksDbResources(1 << 20);
   private final ShardStore store;
-  final ShardMachine machine;
+  final ShardState state;
   private final ArrayDeque<InFlight> inFlight = new ArrayDeque<>();
   private final BiConsumer<StepPart, Push> applied;
   private final Set<ParameterRecord> registered = new java.util.HashSet<>();
@@ -51,7 +51,7 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
 
   SimulatedShard(Path folder, BiConsumer<StepPart, Push> applied) {
     store = new ShardStore(folder.resolve("db"), folder.resolve("staging"), rocks);
-    machine = new ShardMachine(0, store, () -> 128 << 20, Kernels.best());
+    state = new ShardState(0, store, () -> 128 << 20, Kernels.best());
     this.applied = applied;
   }
 
@@ -75,7 +75,7 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
 
   Outcome command(byte[] command) {
     byte[] entry = EntryFormat.of(List.of(command));
-    return Outcome.of(machine.apply(term, index++, List.of(ByteBuffer.wrap(entry)))[0]);
+    return Outcome.of(state.apply(term, index++, List.of(ByteBuffer.wrap(entry)))[0]);
   }
 
   boolean idle() {
@@ -85,7 +85,7 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
   /** Commits and answers the oldest entry; {@code answered}: the leader lives to say so. */
   void commit(boolean answered) {
     InFlight entry = inFlight.remove();
-    Outcome outcome = Outcome.of(machine.apply(term, index, entry.entry.pieces())[0]);
+    Outcome outcome = Outcome.of(state.apply(term, index, entry.entry.pieces())[0]);
     entry.entry.release();
     if (outcome == Outcome.APPLIED) {
       applied.accept(entry.stepPart, entry.push);
@@ -123,12 +123,12 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
 
   @Override
   public Outcome objection(StepPart stepPart, Push push) {
-    return machine.rejection(push, stepPart);
+    return state.rejection(push, stepPart);
   }
 
   @Override
-  public ShardMachine machine() {
-    return machine;
+  public ShardState state() {
+    return state;
   }
 
   @Override
@@ -148,7 +148,7 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
 
   @Override
   public void close() {
-    machine.close();
+    state.close();
     store.close();
     rocks.close();
   }

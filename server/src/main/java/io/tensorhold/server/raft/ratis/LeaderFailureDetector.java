@@ -1,5 +1,6 @@
 package io.tensorhold.server.raft.ratis;
 
+import io.tensorhold.server.raft.snapshot.ApiAddress;
 import java.io.IOException;
 import java.net.ConnectException;
 import java.net.InetSocketAddress;
@@ -152,9 +153,9 @@ public final class LeaderFailureDetector extends ServerTransportFilter
    * Whether a server refuses connections to its Raft port, and to that of its API if it has one.
    */
   static boolean isDead(RaftPeer server) {
-    String api = server.getDataStreamAddress(); // see RaftGroups.peer
+    String api = ApiAddress.of(server);
     return refusesConnections(server.getAddress())
-        && (api == null || api.isEmpty() || refusesConnections(api));
+        && (api.isEmpty() || refusesConnections(api));
   }
 
   /** Probes an address several times: its port may close a moment after the connection. */

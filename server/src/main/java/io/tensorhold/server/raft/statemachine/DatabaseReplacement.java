@@ -2,7 +2,7 @@ package io.tensorhold.server.raft.statemachine;
 
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreException;
@@ -84,7 +84,7 @@ record DatabaseReplacement(DataFiles.Replica files, RocksDbResources rocks) {
       return -1;
     }
     try (ShardStore store = new ShardStore(database, files.staging(), rocks)) {
-      return ShardMachine.flushedIndexOf(store);
+      return ShardState.flushedIndexOf(store);
     }
   }
 }

@@ -3,10 +3,10 @@ package io.tensorhold.server.raft.statemachine;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.ShardFlush;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.row.VersionSweep;
-import io.tensorhold.server.shard.state.FlushPressure;
+import io.tensorhold.server.shard.metadata.FlushPressure;
 import io.tensorhold.server.store.StoreException;
 import java.nio.ByteBuffer;
 import java.util.List;
@@ -49,7 +49,7 @@ final class FlushScheduler {
   private final MemoryBudget memory;
   private final Executor flusher;
   private final Executor background;
-  private final Supplier<@Nullable ShardMachine> machine;
+  private final Supplier<@Nullable ShardState> state;
   private final Runnable syncLog;
   private final Runnable purgeLog;
   private final Runnable deleteSpares;
@@ -75,7 +75,7 @@ final class FlushScheduler {
   /**
    * The flushes of a replica.
    *
-   * @param machine its state; null while it has none
+   * @param state of the shard; null while it has none
    * @param syncLog makes durable what was written to the log
    * @param purgeLog purges the log before the last flush
    * @param deleteSpares frees the disk space that is kept for the log to come: a flush on a full
@@ -84,7 +84,7 @@ final class FlushScheduler {
   FlushScheduler(
       int shard,
       ShardResources resources,
-      Supplier<@Nullable ShardMachine> machine,
+      Supplier<@Nullable ShardState> state,
       Runnable syncLog,
       Runnable purgeLog,
       Runnable deleteSpares) {
@@ -93,7 +93,7 @@ final class FlushScheduler {
     this.memory = resources.memory();
     this.flusher = resources.flusher();
     this.background = resources.background();
-    this.machine = machine;
+    this.state = state;
     this.syncLog = syncLog;
     this.purgeLog = purgeLog;
     this.deleteSpares = deleteSpares;
@@ -103,7 +103,7 @@ final class FlushScheduler {
   /**
    * Applies an entry once there is memory for it; one that deletes rows, while there is no flush.
    */
-  byte[] apply(ShardMachine target, long term, long index, List<ByteBuffer> entry) {
+  byte[] apply(ShardState target, long term, long index, List<ByteBuffer> entry) {
     awaitMemory(target);
     if (EntryFormat.deletions(entry).isEmpty()) {
       return target.apply(term, index, entry);
@@ -123,7 +123,7 @@ final class FlushScheduler {
   }
 
   /** Waits for a flush if there is no memory for another entry. */
-  private void awaitMemory(ShardMachine target) {
+  private void awaitMemory(ShardState target) {
     if (target.pressure() == FlushPressure.NOW && pressure(target) == FlushPressure.NOW) {
       boolean full;
       lock.lock(); // a flush that is running may be enough
@@ -139,7 +139,7 @@ final class FlushScheduler {
   }
 
   /** Counts an applied entry, and schedules a flush if one is due. */
-  void afterEntry(ShardMachine target, long bytes) {
+  void afterEntry(ShardState target, long bytes) {
     addLog(bytes);
     if (!scheduled.get() && due(target) && scheduled.compareAndSet(false, true)) {
       flusher.execute(this::flushInBackground);
@@ -161,7 +161,7 @@ final class FlushScheduler {
     }
   }
 
-  private boolean due(ShardMachine target) {
+  private boolean due(ShardState target) {
     return (target.flushedIndex() < lastDeletion && !freeing.get())
         || policy.flushDue(logBytes.get(), target.dirtyBytes())
         || pressure(target) != FlushPressure.NONE;
@@ -180,7 +180,7 @@ final class FlushScheduler {
   }
 
   /** How urgent a flush is once the shard has got the memory that others do not need. */
-  private FlushPressure pressure(ShardMachine target) {
+  private FlushPressure pressure(ShardState target) {
     if (target.pressure() != FlushPressure.NONE) {
       memory.divide();
     }
@@ -190,7 +190,7 @@ final class FlushScheduler {
   private void flushInBackground() {
     scheduled.set(false);
     try {
-      ShardMachine target = machine.get();
+      ShardState target = state.get();
       if (isFailing() || (target != null && due(target))) { // not so if the one before was enough
         flush();
       }
@@ -235,7 +235,7 @@ final class FlushScheduler {
     ShardFlush flush;
     lock.lock();
     try {
-      ShardMachine target = machine.get();
+      ShardState target = state.get();
       flush = target == null ? null : target.beginFlush();
       if (target == null || flush == null) {
         return;
@@ -265,7 +265,7 @@ final class FlushScheduler {
 
   /** Frees rows of deleted versions in the background. */
   private void sweep() {
-    ShardMachine target = machine.get();
+    ShardState target = state.get();
     VersionSweep next = target == null ? null : target.rows().nextSweep();
     if (next == null) {
       return;

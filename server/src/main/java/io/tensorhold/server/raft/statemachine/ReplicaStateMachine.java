@@ -6,6 +6,7 @@ import io.tensorhold.server.raft.log.WriteBuffer;
 import io.tensorhold.server.raft.snapshot.LeasedSnapshots;
 import io.tensorhold.server.raft.snapshot.ReplicaSnapshot;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
+import io.tensorhold.server.raft.snapshot.ApiAddress;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -205,7 +206,7 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
             shard,
             files,
             RaftPeerId.valueOf(leader.getId()).toString(),
-            leader.getDataStreamAddress(),
+            ApiAddress.of(leader),
             minIndex)
         .thenApply(
             snapshot -> {

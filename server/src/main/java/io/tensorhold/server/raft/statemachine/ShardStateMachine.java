@@ -8,7 +8,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.log.ExternalPayloads;
 import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.raft.log.WriteBuffer;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
@@ -40,7 +40,7 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * The state machine of a shard: applies log entries to its {@link ShardMachine}, flushes it, and
+ * The state machine of a shard: applies log entries to its {@link ShardState}, flushes it, and
  * reports damage. A snapshot in Ratis's sense is the database as last flushed.
  */
 public final class ShardStateMachine extends ReplicaStateMachine {
@@ -55,7 +55,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   private final LogRetention retention = new LogRetention();
   private final FlushPolicy policy;
   private final FlushScheduler flushes;
-  private volatile @Nullable ShardMachine machine;
+  private volatile @Nullable ShardState state;
   private volatile @Nullable String damage;
   private volatile @Nullable ShardStore store;
 
@@ -82,7 +82,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     this.policy = resources.flushPolicy();
     this.flushes =
         new FlushScheduler(
-            shard, resources, this::machine, payloads::sync, purgeLog, payloads::deleteSpares);
+            shard, resources, this::state, payloads::sync, purgeLog, payloads::deleteSpares);
   }
 
   @Override
@@ -101,7 +101,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
       replacement.run();
       openStore();
     }
-    ShardMachine opened = requireOpen();
+    ShardState opened = requireOpen();
     setLastAppliedTermIndex(
         opened.appliedIndex() < 0
             ? TermIndex.INITIAL_VALUE
@@ -113,8 +113,8 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     ShardStore opened = null;
     try {
       opened = new ShardStore(files().database(), files().staging(), rocks, this::damageFound);
-      machine =
-          new ShardMachine(
+      state =
+          new ShardState(
               shard, opened, () -> memory.of(shard), Kernels.best(), this::isOnlyReplica);
       store = opened;
     } finally {
@@ -145,7 +145,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     snapshots().clear();
     replacement.run();
     openStore();
-    ShardMachine opened = requireOpen();
+    ShardState opened = requireOpen();
     long index = opened.appliedIndex();
     if (logStart > index + 1) {
       String fault =
@@ -210,8 +210,8 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   private void closeStore() {
     flushes.lock.lock();
     try {
-      ShardMachine closing = machine;
-      machine = null;
+      ShardState closing = state;
+      state = null;
       if (closing != null) {
         closing.close();
       }
@@ -226,12 +226,12 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   }
 
   /** The shard's state; null while it is being replaced by a leader's snapshot. */
-  public @Nullable ShardMachine machine() {
-    return machine;
+  public @Nullable ShardState state() {
+    return state;
   }
 
-  private ShardMachine requireOpen() {
-    ShardMachine open = machine;
+  private ShardState requireOpen() {
+    ShardState open = state;
     if (open == null) {
       throw new IllegalStateException("the shard is being replaced by its leader's snapshot");
     }
@@ -252,7 +252,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   public CompletableFuture<Message> applyTransaction(TransactionContext transaction) {
     LogEntryProto entry = transaction.getLogEntry();
     List<ByteBuffer> data = payloads.entryOf(transaction);
-    ShardMachine target = requireOpen();
+    ShardState target = requireOpen();
     byte[] outcomes = flushes.apply(target, entry.getTerm(), entry.getIndex(), data);
     updateLastAppliedTermIndex(entry.getTerm(), entry.getIndex());
     if (EntryFormat.isCompare(data)) {
@@ -268,7 +268,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   @Override
   public void notifyTermIndexUpdated(long term, long index) {
     super.notifyTermIndexUpdated(term, index);
-    ShardMachine target = machine;
+    ShardState target = state;
     if (target != null) {
       target.advance(term, index);
     }
@@ -277,7 +277,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   @Override
   public void notifyLeaderChanged(RaftGroupMemberId group, RaftPeerId leader) {
     log.debug("shard {} is led by server {}", shard(), leader);
-    ShardMachine target = machine;
+    ShardState target = state;
     if (target != null && !leader.equals(group.getPeerId())) {
       target.dropOverlay(-1);
     }
@@ -314,7 +314,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
 
   @Override
   @Nullable TermIndex flushed() {
-    ShardMachine target = machine;
+    ShardState target = state;
     long index = target == null ? -1 : target.flushedIndex();
     return target == null || index < 0 ? null : TermIndex.valueOf(target.flushedTerm(), index);
   }
@@ -346,7 +346,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     flushes.lock.lock();
     try {
       flush();
-      ShardMachine target = requireOpen();
+      ShardState target = requireOpen();
       ShardStore source = store;
       if (source == null || damage != null) {
         throw new Refusal(
@@ -368,13 +368,13 @@ public final class ShardStateMachine extends ReplicaStateMachine {
 
   /** Bytes of blocks and rows in memory. */
   public long memoryBytes() {
-    ShardMachine own = machine;
+    ShardState own = state;
     return own == null ? 0 : own.memoryBytes();
   }
 
   /** Frees what exceeds the shard's share of the memory, as far as it is flushed. */
   public void giveMemoryBack() {
-    ShardMachine own = machine;
+    ShardState own = state;
     if (own != null && own.memoryBytes() > memory.of(shard())) {
       own.giveMemoryBack();
     }

@@ -47,7 +47,7 @@ public final class AccessControl implements AutoCloseable {
           Thread.ofPlatform().name("access").daemon().factory());
 
   /** Of identities that have called. */
-  private final Map<String, Usage> usages = new ConcurrentHashMap<>();
+  private final Map<String, IdentityUsage> usages = new ConcurrentHashMap<>();
 
   private final CatalogLog log;
   private final CatalogState catalog;
@@ -97,8 +97,8 @@ public final class AccessControl implements AutoCloseable {
     return catalog.access();
   }
 
-  Models models() {
-    return new Models(catalog);
+  ModelLookup models() {
+    return new ModelLookup(catalog);
   }
 
   /** Waits until this server's catalog has an index, for some seconds at most. */
@@ -107,14 +107,14 @@ public final class AccessControl implements AutoCloseable {
   }
 
   /** What an identity takes of this server; null for one that the cluster does not know. */
-  @Nullable Usage usage(AccessTable table, Principal who) {
-    Usage known = usages.get(who.name());
+  @Nullable IdentityUsage usage(AccessTable table, Principal who) {
+    IdentityUsage known = usages.get(who.name());
     return known != null || table.named(who.name()) == null
         ? known
         : usages.computeIfAbsent(
             who.name(),
             name -> {
-              Usage usage = new Usage(name, sweeper);
+              IdentityUsage usage = new IdentityUsage(name, sweeper);
               usage.limit(table.limits(name));
               return usage;
             });
@@ -150,9 +150,9 @@ public final class AccessControl implements AutoCloseable {
     private final AccessControl control;
     private final String method;
     private final MethodType type;
-    private final Rule<Q, A> rule;
+    private final MethodRule<Q, A> rule;
 
-    private MethodAccess(AccessControl control, MethodDescriptor<Q, A> method, Rule<Q, A> rule) {
+    private MethodAccess(AccessControl control, MethodDescriptor<Q, A> method, MethodRule<Q, A> rule) {
       this.control = control;
       this.method = method.getFullMethodName().replaceFirst("^tensorhold\\.v1\\.", "");
       this.type = method.getType();
@@ -161,7 +161,7 @@ public final class AccessControl implements AutoCloseable {
 
     /** Whether the method can be called without a token in any cluster. */
     public boolean isForAnybody() {
-      return rule.needs() == Rule.Needs.NOTHING;
+      return rule.needs() == MethodRule.Needs.NOTHING;
     }
 
     /** The access control of a call that begins, which the caller runs the requests through. */

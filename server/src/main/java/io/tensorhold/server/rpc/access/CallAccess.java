@@ -9,7 +9,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RefusedModel;
 import io.tensorhold.server.catalog.AccessTable;
 import io.tensorhold.server.catalog.Principal;
-import io.tensorhold.server.rpc.access.Rule.Needs;
+import io.tensorhold.server.rpc.access.MethodRule.Needs;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.wire.frame.Frame;
 import java.util.Locale;
@@ -36,7 +36,7 @@ public final class CallAccess<Q, A> {
 
   private final AccessControl control;
   private final String method;
-  private final Rule<Q, A> rule;
+  private final MethodRule<Q, A> rule;
   private final Caller caller;
   private final MethodType type;
   private final boolean always;
@@ -46,7 +46,7 @@ public final class CallAccess<Q, A> {
   private volatile @Nullable Known known;
 
   /** What the caller's calls take together; null: it has no limits. */
-  private @Nullable Usage usage;
+  private @Nullable IdentityUsage usage;
 
   /** The table that {@link #allowed} was decided by. */
   private @Nullable AccessTable decided;
@@ -63,7 +63,7 @@ public final class CallAccess<Q, A> {
   private record Known(AccessTable table, @Nullable Principal who) {}
 
   CallAccess(
-      AccessControl control, String method, MethodType type, Rule<Q, A> rule, Caller caller) {
+      AccessControl control, String method, MethodType type, MethodRule<Q, A> rule, Caller caller) {
     this.control = control;
     this.method = method;
     this.type = type;
@@ -105,7 +105,7 @@ public final class CallAccess<Q, A> {
 
   private void beginCounting(AccessTable table) {
     Principal who = caller.server() ? null : principal(table);
-    Usage shared = who == null ? null : control.usage(table, who);
+    IdentityUsage shared = who == null ? null : control.usage(table, who);
     if (shared != null) {
       call.setLimits(shared.of(type));
       usage = shared;

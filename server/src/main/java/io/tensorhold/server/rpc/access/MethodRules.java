@@ -52,7 +52,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RefusedModel;
 import io.tensorhold.server.catalog.Principal;
-import io.tensorhold.server.rpc.access.Rule.Needs;
+import io.tensorhold.server.rpc.access.MethodRule.Needs;
 import io.tensorhold.server.rpc.replication.ReplicationGrpc;
 import io.tensorhold.server.rpc.sealing.SealingGrpc;
 import io.tensorhold.wire.BackupVersion;
@@ -68,7 +68,7 @@ import org.jspecify.annotations.Nullable;
  * does not start with a method that has none.
  */
 final class MethodRules {
-  private final Map<String, Rule<?, ?>> rules = new HashMap<>();
+  private final Map<String, MethodRule<?, ?>> rules = new HashMap<>();
 
   MethodRules() {
     catalog();
@@ -80,60 +80,60 @@ final class MethodRules {
         new io.grpc.ServiceDescriptor[] {
           ReplicationGrpc.getServiceDescriptor(), SealingGrpc.getServiceDescriptor()
         }) {
-      service.getMethods().forEach(method -> put(method, Rule.needing(Needs.SERVER)));
+      service.getMethods().forEach(method -> put(method, MethodRule.needing(Needs.SERVER)));
     }
     HealthGrpc.getServiceDescriptor()
         .getMethods()
-        .forEach(method -> put(method, Rule.needing(Needs.NOTHING)));
-    put(ServerReflectionGrpc.getServerReflectionInfoMethod(), Rule.needing(Needs.IDENTITY));
+        .forEach(method -> put(method, MethodRule.needing(Needs.NOTHING)));
+    put(ServerReflectionGrpc.getServerReflectionInfoMethod(), MethodRule.needing(Needs.IDENTITY));
   }
 
   /** The rule of a method. */
   @SuppressWarnings("unchecked") // put with the method's own types
-  <Q, A> Rule<Q, A> of(MethodDescriptor<Q, A> method) {
-    Rule<?, ?> rule = find(method.getFullMethodName());
+  <Q, A> MethodRule<Q, A> of(MethodDescriptor<Q, A> method) {
+    MethodRule<?, ?> rule = find(method.getFullMethodName());
     if (rule == null) {
       throw new IllegalStateException(
           "%s has no rule for access control: add it to MethodRules"
               .formatted(method.getFullMethodName()));
     }
-    return (Rule<Q, A>) rule;
+    return (MethodRule<Q, A>) rule;
   }
 
-  @Nullable Rule<?, ?> find(String method) {
+  @Nullable MethodRule<?, ?> find(String method) {
     return rules.get(method);
   }
 
-  private <Q, A> void put(MethodDescriptor<Q, A> method, Rule<? super Q, ? super A> rule) {
+  private <Q, A> void put(MethodDescriptor<Q, A> method, MethodRule<? super Q, ? super A> rule) {
     rules.put(method.getFullMethodName(), rule);
   }
 
   private void catalog() {
     put(
         CatalogGrpc.getCreateModelMethod(),
-        Rule.<CreateModelRequest, Object>named(MANAGE, request -> request.getSpec().getName())
+        MethodRule.<CreateModelRequest, Object>named(MANAGE, request -> request.getSpec().getName())
             .checking(MethodRules::withReadableBase));
     put(
         CatalogGrpc.getPublishModelMethod(),
-        Rule.numbered(MANAGE, PublishModelRequest::getModelId));
-    put(CatalogGrpc.getKeepLoadingMethod(), Rule.numbered(PUSH, KeepLoadingRequest::getModelId));
-    put(CatalogGrpc.getDescribeModelMethod(), Rule.named(READ, DescribeModelRequest::getName));
+        MethodRule.numbered(MANAGE, PublishModelRequest::getModelId));
+    put(CatalogGrpc.getKeepLoadingMethod(), MethodRule.numbered(PUSH, KeepLoadingRequest::getModelId));
+    put(CatalogGrpc.getDescribeModelMethod(), MethodRule.named(READ, DescribeModelRequest::getName));
     // Shows those that the caller may read: the filter is in the service, for the sake of its
     // pages.
-    put(CatalogGrpc.getListModelsMethod(), Rule.needing(Needs.IDENTITY));
-    put(CatalogGrpc.getDeleteModelMethod(), Rule.named(MANAGE, DeleteModelRequest::getName));
+    put(CatalogGrpc.getListModelsMethod(), MethodRule.needing(Needs.IDENTITY));
+    put(CatalogGrpc.getDeleteModelMethod(), MethodRule.named(MANAGE, DeleteModelRequest::getName));
     put(
         CatalogGrpc.getRenameModelMethod(),
-        Rule.<RenameModelRequest, Object>numbered(MANAGE, RenameModelRequest::getModelId)
+        MethodRule.<RenameModelRequest, Object>numbered(MANAGE, RenameModelRequest::getModelId)
             .checking(MethodRules::withManagedNames));
-    put(CatalogGrpc.getPauseEvictionMethod(), Rule.named(MANAGE, PauseEvictionRequest::getName));
-    put(CatalogGrpc.getSetOptimizerMethod(), Rule.numbered(PUSH, SetOptimizerRequest::getModelId));
-    put(CatalogGrpc.getOpenSessionMethod(), Rule.needing(Needs.IDENTITY));
+    put(CatalogGrpc.getPauseEvictionMethod(), MethodRule.named(MANAGE, PauseEvictionRequest::getName));
+    put(CatalogGrpc.getSetOptimizerMethod(), MethodRule.numbered(PUSH, SetOptimizerRequest::getModelId));
+    put(CatalogGrpc.getOpenSessionMethod(), MethodRule.needing(Needs.IDENTITY));
   }
 
   /** Whoever names a model so could also create one of that name. */
   private static RenameModelRequest withManagedNames(
-      RenameModelRequest request, Principal caller, Models models) {
+      RenameModelRequest request, Principal caller, ModelLookup models) {
     for (String name : List.of(request.getName(), request.getAside())) {
       if (!name.isEmpty() && !caller.may(MANAGE, name)) {
         throw CallAccess.denied(caller, "manage \"%s\"".formatted(name));
@@ -144,7 +144,7 @@ final class MethodRules {
 
   /** A fork's values are its parent's. */
   private static CreateModelRequest withReadableBase(
-      CreateModelRequest request, Principal caller, Models models) {
+      CreateModelRequest request, Principal caller, ModelLookup models) {
     long base = request.getBase().getModelId();
     if (!request.hasBase() || models.may(caller, READ, base)) {
       return request;
@@ -155,17 +155,17 @@ final class MethodRules {
   }
 
   private void data() {
-    put(DataMethods.PULL, Rule.numbered(READ, PullRequest::getModelId));
-    put(DataMethods.PULL_EACH, Rule.numbered(READ, PullRequest::getModelId));
-    put(DataMethods.PUSH, Rule.numbered(PUSH, MethodRules::pushedBlocks));
-    put(DataMethods.PUSH_PULL, Rule.numbered(PUSH, MethodRules::pushedBlocks));
+    put(DataMethods.PULL, MethodRule.numbered(READ, PullRequest::getModelId));
+    put(DataMethods.PULL_EACH, MethodRule.numbered(READ, PullRequest::getModelId));
+    put(DataMethods.PUSH, MethodRule.numbered(PUSH, MethodRules::pushedBlocks));
+    put(DataMethods.PUSH_PULL, MethodRule.numbered(PUSH, MethodRules::pushedBlocks));
     put(
         DataMethods.CHECKPOINT,
-        Rule.<CheckpointRequest, Object>numbered(PUSH, CheckpointRequest::getModelId)
+        MethodRule.<CheckpointRequest, Object>numbered(PUSH, CheckpointRequest::getModelId)
             .forBackups(any -> true));
     put(
         DataMethods.END_SESSION,
-        Rule.<EndSessionRequest, Object>needing(Needs.IDENTITY)
+        MethodRule.<EndSessionRequest, Object>needing(Needs.IDENTITY)
             .checking(
                 (request, caller, models) -> {
                   if (models.foreign(caller, request.getSession())) {
@@ -174,11 +174,11 @@ final class MethodRules {
                   }
                   return request;
                 }));
-    put(DataMethods.PULL_ROWS, Rule.numbered(READ, PullRowsRequest::getModelId));
+    put(DataMethods.PULL_ROWS, MethodRule.numbered(READ, PullRowsRequest::getModelId));
     put(
         DataMethods.PUSH_ROWS,
-        Rule.numbered(PUSH, (Frame<PushRowsHeader> push) -> push.header().getModelId()));
-    put(DataMethods.SCAN_ROWS, Rule.numbered(READ, ScanRowsRequest::getModelId));
+        MethodRule.numbered(PUSH, (Frame<PushRowsHeader> push) -> push.header().getModelId()));
+    put(DataMethods.SCAN_ROWS, MethodRule.numbered(READ, ScanRowsRequest::getModelId));
   }
 
   private static long pushedBlocks(Frame<PushHeader> push) {
@@ -191,11 +191,11 @@ final class MethodRules {
   }
 
   private void training() {
-    put(TrainingGrpc.getJoinModelMethod(), Rule.numbered(PUSH, JoinModelRequest::getModelId));
-    put(TrainingGrpc.getClaimRankMethod(), Rule.numbered(PUSH, ClaimRankRequest::getModelId));
+    put(TrainingGrpc.getJoinModelMethod(), MethodRule.numbered(PUSH, JoinModelRequest::getModelId));
+    put(TrainingGrpc.getClaimRankMethod(), MethodRule.numbered(PUSH, ClaimRankRequest::getModelId));
     put(
         TrainingGrpc.getHeartbeatMethod(),
-        Rule.<HeartbeatRequest, Object>needing(Needs.IDENTITY)
+        MethodRule.<HeartbeatRequest, Object>needing(Needs.IDENTITY)
             .checking(
                 (request, caller, models) -> {
                   if (models.foreign(caller, request.getSession())) {
@@ -206,7 +206,7 @@ final class MethodRules {
                 }));
     put(
         TrainingGrpc.getLeaveMethod(),
-        Rule.<LeaveRequest, Object>needing(Needs.IDENTITY)
+        MethodRule.<LeaveRequest, Object>needing(Needs.IDENTITY)
             .checking(
                 (request, caller, models) -> // ending a session that is not there succeeds
                 models.foreign(caller, request.getSession())
@@ -214,11 +214,11 @@ final class MethodRules {
                         : request));
     put(
         TrainingGrpc.getGetTrainingStatusMethod(),
-        Rule.<Object, TrainingStatus>needing(Needs.IDENTITY).showing(MethodRules::shown));
+        MethodRule.<Object, TrainingStatus>needing(Needs.IDENTITY).showing(MethodRules::shown));
   }
 
   /** Who knows a session's number can use it, so it is shown to those that may push alone. */
-  private static TrainingStatus shown(TrainingStatus status, Principal caller, Models models) {
+  private static TrainingStatus shown(TrainingStatus status, Principal caller, ModelLookup models) {
     TrainingStatus.Builder shown = TrainingStatus.newBuilder();
     for (var session : status.getSessionsList()) {
       long model = session.getModelId();
@@ -244,23 +244,23 @@ final class MethodRules {
   private void versions() {
     put(
         VersionsGrpc.getSealVersionMethod(),
-        Rule.<SealVersionRequest, Object>numbered(MANAGE, SealVersionRequest::getModelId)
+        MethodRule.<SealVersionRequest, Object>numbered(MANAGE, SealVersionRequest::getModelId)
             .forBackups(seal -> BackupVersion.is(seal.getName())));
-    put(VersionsGrpc.getListVersionsMethod(), Rule.numbered(READ, ListVersionsRequest::getModelId));
+    put(VersionsGrpc.getListVersionsMethod(), MethodRule.numbered(READ, ListVersionsRequest::getModelId));
     put(
         VersionsGrpc.getDeleteVersionMethod(),
-        Rule.<DeleteVersionRequest, Object>numbered(MANAGE, DeleteVersionRequest::getModelId)
+        MethodRule.<DeleteVersionRequest, Object>numbered(MANAGE, DeleteVersionRequest::getModelId)
             .forBackups(deletion -> BackupVersion.is(deletion.getName())));
-    put(VersionsGrpc.getTagVersionMethod(), Rule.numbered(MANAGE, TagVersionRequest::getModelId));
+    put(VersionsGrpc.getTagVersionMethod(), MethodRule.numbered(MANAGE, TagVersionRequest::getModelId));
     put(
         VersionsGrpc.getGetSealedStepsMethod(),
-        Rule.numbered(READ, GetSealedStepsRequest::getModelId));
+        MethodRule.numbered(READ, GetSealedStepsRequest::getModelId));
     put(
         VersionsGrpc.getMeasureSharingMethod(),
-        Rule.<Object, Sharing>needing(Needs.IDENTITY).showing(MethodRules::shown));
+        MethodRule.<Object, Sharing>needing(Needs.IDENTITY).showing(MethodRules::shown));
   }
 
-  private static Sharing shown(Sharing sharing, Principal caller, Models models) {
+  private static Sharing shown(Sharing sharing, Principal caller, ModelLookup models) {
     Sharing.Builder shown = sharing.toBuilder().clearStates().clearModels();
     sharing.getStatesList().stream()
         .filter(state -> models.may(caller, READ, state.getModelId()))
@@ -272,10 +272,10 @@ final class MethodRules {
   }
 
   private void cluster() {
-    put(ClusterGrpc.getGetClusterMapMethod(), Rule.needing(Needs.NOTHING));
+    put(ClusterGrpc.getGetClusterMapMethod(), MethodRule.needing(Needs.NOTHING));
     put(
         ClusterGrpc.getJoinMethod(),
-        new Rule<JoinRequest, Object>(
+        new MethodRule<JoinRequest, Object>(
             Needs.NOTHING,
             OPERATE,
             request -> request.getServer().getId(),
@@ -283,20 +283,20 @@ final class MethodRules {
             MethodRules::joining,
             null,
             null));
-    put(ClusterGrpc.getRemoveServerMethod(), Rule.operating(RemoveServerRequest::getServerId));
-    put(ClusterGrpc.getDrainServerMethod(), Rule.operating(DrainServerRequest::getServerId));
-    put(ClusterGrpc.getMoveLeadersMethod(), Rule.operating(MoveLeadersRequest::getServerId));
-    put(ClusterGrpc.getShareMemoryMethod(), Rule.needing(Needs.IDENTITY));
+    put(ClusterGrpc.getRemoveServerMethod(), MethodRule.operating(RemoveServerRequest::getServerId));
+    put(ClusterGrpc.getDrainServerMethod(), MethodRule.operating(DrainServerRequest::getServerId));
+    put(ClusterGrpc.getMoveLeadersMethod(), MethodRule.operating(MoveLeadersRequest::getServerId));
+    put(ClusterGrpc.getShareMemoryMethod(), MethodRule.needing(Needs.IDENTITY));
     put(
         ClusterGrpc.getGetServerStatusMethod(),
-        Rule.<Object, ServerStatus>needing(Needs.IDENTITY)
+        MethodRule.<Object, ServerStatus>needing(Needs.IDENTITY)
             .showing(
                 (status, caller, models) -> // it names models that are being deleted
                 caller.operates() ? status : status.toBuilder().clearControllerWork().build()));
-    put(ClusterGrpc.getMeasureModelMethod(), Rule.numbered(READ, MeasureModelRequest::getModelId));
-    put(AccessGrpc.getChangeAccessMethod(), Rule.operating(MethodRules::text));
-    put(AccessGrpc.getGetAccessMethod(), Rule.operating(null));
-    put(AccessGrpc.getWhoAmIMethod(), Rule.needing(Needs.NOTHING));
+    put(ClusterGrpc.getMeasureModelMethod(), MethodRule.numbered(READ, MeasureModelRequest::getModelId));
+    put(AccessGrpc.getChangeAccessMethod(), MethodRule.operating(MethodRules::text));
+    put(AccessGrpc.getGetAccessMethod(), MethodRule.operating(null));
+    put(AccessGrpc.getWhoAmIMethod(), MethodRule.needing(Needs.NOTHING));
   }
 
   /** A change of access without hashes of tokens. */
@@ -329,7 +329,7 @@ final class MethodRules {
   }
 
   /** A member that comes back as it was changes nothing, and needs no grant. */
-  private static JoinRequest joining(JoinRequest request, Principal caller, Models models) {
+  private static JoinRequest joining(JoinRequest request, Principal caller, ModelLookup models) {
     boolean known =
         request.getReplaces().isEmpty()
             && models.catalog().map().getServersList().contains(request.getServer());

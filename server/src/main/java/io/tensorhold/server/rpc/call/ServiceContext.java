@@ -9,7 +9,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;
-import io.tensorhold.server.training.Trainer;
+import io.tensorhold.server.training.WritePath;
 import java.util.concurrent.Executor;
 
 /**
@@ -23,7 +23,7 @@ import java.util.concurrent.Executor;
  */
 public record ServiceContext(
     ClusterLogs node,
-    Trainer trainer,
+    WritePath writePath,
     Errors errors,
     TrafficCounters traffic,
     FullDisk disk,
@@ -67,7 +67,7 @@ public record ServiceContext(
    */
   public boolean repeated(PushHeader push) {
     checkShard(push.getShard());
-    return node.shard(push.getShard()).machine().applied(push.getSession(), push.getSeq());
+    return node.shard(push.getShard()).state().applied(push.getSession(), push.getSeq());
   }
 
   /** Refuses the number of a shard that the cluster does not have. */

@@ -14,7 +14,7 @@ import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.BlockPushValidator;
 import io.tensorhold.server.shard.command.ParameterRecord;

@@ -9,9 +9,9 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.CachedModel;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.BlockPushValidator;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -117,7 +117,7 @@ final class PushPayload {
       }
     }
     return parts.stream()
-        .map(part -> BlockBuffer.toReceive(cached.record(part.parameter()), part.block()))
+        .map(part -> cached.record(part.parameter()).blockToReceive(part.block()))
         .toList();
   }
 

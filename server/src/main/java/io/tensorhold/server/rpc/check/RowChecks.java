@@ -1,5 +1,6 @@
 package io.tensorhold.server.rpc.check;
 
+import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
@@ -19,7 +20,7 @@ import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.RowPushValidator;
@@ -46,7 +47,7 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
   @SuppressWarnings("ArrayRecordComponent") // read in a loop, and never changed
   public record CheckedPull(ParameterRecord table, Codec codec, long[] keys) {
     public long rowBytes() {
-      return codec.bytes(DType.F32, table.form().dim());
+      return codec.bytes(DType.F32, table.settings().dim());
     }
   }
 
@@ -224,7 +225,7 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
         frame.read(command.values());
         checkValues(cached, name, header, command);
       }
-      long decoded = 4L * keys.length * table.form().dim();
+      long decoded = 4L * keys.length * table.settings().dim();
       ModelHyper hyper = hyper(cached, operation, header.getHyperList());
       RowPush changed =
           operation == Operation.GRADIENT
@@ -278,7 +279,7 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
       RowPush push,
       @Nullable ScaleFactors factors) {
     ModelSpec spec = cached.model().getSpec();
-    if (push.operation() != BlockPush.Operation.GRADIENT
+    if (push.operation() != Push.Operation.GRADIENT
         || !cached.needs().scale()
         || spec.getConsistency() == Consistency.BSP) {
       return;
@@ -291,7 +292,7 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
                       name, spec.getOptimizer().getClipNorm(), push.codec().label(), factors))
           .with("parameter", name);
     }
-    int elements = push.keys().length * table.form().dim();
+    int elements = push.keys().length * table.settings().dim();
     if (elements > 0 && factors.gradientScale() != 1) {
       table.rule().clip(Kernels.best(), push.values(), 0, elements);
       Kernels.best().scale(push.values(), 0, factors.gradientScale(), elements);
@@ -320,14 +321,14 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
       }
     }
     if (cached.model().getSpec().getAllowNonfinite()
-        || command.operation() == BlockPush.Operation.EVICT) {
+        || command.operation() == Push.Operation.EVICT) {
       return;
     }
     ParameterRecord table = cached.record(header.getTableId());
-    int dim = table.form().dim();
+    int dim = table.settings().dim();
     Codec codec = command.codec();
     int rows = command.keys().length;
-    boolean whole = command.operation() == BlockPush.Operation.RESTORE;
+    boolean whole = command.operation() == Push.Operation.RESTORE;
     long rowBytes = whole ? table.restoredRowBytes() : codec.bytes(DType.F32, dim);
     long first = whole ? Integer.BYTES : 0;
     int bad = -1;

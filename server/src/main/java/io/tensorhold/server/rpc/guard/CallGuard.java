@@ -58,7 +58,7 @@ public final class CallGuard {
     return result.build();
   }
 
-  private <Q, A> ServerMethodDefinition<Received<Q>, A> on(ServerMethodDefinition<Q, A> method) {
+  private <Q, A> ServerMethodDefinition<ReceivedRequest<Q>, A> on(ServerMethodDefinition<Q, A> method) {
     MethodDescriptor<Q, A> plain = method.getMethodDescriptor();
     Descriptor request =
         ((ProtoMethodDescriptorSupplier) Objects.requireNonNull(plain.getSchemaDescriptor()))
@@ -66,7 +66,7 @@ public final class CallGuard {
             .getInputType();
     boolean onLoop = quick.contains(plain.getFullMethodName());
     AccessControl.MethodAccess<Q, A> allowed = access.on(plain);
-    MethodDescriptor<Received<Q>, A> received =
+    MethodDescriptor<ReceivedRequest<Q>, A> received =
         plain.toBuilder(
                 new RequestMarshaller<>(plain, request, heap, onLoop, allowed.isForAnybody()),
                 plain.getResponseMarshaller())
@@ -82,7 +82,7 @@ public final class CallGuard {
             errors.close(call, why);
             return new ServerCall.Listener<>() {};
           }
-          ServerCall.Listener<Received<Q>> requests =
+          ServerCall.Listener<ReceivedRequest<Q>> requests =
               new GuardedCall<>(call, plain, errors, heap, caller)
                   .start(method.getServerCallHandler(), headers);
           return onLoop

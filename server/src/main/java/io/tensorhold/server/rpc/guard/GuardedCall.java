@@ -41,7 +41,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
 
   @SuppressWarnings("unchecked") // a call takes no requests: its listener does
   GuardedCall(
-      ServerCall<Received<Q>, A> call,
+      ServerCall<ReceivedRequest<Q>, A> call,
       MethodDescriptor<Q, A> method,
       Errors errors,
       ParsedHeap heap,
@@ -54,7 +54,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
   }
 
   /** Starts the method; returns the listener that passes requests on to it. */
-  ServerCall.Listener<Received<Q>> start(ServerCallHandler<Q, A> handler, Metadata headers) {
+  ServerCall.Listener<ReceivedRequest<Q>> start(ServerCallHandler<Q, A> handler, Metadata headers) {
     if (method.getType() != MethodDescriptor.MethodType.UNARY) {
       access.endWith(() -> refuse(CallAccess.changed()));
     }
@@ -128,7 +128,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
     return method;
   }
 
-  private final class Requests extends ServerCall.Listener<Received<Q>> {
+  private final class Requests extends ServerCall.Listener<ReceivedRequest<Q>> {
     private final ServerCall.Listener<Q> plain;
     private long held;
     private boolean over;
@@ -138,7 +138,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
     }
 
     @Override
-    public void onMessage(Received<Q> request) {
+    public void onMessage(ReceivedRequest<Q> request) {
       if (over || refused) {
         drop(request);
       } else if (request.refusal() != null) {
@@ -185,7 +185,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
       }
     }
 
-    private void drop(Received<Q> request) {
+    private void drop(ReceivedRequest<Q> request) {
       heap.release(request.heap());
       if (request.message() instanceof Frame<?> frame) {
         frame.close();

@@ -12,8 +12,8 @@ import org.jspecify.annotations.Nullable;
  * Parses the large requests of a call on other threads than the event loop. Later events of the
  * call are queued behind them.
  */
-final class LargeRequests<Q> extends ServerCall.Listener<Received<Q>> {
-  private final ServerCall.Listener<Received<Q>> listener;
+final class LargeRequests<Q> extends ServerCall.Listener<ReceivedRequest<Q>> {
+  private final ServerCall.Listener<ReceivedRequest<Q>> listener;
   private final Executor threads;
   private final Predicate<@Nullable Q> waits;
 
@@ -26,7 +26,7 @@ final class LargeRequests<Q> extends ServerCall.Listener<Received<Q>> {
    * @param waits whether the handling of a request may have to wait, as that of a large one does
    */
   LargeRequests(
-      ServerCall.Listener<Received<Q>> listener, Executor threads, Predicate<@Nullable Q> waits) {
+      ServerCall.Listener<ReceivedRequest<Q>> listener, Executor threads, Predicate<@Nullable Q> waits) {
     this.listener = listener;
     this.waits = waits;
     this.threads = threads;
@@ -43,8 +43,8 @@ final class LargeRequests<Q> extends ServerCall.Listener<Received<Q>> {
   }
 
   @Override
-  public void onMessage(Received<Q> request) {
-    Supplier<Received<Q>> unread = request.unread();
+  public void onMessage(ReceivedRequest<Q> request) {
+    Supplier<ReceivedRequest<Q>> unread = request.unread();
     if (unread == null && waits.test(request.message())) {
       unread = () -> request;
     }
@@ -52,7 +52,7 @@ final class LargeRequests<Q> extends ServerCall.Listener<Received<Q>> {
       inTurn(() -> listener.onMessage(request));
       return;
     }
-    Supplier<Received<Q>> read = unread;
+    Supplier<ReceivedRequest<Q>> read = unread;
     Runnable reading = () -> listener.onMessage(read.get());
     synchronized (this) {
       if (behind != null) {

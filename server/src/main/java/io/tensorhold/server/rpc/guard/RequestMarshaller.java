@@ -24,7 +24,7 @@ import java.util.function.Supplier;
  * <p>gRPC answers what a marshaller throws with UNKNOWN and no reason, so this one returns
  * refusals.
  */
-final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received<Q>> {
+final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<ReceivedRequest<Q>> {
   private static final int SMALL_BYTES = 16 << 10;
 
   /** Largest request that an event loop parses, which takes a few milliseconds. */
@@ -64,12 +64,12 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
   }
 
   @Override
-  public InputStream stream(Received<Q> request) {
+  public InputStream stream(ReceivedRequest<Q> request) {
     throw new UnsupportedOperationException("a server sends no requests");
   }
 
   @Override
-  public Received<Q> parse(InputStream in) {
+  public ReceivedRequest<Q> parse(InputStream in) {
     try {
       if (in instanceof KnownLength && in.available() < SMALL_BYTES) {
         return small(in);
@@ -78,7 +78,7 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
         byte[] bytes = in.readNBytes(SMALL_BYTES); // the length of a compressed one is unknown
         return bytes.length < SMALL_BYTES
             ? small(new ByteArrayInputStream(bytes))
-            : Received.refused(
+            : ReceivedRequest.refused(
                 Refusal.limit(
                     "open-request-bytes",
                     bytes.length,
@@ -90,19 +90,19 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
       }
       byte[] bytes = in.readAllBytes();
       return quick && (bytes.length > QUICK_BYTES || size.of(bytes) > QUICK_HEAP_BYTES)
-          ? Received.unread(() -> whole(bytes))
+          ? ReceivedRequest.unread(() -> whole(bytes))
           : whole(bytes);
     } catch (StatusRuntimeException | IOException e) {
       return unreadable(e);
     }
   }
 
-  private Received<Q> small(InputStream in) throws IOException {
+  private ReceivedRequest<Q> small(InputStream in) throws IOException {
     if (!(oneRequest || quick) || marshaller instanceof HeaderMarshaller<Q>) {
-      return Received.message(marshaller.parse(in), 0, 0);
+      return ReceivedRequest.message(marshaller.parse(in), 0, 0);
     }
     byte[] bytes = in.readNBytes(in.available());
-    return Received.message(marshaller.parse(new Known(bytes)), 0, size.of(bytes));
+    return ReceivedRequest.message(marshaller.parse(new Known(bytes)), 0, size.of(bytes));
   }
 
   /** gRPC parses a stream of known length as an array, which is faster. */
@@ -112,7 +112,7 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
     }
   }
 
-  private Received<Q> whole(byte[] bytes) {
+  private ReceivedRequest<Q> whole(byte[] bytes) {
     Taken taken = new Taken();
     return taken.with(
         () -> {
@@ -121,15 +121,15 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
         });
   }
 
-  private Received<Q> frame(HeaderMarshaller<Q> frames, InputStream in) {
+  private ReceivedRequest<Q> frame(HeaderMarshaller<Q> frames, InputStream in) {
     Taken taken = new Taken();
     return taken.with(() -> frames.parse(in, taken::header));
   }
 
-  private static <Q> Received<Q> unreadable(Exception e) {
+  private static <Q> ReceivedRequest<Q> unreadable(Exception e) {
     boolean tooLong = Status.fromThrowable(e).getCode() == Status.Code.RESOURCE_EXHAUSTED;
     Throwable why = e.getCause() == null ? e : e.getCause();
-    return Received.refused(
+    return ReceivedRequest.refused(
         new Refusal(
             tooLong ? Reason.LIMIT : Reason.REQUEST_INVALID,
             "the request can't be read: " + why.getMessage()));
@@ -140,13 +140,13 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
     private long bytes;
     private long small;
 
-    Received<Q> with(Supplier<Q> reading) {
+    ReceivedRequest<Q> with(Supplier<Q> reading) {
       try {
         Q request = reading.get();
-        return Received.message(request, bytes, quick && !oneRequest ? bytes : 0);
+        return ReceivedRequest.message(request, bytes, quick && !oneRequest ? bytes : 0);
       } catch (Refusal refusal) {
         heap.release(bytes);
-        return Received.refused(refusal);
+        return ReceivedRequest.refused(refusal);
       } catch (StatusRuntimeException | UncheckedIOException e) {
         heap.release(bytes);
         return unreadable(e);

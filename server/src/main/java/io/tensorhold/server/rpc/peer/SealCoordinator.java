@@ -61,7 +61,7 @@ public final class SealCoordinator {
       PeerCalls calls,
       Function<String, @Nullable String> addressOf) {
     this.node = server.node();
-    this.seals = server.trainer().seals();
+    this.seals = server.writePath().seals();
     this.survey = survey;
     this.calls = calls;
     this.addressOf = addressOf;

@@ -22,7 +22,7 @@ public final class SealingService extends SealingGrpc.SealingImplBase {
   /** The service of a server that may lead shards. */
   public SealingService(ServiceContext server) {
     this.node = server.node();
-    this.seals = server.trainer().seals();
+    this.seals = server.writePath().seals();
     this.errors = server.errors();
   }
 

@@ -5,8 +5,8 @@ import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.ShardMachine;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.shard.ShardState;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.store.BlockLayout;
 import java.lang.foreign.MemorySegment;
@@ -38,12 +38,12 @@ public final class BlockBatch {
 
   /** Adds a block in a codec; null: as it is stored. */
   public void add(
-      ShardMachine machine, ParameterRecord parameter, int block, @Nullable Codec codec) {
+      ShardState state, ParameterRecord parameter, int block, @Nullable Codec codec) {
     if (asked.getSince() != 0) {
-      addSince(machine, parameter, block);
+      addSince(state, parameter, block);
       return;
     }
-    BlockBuffer unit = read(machine, parameter, block, asked.getVersion());
+    BlockBuffer unit = read(state, parameter, block, asked.getVersion());
     if (asked.getChecksums()) {
       addChecksum(unit, parameter, block, codec);
       return;
@@ -73,9 +73,9 @@ public final class BlockBatch {
   }
 
   private BlockBuffer read(
-      ShardMachine machine, ParameterRecord parameter, int block, long version) {
+      ShardState state, ParameterRecord parameter, int block, long version) {
     read += parameter.weightBytes(block);
-    return version == 0 ? machine.read(parameter, block) : machine.read(parameter, block, version);
+    return version == 0 ? state.read(parameter, block) : state.read(parameter, block, version);
   }
 
   /** Adds the checksum of a block in a codec. */
@@ -117,19 +117,19 @@ public final class BlockBatch {
   }
 
   /** Adds what changed of a block since a version that the caller has. */
-  private void addSince(ShardMachine machine, ParameterRecord parameter, int block) {
+  private void addSince(ShardState state, ParameterRecord parameter, int block) {
     BlockHeader.Builder header = header(parameter, block, parameter.codec());
-    if (machine.unchanged(parameter, block, asked.getSince(), asked.getVersion())) {
+    if (state.unchanged(parameter, block, asked.getSince(), asked.getVersion())) {
       add(header.setUnchanged(true).build());
       return;
     }
-    BlockBuffer now = read(machine, parameter, block, asked.getVersion());
+    BlockBuffer now = read(state, parameter, block, asked.getVersion());
     releases.add(now::release);
     MemorySegment weights = BlockLayout.weights(now.memory());
     int width = BlockDelta.width(parameter.codec());
     BlockDelta delta = null;
     if (width > 0) {
-      BlockBuffer before = machine.read(parameter, block, asked.getSince());
+      BlockBuffer before = state.read(parameter, block, asked.getSince());
       delta = BlockDelta.of(BlockLayout.weights(before.memory()), weights, width);
       before.release();
     }

@@ -12,7 +12,7 @@ import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.BlockChecks;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.wire.WireLimits;
 import java.time.Duration;
@@ -40,7 +40,7 @@ public final class RequestedBlocks {
   private final BlockChecks checks;
   private final PullRequest request;
   private final CachedModel cached;
-  private final Map<Integer, ShardMachine> replicas = new ConcurrentHashMap<>();
+  private final Map<Integer, ShardState> replicas = new ConcurrentHashMap<>();
   private @Nullable Codec codec;
   private boolean follower;
   private int range;
@@ -172,7 +172,7 @@ public final class RequestedBlocks {
     ShardLog log = node.shard(shard);
     Leadership leadership = log.leadership();
     if (leadership.leads()) {
-      ShardMachine replica = log.machine();
+      ShardState replica = log.state();
       replica.dropOverlay(leadership.term());
       replicas.put(shard, replica);
       return log.fence();
@@ -187,7 +187,7 @@ public final class RequestedBlocks {
         .thenAccept(replica -> replicas.put(shard, replica));
   }
 
-  private ShardMachine replica(int shard) {
+  private ShardState replica(int shard) {
     return unreplaced(Objects.requireNonNull(replicas.get(shard)), node.shard(shard));
   }
 
@@ -196,8 +196,8 @@ public final class RequestedBlocks {
    *
    * @throws Refusal UNAVAILABLE if another has taken its place, which may be older
    */
-  static ShardMachine unreplaced(ShardMachine fresh, ShardLog log) {
-    if (!fresh.equals(log.machine())) {
+  static ShardState unreplaced(ShardState fresh, ShardLog log) {
+    if (!fresh.equals(log.state())) {
       throw new Refusal(
           Reason.UNAVAILABLE,
           "this server's replica of shard %d was replaced: retry".formatted(log.shard()));

@@ -13,7 +13,7 @@ import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.call.SharedMemories;
 import io.tensorhold.server.rpc.check.RowChecks;
 import io.tensorhold.server.rpc.check.RowChecks.CheckedPull;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
 import java.util.List;
@@ -37,7 +37,7 @@ final class RowPull implements Pull<PullRowsHeader> {
   private final boolean alone;
 
   /** Replicas of the request's shards, in their order. */
-  private final List<ShardMachine> replicas;
+  private final List<ShardState> replicas;
 
   private @Nullable CheckedPull checked;
 
@@ -76,7 +76,7 @@ final class RowPull implements Pull<PullRowsHeader> {
     for (ShardRows rows : request.getShardsList()) {
       ShardLog log = server.node().shard(rows.getShard());
       Leadership leadership = log.leadership().requireLeads();
-      ShardMachine replica = log.machine();
+      ShardState replica = log.state();
       replica.dropOverlay(leadership.term());
       replicas.add(replica);
       fences.add(log.fence());
@@ -188,7 +188,7 @@ final class RowPull implements Pull<PullRowsHeader> {
       long at,
       @Nullable IntConsumer unseen) {
     ShardRows part = request.getShards(i);
-    ShardMachine replica =
+    ShardState replica =
         RequestedBlocks.unreplaced(replicas.get(i), server.node().shard(part.getShard()));
     int to = from + part.getCount();
     return replica

@@ -21,7 +21,7 @@ import io.tensorhold.server.rpc.call.FrameWindow.Response;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.RowChecks;
 import io.tensorhold.server.rpc.check.RowChecks.CheckedPull;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.row.RowHistograms;
 import io.tensorhold.server.shard.row.RowScan;
@@ -48,7 +48,7 @@ public final class RowScanStream extends ScanScheduler.Scan {
   private long from;
   private long term;
   private long version = -1;
-  private @Nullable ShardMachine replica;
+  private @Nullable ShardState replica;
   private @Nullable RowScan scan;
   private @Nullable RowHistograms sums;
 
@@ -65,7 +65,7 @@ public final class RowScanStream extends ScanScheduler.Scan {
     this.codec = checked.codec();
     this.rowBytes =
         switch (request.getForm()) {
-          case SCAN_VALUES -> Math.toIntExact(codec.bytes(DType.F32, table.form().dim()));
+          case SCAN_VALUES -> Math.toIntExact(codec.bytes(DType.F32, table.settings().dim()));
           case SCAN_WHOLE -> table.restoredRowBytes();
           default -> 0;
         };
@@ -108,14 +108,14 @@ public final class RowScanStream extends ScanScheduler.Scan {
     }
     try {
       Leadership leadership = log.leadership().requireLeads();
-      ShardMachine machine = log.machine();
-      machine.dropOverlay(leadership.term());
+      ShardState state = log.state();
+      state.dropOverlay(leadership.term());
       if (request.hasAfter() && request.getAfter() == Long.MAX_VALUE) {
         window.complete();
         return;
       }
       term = leadership.term();
-      replica = machine;
+      replica = state;
       scheduler.go(this);
     } catch (RuntimeException e) {
       window.fail(e);
@@ -157,10 +157,10 @@ public final class RowScanStream extends ScanScheduler.Scan {
           "shard %d has changed its leader during the scan: go on after the last key"
               .formatted(request.getShard()));
     }
-    ShardMachine machine = RequestedBlocks.unreplaced(Objects.requireNonNull(replica), log);
+    ShardState state = RequestedBlocks.unreplaced(Objects.requireNonNull(replica), log);
     RowScan walk = scan;
     if (walk == null) {
-      walk = begin(machine);
+      walk = begin(state);
       scan = walk;
       sums = new RowHistograms(table, Kernels.best());
       version = version < 0 ? walk.version() : version; // later changes may be missing before
@@ -168,15 +168,15 @@ public final class RowScanStream extends ScanScheduler.Scan {
     return walk;
   }
 
-  private RowScan begin(ShardMachine machine) {
+  private RowScan begin(ShardState state) {
     long ofVersion = request.getVersion();
     if (request.getSinceVersion() != 0) {
-      long since = machine.seal(table.id(), request.getSinceVersion()).index();
-      return machine.rows().changes(table, ofVersion, from, since);
+      long since = state.seal(table.id(), request.getSinceVersion()).index();
+      return state.rows().changes(table, ofVersion, from, since);
     }
     return request.hasSince()
-        ? machine.rows().changes(table, ofVersion, from, request.getSince())
-        : machine.rows().scan(table, ofVersion, from);
+        ? state.rows().changes(table, ofVersion, from, request.getSince())
+        : state.rows().scan(table, ofVersion, from);
   }
 
   private Response<ScanRowsHeader> next() {

@@ -18,7 +18,7 @@ import io.tensorhold.server.rpc.check.BlockChecks;
 import io.tensorhold.server.rpc.check.RequestChecks;
 import io.tensorhold.server.rpc.pull.BlockBatch;
 import io.tensorhold.server.rpc.pull.RequestedBlocks;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.training.ClientPush;
 import io.tensorhold.wire.frame.DataMethods;
@@ -131,7 +131,7 @@ public final class PushPullStream extends PushStream<PushHeader> {
     }
     BlockBatch blocks = new BlockBatch(PullRequest.getDefaultInstance());
     try {
-      ShardMachine replica = server.node().shard(next.push.getShard()).machine();
+      ShardState replica = server.node().shard(next.push.getShard()).state();
       Codec codec = codec(next.push);
       for (BlockHeader block : next.push.getBlocksList()) {
         ParameterRecord parameter = next.cached.record(block.getParameterId());

@@ -186,7 +186,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     try {
       server.traffic().addDecoded(checked.decodedBytes());
       requireAcknowledgeable(push, checked);
-      return server.trainer().push(checked);
+      return server.writePath().push(checked);
     } finally {
       checked.push().release(); // the shard and the log may still hold it
     }

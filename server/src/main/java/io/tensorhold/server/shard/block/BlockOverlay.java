@@ -3,7 +3,7 @@ package io.tensorhold.server.shard.block;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.ParameterRecord;

@@ -3,9 +3,9 @@ package io.tensorhold.server.shard.block;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.BlockPushValidator;
 import io.tensorhold.server.shard.command.Command;
@@ -13,7 +13,7 @@ import io.tensorhold.server.shard.command.ForkParent;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.StepPart;
-import io.tensorhold.server.shard.state.ShardState;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.shard.update.BlockUpdate;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.ShardStore;
@@ -37,7 +37,7 @@ import org.jspecify.annotations.Nullable;
  */
 public final class ShardBlocks {
   private final ShardStore store;
-  private final ShardState state;
+  private final ShardMetadata metadata;
   private final BlockCache cache;
   private final VersionedBlocks versions;
   private final BlockUpdate update;
@@ -50,14 +50,14 @@ public final class ShardBlocks {
    */
   public ShardBlocks(
       ShardStore store,
-      ShardState state,
+      ShardMetadata metadata,
       LongSupplier budget,
       Kernels kernels,
       BooleanSupplier losesDamaged) {
     this.store = store;
-    this.state = state;
+    this.metadata = metadata;
     this.cache = new BlockCache(store, budget, losesDamaged);
-    this.versions = new VersionedBlocks(store, state, cache);
+    this.versions = new VersionedBlocks(store, metadata, cache);
     this.update = new BlockUpdate(kernels);
   }
 
@@ -77,23 +77,23 @@ public final class ShardBlocks {
 
   /** Applies a push of the log. The outcome is DAMAGED if some of its blocks were lost. */
   public Outcome push(long index, BlockPush push, @Nullable StepPart step) {
-    Outcome rejection = state.rejection(push, step);
+    Outcome rejection = metadata.rejection(push, step);
     if (rejection != null) {
       return rejection;
     }
-    if (!BlockPushValidator.isValid(push, state.parameters::get)
+    if (!BlockPushValidator.isValid(push, metadata.parameters::get)
         || !push.parts().stream()
             .allMatch(part -> update.takes(part.hyper(), parameter(part.parameter())))) {
       return Outcome.INVALID;
     }
-    BlockPush rest = step == null ? push : (BlockPush) state.steps.remaining(step, push);
+    BlockPush rest = step == null ? push : (BlockPush) metadata.steps.remaining(step, push);
     boolean whole = true;
     long offset = 0;
     for (int i = 0; i < rest.parts().size(); i++) {
       whole &= update(index, rest, i, offset);
       offset += rest.parts().get(i).payloadBytes();
     }
-    state.applied(push, step);
+    metadata.applied(push, step);
     return !whole
         ? Outcome.DAMAGED
         : rest.parts().isEmpty() && !push.parts().isEmpty() ? Outcome.DUPLICATE : Outcome.APPLIED;
@@ -123,7 +123,7 @@ public final class ShardBlocks {
   }
 
   private ParameterRecord parameter(long id) {
-    return Objects.requireNonNull(state.parameters.get(id));
+    return Objects.requireNonNull(metadata.parameters.get(id));
   }
 
   /**
@@ -142,7 +142,7 @@ public final class ShardBlocks {
       cache.addDirty(key, block);
     }
     if (replaces && block.lost()) {
-      block = BlockBuffer.zeros(parameter, key.block());
+      block = parameter.zeroBlock(key.block());
       cache.put(key, block);
     }
     return index > block.floor ? block : null;
@@ -161,7 +161,7 @@ public final class ShardBlocks {
   /** The same as it was in a version. */
   public BlockBuffer read(ParameterRecord parameter, int block, long version) {
     BlockKey key = new BlockKey(parameter.id(), block);
-    var _ = state.versions.require(key.parameter(), version);
+    var _ = metadata.versions.require(key.parameter(), version);
     return orInitial(key, parameter, versions.load(key, parameter, version));
   }
 
@@ -185,13 +185,13 @@ public final class ShardBlocks {
         return inherited;
       }
     }
-    return BlockBuffer.zeros(parameter, block);
+    return parameter.zeroBlock(block);
   }
 
   /** The block of a parent, retained for the caller; null if it has none or was deleted. */
   private @Nullable BlockBuffer inherited(ForkParent parent, ParameterRecord parameter, int block) {
-    ParameterRecord source = state.parameters.get(parent.parameter());
-    if (source == null || state.versions.get(source.id(), parent.version()) == null) {
+    ParameterRecord source = metadata.parameters.get(parent.parameter());
+    if (source == null || metadata.versions.get(source.id(), parent.version()) == null) {
       return null;
     }
     BlockBuffer inherited =
@@ -199,7 +199,7 @@ public final class ShardBlocks {
     if (inherited == null || !parent.weightsOnly() || inherited.lost()) {
       return inherited;
     }
-    BlockBuffer own = BlockBuffer.zeros(parameter, block);
+    BlockBuffer own = parameter.zeroBlock(block);
     BlockLayout.weights(own.memory()).copyFrom(BlockLayout.weights(inherited.memory()));
     inherited.release();
     return own;
@@ -244,7 +244,7 @@ public final class ShardBlocks {
    * no longer depends on the parent; a table has no blocks, and its rows were copied before.
    */
   public Outcome take(Command.Take take) {
-    ParameterRecord parameter = state.parameters.get(take.parameter());
+    ParameterRecord parameter = metadata.parameters.get(take.parameter());
     ForkParent parent = parameter == null ? null : parameter.parent(take.version());
     if (parameter == null || parent == null) {
       return Outcome.DUPLICATE;
@@ -268,7 +268,7 @@ public final class ShardBlocks {
       }
     }
     if (end == parameter.blocks()) {
-      state.parameters.replace(parameter.without(parent));
+      metadata.parameters.replace(parameter.without(parent));
     }
     return Outcome.APPLIED;
   }
@@ -291,13 +291,13 @@ public final class ShardBlocks {
 
   /** A stored block for computing checksums, retained for the caller; null if there is none. */
   public @Nullable BlockBuffer load(BlockKey key) {
-    ParameterRecord parameter = state.parameters.get(key.parameter());
+    ParameterRecord parameter = metadata.parameters.get(key.parameter());
     return parameter == null ? null : cache.load(key, parameter);
   }
 
   /** Writes a whole block of a checkpoint. */
   public Outcome put(long index, Command.Put put) {
-    ParameterRecord parameter = state.parameters.get(put.parameter());
+    ParameterRecord parameter = metadata.parameters.get(put.parameter());
     if (parameter == null
         || put.block() < 0
         || put.block() >= parameter.blocks()

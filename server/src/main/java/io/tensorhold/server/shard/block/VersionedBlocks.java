@@ -1,12 +1,12 @@
 package io.tensorhold.server.shard.block;
 
 import io.tensorhold.server.base.BlockKey;
-import io.tensorhold.server.shard.command.BlockBuffer;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
-import io.tensorhold.server.shard.state.SealedVersion;
-import io.tensorhold.server.shard.state.ShardState;
+import io.tensorhold.server.shard.metadata.SealedVersion;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.ShardStore;
 import java.util.Collection;
 import java.util.List;
@@ -30,7 +30,7 @@ import org.jspecify.annotations.Nullable;
  * megabyte.
  */
 public final class VersionedBlocks {
-  private final ShardState state;
+  private final ShardMetadata metadata;
   private final BlockCache cache;
 
   /** Whether each preserved block had been written. */
@@ -41,8 +41,8 @@ public final class VersionedBlocks {
 
   private TreeMap<BlockKey, @Nullable Boolean> flushing = new TreeMap<>();
 
-  VersionedBlocks(ShardStore store, ShardState state, BlockCache cache) {
-    this.state = state;
+  VersionedBlocks(ShardStore store, ShardMetadata metadata, BlockCache cache) {
+    this.metadata = metadata;
     this.cache = cache;
     store.forEachKept(blocks::put);
   }
@@ -121,7 +121,7 @@ public final class VersionedBlocks {
    * @return false if the block contains the entry already, and must not be changed
    */
   boolean preserve(long index, BlockKey key, ParameterRecord parameter) {
-    long latest = state.versions.latest(key.parameter());
+    long latest = metadata.versions.latest(key.parameter());
     if (latest == 0 || serving(key, latest) != null) {
       return true;
     }
@@ -136,8 +136,8 @@ public final class VersionedBlocks {
 
   /** Whether the latest version reads the live block, and assigning what it has is no change. */
   boolean comparesLive(BlockKey live) {
-    return state.versions.comparing(live.parameter())
-        && serving(live, state.versions.latest(live.parameter())) == null;
+    return metadata.versions.comparing(live.parameter())
+        && serving(live, metadata.versions.latest(live.parameter())) == null;
   }
 
   /** Preserves a block, and takes over the caller's reference; null if it was never written. */
@@ -159,11 +159,11 @@ public final class VersionedBlocks {
 
   /** Whether a block is the same in two versions; 0 as the second is the live state. */
   public boolean unchanged(BlockKey live, long since, long version) {
-    var _ = state.versions.require(live.parameter(), since);
+    var _ = metadata.versions.require(live.parameter(), since);
     if (version == 0) {
       return serving(live, since) == null;
     }
-    var _ = state.versions.require(live.parameter(), version);
+    var _ = metadata.versions.require(live.parameter(), version);
     return Objects.equals(serving(live, since), serving(live, version));
   }
 
@@ -171,20 +171,20 @@ public final class VersionedBlocks {
   public Outcome apply(long index, VersionChange change) {
     long first = change.first();
     if (change.seals()) {
-      if (state.dropped.contains(first)) {
+      if (metadata.dropped.contains(first)) {
         return Outcome.INVALID;
       }
-      boolean late = state.versions.passed(first, change.version());
+      boolean late = metadata.versions.passed(first, change.version());
       boolean comparing = change.kind() == VersionChange.Kind.SEAL_COMPARING;
-      SealedVersion seal = new SealedVersion(index, state.steps.toBytes(first), comparing);
-      Outcome sealed = state.versions.seal(change, seal);
+      SealedVersion seal = new SealedVersion(index, metadata.steps.toBytes(first), comparing);
+      Outcome sealed = metadata.versions.seal(change, seal);
       if (late && sealed == Outcome.APPLIED) {
         preserveForLate(change);
       }
       return sealed;
     }
-    state.versions.delete(change);
-    cache.delete(removeUnread(first, change.last(), state.versions.numbers(first)));
+    metadata.versions.delete(change);
+    cache.delete(removeUnread(first, change.last(), metadata.versions.numbers(first)));
     return Outcome.APPLIED;
   }
 
@@ -198,10 +198,10 @@ public final class VersionedBlocks {
    */
   private void preserveForLate(VersionChange sealed) {
     long version = sealed.version();
-    Long lower = state.versions.numbers(sealed.first()).lower(version);
+    Long lower = metadata.versions.numbers(sealed.first()).lower(version);
     for (BlockKey live : blocks(sealed.first(), sealed.last())) {
       BlockKey higher = serving(live, version);
-      ParameterRecord parameter = state.parameters.get(live.parameter());
+      ParameterRecord parameter = metadata.parameters.get(live.parameter());
       if (higher == null || parameter == null) {
         continue; // it has not changed since the higher version
       }

@@ -5,7 +5,7 @@ import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.kernel.TopK;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.RoundLayout;

@@ -1,5 +1,6 @@
 package io.tensorhold.server.shard.command;
 
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.numerics.Blocks;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
@@ -17,6 +18,9 @@ import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
 import java.io.DataInputStream;
 import java.io.DataOutputStream;
+import io.tensorhold.numerics.Kernels;
+import io.tensorhold.server.base.OffHeap;
+import java.lang.foreign.MemorySegment;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.util.ArrayList;
@@ -109,19 +113,24 @@ public record ParameterRecord(
     this(id, dtype, codec, elements, blockElements, updates, table, List.of());
   }
 
+  /** Whether it is a table, and not a dense tensor. */
+  public boolean isTable() {
+    return table != null;
+  }
+
   /** Settings of the table, which the parameter must be. */
-  public TableSettings form() {
+  public TableSettings settings() {
     return Objects.requireNonNull(table);
   }
 
   /** Size of the weights of a table's row. */
   public int rowWeightBytes() {
-    return (int) codec.bytes(dtype, form().dim());
+    return (int) codec.bytes(dtype, settings().dim());
   }
 
   /** Size of a table's row as it is stored: header, weights and optimizer state. */
   public int rowBytes() {
-    long state = updates == null ? 0 : updates.stateBytes(form().dim());
+    long state = updates == null ? 0 : updates.stateBytes(settings().dim());
     return (int) RowLayout.bytes(rowWeightBytes(), state);
   }
 
@@ -175,6 +184,41 @@ public record ParameterRecord(
     return rounds != null
         && updates != null
         && bytes == BlockLayout.bytes(0, updates.stateBytes(elementsIn(block)));
+  }
+
+  /** A block that no push has reached: weights of zero, and initial optimizer state. */
+  public BlockBuffer zeroBlock(int block) {
+    MemorySegment memory = OffHeap.allocate(blockBytes(block));
+    BlockLayout.clear(
+        memory,
+        codec.id(),
+        elementsIn(block),
+        weightBytes(block),
+        stateBytes(block));
+    if (trained()) {
+      long state = BlockLayout.stateOffset(memory);
+      rule().initialize(Kernels.best(), memory, state, elementsIn(block));
+    }
+    return new BlockBuffer(memory, -1);
+  }
+
+  /** The header that remains of a block that was damaged on disk without another copy. */
+  public BlockBuffer lostBlock(int block) {
+    MemorySegment memory = OffHeap.allocate(BlockLayout.HEADER_BYTES);
+    BlockLayout.clear(memory, codec.id(), elementsIn(block), 0, 0);
+    return new BlockBuffer(memory, -1);
+  }
+
+  /** A buffer to receive weights into, which are undefined until then; without optimizer state. */
+  public BlockBuffer blockToReceive(int block) {
+    MemorySegment memory = OffHeap.allocate(blockBytes(block));
+    BlockLayout.clear(
+        memory.asSlice(0, BlockLayout.HEADER_BYTES),
+        codec.id(),
+        elementsIn(block),
+        weightBytes(block),
+        0);
+    return new BlockBuffer(memory, -1);
   }
 
   /** Whether the parameter takes gradients. */
@@ -338,7 +382,7 @@ public record ParameterRecord(
             "parameter record format: value=%d known=1..%d".formatted(format, ROUNDS));
       }
       boolean dense = format < TABLE || format == DELAY;
-      TableSettings table = dense ? null : readForm(in, format == ADMITTING);
+      TableSettings table = dense ? null : readSettings(in, format == ADMITTING);
       long id = in.readLong();
       DType dtype = DType.ofId(in.readByte());
       Codec codec = Codec.ofId(in.readByte());
@@ -360,7 +404,7 @@ public record ParameterRecord(
     return List.copyOf(parents);
   }
 
-  private static TableSettings readForm(DataInputStream in, boolean admitting) throws IOException {
+  private static TableSettings readSettings(DataInputStream in, boolean admitting) throws IOException {
     int dim = in.readInt();
     Initializer initializer = Initializer.of(in.readUTF(), readNumbers(in), dim);
     long seed = in.readLong();

@@ -3,8 +3,6 @@ package io.tensorhold.server.shard.command;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.server.base.RefCountedMemory;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
-import io.tensorhold.server.shard.command.BlockPush.Tag;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.util.Arrays;
@@ -111,7 +109,7 @@ public record RowPush(
     return switch (operation) {
       case RESTORE -> ofTable.restoredRowBytes();
       case EVICT -> 0;
-      default -> codec.bytes(DType.F32, ofTable.form().dim());
+      default -> codec.bytes(DType.F32, ofTable.settings().dim());
     };
   }
 

@@ -3,7 +3,7 @@ package io.tensorhold.server.shard.command;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.wire.WireLimits;
 
 /**
@@ -16,7 +16,7 @@ public final class RowPushValidator {
   public static boolean isValid(RowPush push, ParameterRecord table) {
     try {
       check("table", table, push, push.values().byteSize());
-      return push.operation() != BlockPush.Operation.CLOSE_ROUND; // rows have no rounds
+      return push.operation() != Push.Operation.CLOSE_ROUND; // rows have no rounds
     } catch (Refusal e) {
       return false;
     }
@@ -28,7 +28,7 @@ public final class RowPushValidator {
    * @throws Refusal REQUEST_INVALID if it is a tensor
    */
   public static void checkTable(String name, ParameterRecord table) {
-    if (table.table() == null) {
+    if (!table.isTable()) {
       throw new Refusal(
               Reason.REQUEST_INVALID,
               "%s is a tensor, not a table: pull and push its blocks".formatted(name))
@@ -77,7 +77,7 @@ public final class RowPushValidator {
                   .formatted(
                       push.keys().length,
                       name,
-                      table.form().dim(),
+                      table.settings().dim(),
                       expected,
                       codec.label(),
                       valueBytes))

@@ -3,8 +3,8 @@ package io.tensorhold.server.shard.row;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.shard.command.ForkParent;
 import io.tensorhold.server.shard.command.ParameterRecord;
-import io.tensorhold.server.shard.state.SealedVersion;
-import io.tensorhold.server.shard.state.ShardState;
+import io.tensorhold.server.shard.metadata.SealedVersion;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.shard.update.RowUpdate;
 import io.tensorhold.server.store.RowLayout;
 import java.lang.foreign.MemorySegment;
@@ -21,18 +21,18 @@ import java.util.function.Function;
  * tombstone of the fork, or of a nearer parent, hides those of the parents behind.
  */
 final class InheritedRows {
-  private final ShardState state;
+  private final ShardMetadata metadata;
   private final VersionedRows versions;
   private final RowUpdate update;
   private final Function<ParameterRecord, RowCache> caches;
   private MemorySegment scratch = OffHeap.allocate(0);
 
   InheritedRows(
-      ShardState state,
+      ShardMetadata metadata,
       VersionedRows versions,
       RowUpdate update,
       Function<ParameterRecord, RowCache> caches) {
-    this.state = state;
+    this.metadata = metadata;
     this.versions = versions;
     this.update = update;
     this.caches = caches;
@@ -42,7 +42,7 @@ final class InheritedRows {
   List<ParameterRecord> sources(ParameterRecord table) {
     List<ParameterRecord> sources = new ArrayList<>();
     for (ForkParent parent : table.parents()) {
-      ParameterRecord source = state.parameters.get(parent.parameter());
+      ParameterRecord source = metadata.parameters.get(parent.parameter());
       if (source != null) {
         sources.add(source);
       }
@@ -73,9 +73,9 @@ final class InheritedRows {
     BitSet left = new BitSet(count);
     left.set(0, count);
     for (ForkParent parent : table.parents()) {
-      ParameterRecord source = state.parameters.get(parent.parameter());
+      ParameterRecord source = metadata.parameters.get(parent.parameter());
       SealedVersion version =
-          source == null ? null : state.versions.get(source.id(), parent.version());
+          source == null ? null : metadata.versions.get(source.id(), parent.version());
       if (source == null || version == null || left.isEmpty()) {
         continue;
       }
@@ -91,7 +91,7 @@ final class InheritedRows {
           wanted,
           0,
           wanted.length,
-          new RowCaches.RowVisitor() {
+          new RowCachePool.RowVisitor() {
             @Override
             public void row(int i, MemorySegment memory, long row) {
               if (RowLayout.absent(memory, row)) {
@@ -123,7 +123,7 @@ final class InheritedRows {
       long[] keys,
       int[] positions,
       int count,
-      RowCaches.RowVisitor visitor) {
+      RowCachePool.RowVisitor visitor) {
     BitSet left = new BitSet(count);
     left.set(0, count);
     if (!table.parents().isEmpty()) {

@@ -1,15 +1,15 @@
 package io.tensorhold.server.shard.row;
 
 import io.tensorhold.server.shard.command.Admission;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.RowPushValidator;
 import io.tensorhold.server.shard.command.StepPart;
-import io.tensorhold.server.shard.state.FrequencySketch;
-import io.tensorhold.server.shard.state.ShardState;
+import io.tensorhold.server.shard.metadata.FrequencySketch;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.shard.update.RowUpdate;
 import io.tensorhold.server.store.RowLayout;
 import java.lang.foreign.MemorySegment;
@@ -24,8 +24,8 @@ import org.jspecify.annotations.Nullable;
  * to it again, as if it had never been written, and end with the one that removes it.
  */
 public final class RowCommands {
-  private final ShardState state;
-  private final RowCaches caches;
+  private final ShardMetadata metadata;
+  private final RowCachePool caches;
   private final RowUpdate update;
 
   /** Whether the push that is being applied names a lost row. */
@@ -34,34 +34,34 @@ public final class RowCommands {
   /** Log index of the latest seal of the command's table; −1 if there is none. */
   private long latestSeal;
 
-  RowCommands(ShardState state, RowCaches caches, RowUpdate update) {
-    this.state = state;
+  RowCommands(ShardMetadata metadata, RowCachePool caches, RowUpdate update) {
+    this.metadata = metadata;
     this.caches = caches;
     this.update = update;
   }
 
   /** Applies a push of the log. The outcome is DAMAGED if some of its rows were lost. */
   public Outcome push(long index, RowPush all, @Nullable StepPart step) {
-    Outcome rejection = state.rejection(all, step);
+    Outcome rejection = metadata.rejection(all, step);
     if (rejection != null) {
       return rejection;
     }
-    ParameterRecord table = state.parameters.get(all.table());
+    ParameterRecord table = metadata.parameters.get(all.table());
     if (table == null
         || !RowPushValidator.isValid(all, table)
         || !update.takes(all.hyper(), table)) {
       return Outcome.INVALID;
     }
-    RowPush push = step == null ? all : (RowPush) state.steps.remaining(step, all);
-    if (push.operation() == Operation.GRADIENT && table.form().admission().counts()) {
-      FrequencySketch frequencies = state.expiry.frequencies(table);
+    RowPush push = step == null ? all : (RowPush) metadata.steps.remaining(step, all);
+    if (push.operation() == Operation.GRADIENT && table.settings().admission().counts()) {
+      FrequencySketch frequencies = metadata.expiry.frequencies(table);
       for (long key : push.keys()) {
         frequencies.add(key);
       }
     }
     metLost = false;
-    latestSeal = state.versions.latestSeal(table.id());
-    boolean comparing = latestSeal >= 0 && state.versions.comparing(table.id());
+    latestSeal = metadata.versions.latestSeal(table.id());
+    boolean comparing = latestSeal >= 0 && metadata.versions.comparing(table.id());
     long valueBytes = push.valueBytes(table);
     caches.update(
         table,
@@ -72,7 +72,7 @@ public final class RowCommands {
             pushRow(index, push, table, cache, slot, i, i * valueBytes);
           }
         });
-    state.applied(all, step);
+    metadata.applied(all, step);
     return metLost ? Outcome.DAMAGED : Outcome.APPLIED;
   }
 
@@ -131,8 +131,8 @@ public final class RowCommands {
 
   /** Whether a gradient may create a row. */
   private boolean admits(ParameterRecord table, long key, long index) {
-    Admission admission = table.form().admission();
-    int seen = admission.counts() ? state.expiry.frequencies(table).of(key) : 0;
+    Admission admission = table.settings().admission();
+    int seen = admission.counts() ? metadata.expiry.frequencies(table).of(key) : 0;
     return admission.equals(Admission.ALL) || admission.admits(table.id(), key, index, seen);
   }
 
@@ -153,13 +153,13 @@ public final class RowCommands {
    * of a fork's parent.
    */
   public Outcome evict(long index, Command.EvictRows selected) {
-    ParameterRecord table = state.parameters.get(selected.table());
-    if (table == null || table.table() == null || !RowPushValidator.ascending(selected.keys())) {
+    ParameterRecord table = metadata.parameters.get(selected.table());
+    if (table == null || !table.isTable() || !RowPushValidator.ascending(selected.keys())) {
       return Outcome.INVALID;
     }
-    latestSeal = state.versions.latestSeal(table.id());
-    long forgotten = Math.min(selected.forgotten(), lastRemovable(state, table));
-    state.expiry.removeTombstones(selected.table(), forgotten);
+    latestSeal = metadata.versions.latestSeal(table.id());
+    long forgotten = Math.min(selected.forgotten(), lastRemovable(metadata, table));
+    metadata.expiry.removeTombstones(selected.table(), forgotten);
     caches.update(
         table,
         selected.keys(),
@@ -199,8 +199,8 @@ public final class RowCommands {
 
   /** Copies rows that a fork inherits to the fork. */
   public Outcome take(Command.TakeRows take) {
-    ParameterRecord table = state.parameters.get(take.table());
-    if (table == null || table.table() == null || !RowPushValidator.ascending(take.keys())) {
+    ParameterRecord table = metadata.parameters.get(take.table());
+    if (table == null || !table.isTable() || !RowPushValidator.ascending(take.keys())) {
       return Outcome.INVALID;
     }
     caches.update(table, take.keys(), false, (cache, slot, i, inherited) -> cache.markDirty(slot));
@@ -209,15 +209,15 @@ public final class RowCommands {
 
   /** Writes whole rows of a checkpoint. */
   public Outcome put(long index, Command.PutRows put) {
-    ParameterRecord table = state.parameters.get(put.table());
+    ParameterRecord table = metadata.parameters.get(put.table());
     if (table == null
-        || table.table() == null
+        || !table.isTable()
         || !RowPushValidator.ascending(put.keys())
         || put.rows().byteSize() != (long) put.keys().length * table.rowBytes()) {
       return Outcome.INVALID;
     }
     long rowBytes = table.rowBytes();
-    latestSeal = state.versions.latestSeal(table.id());
+    latestSeal = metadata.versions.latestSeal(table.id());
     caches.update(
         table,
         put.keys(),
@@ -236,8 +236,8 @@ public final class RowCommands {
   }
 
   /** Tombstones of a table up to this log index can be removed. */
-  static long lastRemovable(ShardState state, ParameterRecord table) {
-    NavigableSet<Long> seals = state.versions.seals(table.id());
+  static long lastRemovable(ShardMetadata metadata, ParameterRecord table) {
+    NavigableSet<Long> seals = metadata.versions.seals(table.id());
     return !table.parents().isEmpty() ? 0 : seals.isEmpty() ? Long.MAX_VALUE : seals.first();
   }
 }

@@ -1,7 +1,7 @@
 package io.tensorhold.server.shard.row;
 
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.state.ShardLock;
+import io.tensorhold.server.shard.metadata.ShardLock;
 import io.tensorhold.server.store.FlushBatch;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;

@@ -33,7 +33,7 @@ public final class RowHistograms implements AutoCloseable {
   public RowHistograms(ParameterRecord table, Kernels kernels) {
     this.table = table;
     this.kernels = kernels;
-    this.weights = OffHeap.allocate(4L * table.form().dim());
+    this.weights = OffHeap.allocate(4L * table.settings().dim());
   }
 
   void add(MemorySegment memory, long row) {
@@ -56,7 +56,7 @@ public final class RowHistograms implements AutoCloseable {
 
   /** L2 norm of a row's weights: f64 squares, summed from the first element on. */
   double norm(MemorySegment memory, long row) {
-    int dim = table.form().dim();
+    int dim = table.settings().dim();
     MemorySegment values = memory;
     long at = row + RowLayout.HEADER_BYTES;
     if (table.codec() != Codec.F32) {

@@ -27,7 +27,7 @@ import java.util.stream.Stream;
  * until the log contains all of them. Frozen rows of a failed checkpoint belong to the next one.
  */
 public final class RowOverlay {
-  private final RowCaches logged;
+  private final RowCachePool logged;
   private final LongSupplier limit;
   private final RowUpdate update;
   private final TreeMap<Long, RowCache> changed = new TreeMap<>(Long::compareUnsigned);
@@ -41,7 +41,7 @@ public final class RowOverlay {
    * @param logged the rows as the log has them
    * @param limit of its size in bytes, which may change
    */
-  RowOverlay(RowCaches logged, LongSupplier limit, RowUpdate update) {
+  RowOverlay(RowCachePool logged, LongSupplier limit, RowUpdate update) {
     this.logged = logged;
     this.limit = limit;
     this.update = update;
@@ -107,10 +107,10 @@ public final class RowOverlay {
         keys,
         0,
         keys.length,
-        new RowCaches.RowVisitor() {
+        new RowCachePool.RowVisitor() {
           @Override
           public void row(int i, MemorySegment memory, long row) {
-            RowCaches.requireIntact(table, keys[i], memory, row);
+            RowCachePool.requireIntact(table, keys[i], memory, row);
             rows.append(keys[i], memory, row);
           }
 

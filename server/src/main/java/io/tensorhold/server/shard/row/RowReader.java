@@ -14,7 +14,7 @@ import org.jspecify.annotations.Nullable;
  * Result of a read of rows, in the order of their keys. Rows can arrive in any order; those that
  * are left out leave gaps until {@link #finish}.
  */
-final class RowReader implements RowCaches.RowVisitor {
+final class RowReader implements RowCachePool.RowVisitor {
   private final RowUpdate update;
   private final ParameterRecord table;
   private final long[] keys;
@@ -49,7 +49,7 @@ final class RowReader implements RowCaches.RowVisitor {
     this.codec = codec;
     this.out = out;
     this.start = start;
-    this.bytes = codec.bytes(DType.F32, table.form().dim());
+    this.bytes = codec.bytes(DType.F32, table.settings().dim());
     this.absent = absent;
   }
 
@@ -58,7 +58,7 @@ final class RowReader implements RowCaches.RowVisitor {
     if (RowLayout.live(memory, row)) {
       update.read(table, memory, row, codec, out, start + (i - first) * bytes);
     } else {
-      RowCaches.requireIntact(table, keys[i], memory, row);
+      RowCachePool.requireIntact(table, keys[i], memory, row);
       absent(i);
     }
   }

@@ -252,7 +252,7 @@ public final class RowScan implements AutoCloseable {
     for (int i = 0; i < candidates; i++) {
       long row = (long) i * rowBytes;
       if (since >= EVER) {
-        RowCaches.requireIntact(table, keys[i], page, row);
+        RowCachePool.requireIntact(table, keys[i], page, row);
       }
       if (wanted(row)) {
         if (count < i) {

@@ -6,9 +6,9 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RowKey;
 import io.tensorhold.server.shard.command.ParameterRecord;
-import io.tensorhold.server.shard.state.FlushPressure;
-import io.tensorhold.server.shard.state.ShardLock;
-import io.tensorhold.server.shard.state.ShardState;
+import io.tensorhold.server.shard.metadata.FlushPressure;
+import io.tensorhold.server.shard.metadata.ShardLock;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.shard.update.RowUpdate;
 import io.tensorhold.server.store.KeptRows;
 import io.tensorhold.server.store.RowLayout;
@@ -33,8 +33,8 @@ import org.jspecify.annotations.Nullable;
 public final class ShardRows {
   final ShardLock lock;
   final ShardStore store;
-  private final ShardState state;
-  final RowCaches caches;
+  private final ShardMetadata metadata;
+  final RowCachePool caches;
   private final RowOverlay overlay;
   private final RowUpdate update;
   private final RowCommands commands;
@@ -49,16 +49,16 @@ public final class ShardRows {
   public ShardRows(
       ShardLock lock,
       ShardStore store,
-      ShardState state,
+      ShardMetadata metadata,
       LongSupplier budget,
       Kernels kernels,
       BooleanSupplier losesDamaged) {
     this.lock = lock;
     this.store = store;
-    this.state = state;
+    this.metadata = metadata;
     this.update = new RowUpdate(kernels);
-    this.caches = new RowCaches(store, state, budget, losesDamaged, update);
-    this.commands = new RowCommands(state, caches, update);
+    this.caches = new RowCachePool(store, metadata, budget, losesDamaged, update);
+    this.commands = new RowCommands(metadata, caches, update);
     this.overlay = new RowOverlay(caches, () -> budget.getAsLong() / 2, update);
   }
 
@@ -105,10 +105,10 @@ public final class ShardRows {
       lock.requireOpen();
       RowReader reader = new RowReader(update, table, keys, from, codec, out, at, absent);
       if (version == 0) {
-        state.requireNotDropped(table.id());
+        metadata.requireNotDropped(table.id());
         caches.lookUp(table, layers(table), keys, from, to, reader);
       } else {
-        long seal = state.versions.require(table.id(), version).index();
+        long seal = metadata.versions.require(table.id(), version).index();
         int[] absentAt = new int[to - from];
         int[] count = {0};
         caches.versions.read(
@@ -118,7 +118,7 @@ public final class ShardRows {
             keys,
             from,
             to,
-            new RowCaches.RowVisitor() {
+            new RowCachePool.RowVisitor() {
               @Override
               public void row(int i, MemorySegment memory, long row) {
                 reader.row(i, memory, row);
@@ -190,20 +190,20 @@ public final class ShardRows {
   /** Log index of the state that a scan shows: the last one, or that of a version's seal. */
   long indexOf(ParameterRecord table, long version) {
     if (version != 0) {
-      return state.versions.require(table.id(), version).index();
+      return metadata.versions.require(table.id(), version).index();
     }
-    state.requireNotDropped(table.id());
-    return state.index;
+    metadata.requireNotDropped(table.id());
+    return metadata.index;
   }
 
   /** Refuses a list of changes from which evictions would be missing. */
   void requireTombstones(ParameterRecord table, long since) {
-    long removed = state.expiry.removedTombstones(table.id());
-    if (since < removed || since > state.index) {
+    long removed = metadata.expiry.removedTombstones(table.id());
+    if (since < removed || since > metadata.index) {
       throw new Refusal(
               Reason.CHANGES_GONE,
               "changes since a version can't be told whole, take all rows again: value=%d allowed=%d..%d"
-                  .formatted(since, removed, state.index))
+                  .formatted(since, removed, metadata.index))
           .with("value", since);
     }
   }
@@ -212,7 +212,7 @@ public final class ShardRows {
   public long lastRemovable(ParameterRecord table) {
     synchronized (lock) {
       lock.requireOpen();
-      return RowCommands.lastRemovable(state, table);
+      return RowCommands.lastRemovable(metadata, table);
     }
   }
 
@@ -220,7 +220,7 @@ public final class ShardRows {
   public long updatedBefore(long unixMillis) {
     synchronized (lock) {
       lock.requireOpen();
-      return state.expiry.clock.before(unixMillis);
+      return metadata.expiry.clock.before(unixMillis);
     }
   }
 
@@ -228,7 +228,7 @@ public final class ShardRows {
   public long logTime() {
     synchronized (lock) {
       lock.requireOpen();
-      return state.expiry.clock.now();
+      return metadata.expiry.clock.now();
     }
   }
 
@@ -311,7 +311,7 @@ public final class ShardRows {
     caches.versions.forEach(table, visitor);
   }
 
-  /** Removes tables; see {@link RowCaches#drop}. */
+  /** Removes tables; see {@link RowCachePool#drop}. */
   public void drop(long first, long last) {
     caches.drop(first, last);
   }
@@ -335,7 +335,7 @@ public final class ShardRows {
 
   /** Memory of the rows, of the overlay and of the counted keys. */
   public long bytes() {
-    return caches.bytes() + overlay.bytes() + state.expiry.bytes();
+    return caches.bytes() + overlay.bytes() + metadata.expiry.bytes();
   }
 
   /** Memory of one table. */

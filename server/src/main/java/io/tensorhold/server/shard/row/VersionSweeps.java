@@ -2,7 +2,7 @@ package io.tensorhold.server.shard.row;
 
 import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.shard.command.ParameterRecord;
-import io.tensorhold.server.shard.state.ShardState;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.KeptRows;
 import java.util.Map;
 import java.util.NavigableSet;
@@ -17,7 +17,7 @@ import org.jspecify.annotations.Nullable;
  * without the version. Runs under the shard's lock.
  */
 final class VersionSweeps {
-  private final ShardState state;
+  private final ShardMetadata metadata;
   private final KeptRows stored;
 
   /** Tables of which a version was deleted since the last flush began. */
@@ -28,18 +28,18 @@ final class VersionSweeps {
 
   private final TreeMap<Long, VersionSweep> ready = new TreeMap<>();
 
-  VersionSweeps(ShardState state, KeptRows stored) {
-    this.state = state;
+  VersionSweeps(ShardMetadata metadata, KeptRows stored) {
+    this.metadata = metadata;
     this.stored = stored;
-    if (state.versions.anyDeleted()) { // an earlier process may not have swept all
+    if (metadata.versions.anyDeleted()) { // an earlier process may not have swept all
       deleted(0, -1);
     }
   }
 
   /** Notes that a version of the model with these parameters was deleted. */
   void deleted(long first, long last) {
-    for (ParameterRecord parameter : state.parameters.all()) {
-      if (parameter.table() != null && IdRanges.between(first, parameter.id(), last)) {
+    for (ParameterRecord parameter : metadata.parameters.all()) {
+      if (parameter.isTable() && IdRanges.between(first, parameter.id(), last)) {
         unswept.add(parameter.id());
       }
     }
@@ -54,8 +54,8 @@ final class VersionSweeps {
   void beginFlush() {
     prepared = new TreeMap<>();
     for (long table : unswept) {
-      NavigableSet<Long> seals = state.versions.seals(table);
-      prepared.put(table, new VersionSweep(stored, table, seals, state.index));
+      NavigableSet<Long> seals = metadata.versions.seals(table);
+      prepared.put(table, new VersionSweep(stored, table, seals, metadata.index));
     }
     unswept.clear();
   }

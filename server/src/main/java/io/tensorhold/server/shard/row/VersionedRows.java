@@ -2,7 +2,7 @@ package io.tensorhold.server.shard.row;
 
 import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.shard.command.ParameterRecord;
-import io.tensorhold.server.shard.state.ShardState;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.KeptRows;
 import io.tensorhold.server.store.RowLayout;
 import io.tensorhold.server.store.RowReads;
@@ -44,7 +44,7 @@ final class VersionedRows {
             .thenComparingLong(Layer::seal);
   }
 
-  private final ShardState state;
+  private final ShardMetadata metadata;
   private final KeptRows stored;
   private final RowReads reads;
   private final LongSupplier budget;
@@ -65,12 +65,12 @@ final class VersionedRows {
   final VersionSweeps sweeps;
 
   VersionedRows(
-      ShardStore store, ShardState state, LongSupplier budget, BooleanSupplier losesDamaged) {
-    this.state = state;
+      ShardStore store, ShardMetadata metadata, LongSupplier budget, BooleanSupplier losesDamaged) {
+    this.metadata = metadata;
     this.stored = store.keptRows();
     this.reads = store.rowReads(losesDamaged);
     this.budget = budget;
-    this.sweeps = new VersionSweeps(state, stored);
+    this.sweeps = new VersionSweeps(metadata, stored);
   }
 
   /** Keeps a row for the latest seal of its model, before its first change since. */
@@ -99,7 +99,7 @@ final class VersionedRows {
       long[] keys,
       int from,
       int to,
-      RowCaches.RowVisitor visitor) {
+      RowCachePool.RowVisitor visitor) {
     for (int chunk = from; chunk < to; chunk += RowReads.MOST) {
       int end = Math.min(to, chunk + RowReads.MOST);
       readChunk(live, table, keys, chunk, end, new ThenRows(table, seal, keys, visitor));
@@ -138,11 +138,11 @@ final class VersionedRows {
     private final ParameterRecord table;
     private final long seal;
     private final long[] keys;
-    private final RowCaches.RowVisitor visitor;
+    private final RowCachePool.RowVisitor visitor;
     private final BitSet changed = new BitSet();
     private final BitSet lost = new BitSet();
 
-    ThenRows(ParameterRecord table, long seal, long[] keys, RowCaches.RowVisitor visitor) {
+    ThenRows(ParameterRecord table, long seal, long[] keys, RowCachePool.RowVisitor visitor) {
       this.table = table;
       this.seal = seal;
       this.keys = keys;
@@ -172,7 +172,7 @@ final class VersionedRows {
           });
       for (int i : changed.stream().toArray()) {
         if (lost.get(i)) {
-          throw RowCaches.lost(table, keys[i]);
+          throw RowCachePool.lost(table, keys[i]);
         }
         visitor.absent(i);
       }
@@ -254,7 +254,7 @@ final class VersionedRows {
   }
 
   NavigableSet<Long> seals(long table) {
-    return state.versions.seals(table);
+    return metadata.versions.seals(table);
   }
 
   /** Whether any version has a kept row; the others are garbage. */
@@ -265,7 +265,7 @@ final class VersionedRows {
 
   /** Calls back with every kept row of a table that a version has, in no order. */
   void forEach(ParameterRecord table, KeptRows.Visitor visitor) {
-    NavigableSet<Long> seals = state.versions.seals(table.id());
+    NavigableSet<Long> seals = metadata.versions.seals(table.id());
     stored.forEach(
         table.id(),
         (key, seal, row) -> {

@@ -7,7 +7,7 @@ import io.tensorhold.numerics.SquaredNorms;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.numerics.kernel.CounterRandom;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.command.BlockPush.Operation;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.TableSettings;
@@ -32,21 +32,21 @@ public final class RowUpdate extends ElementUpdate {
     initialWeights(table, key, memory, row + RowLayout.HEADER_BYTES);
     if (table.trained()) {
       long state = row + RowLayout.HEADER_BYTES + table.rowWeightBytes();
-      table.rule().initialize(kernels, memory, state, table.form().dim());
+      table.rule().initialize(kernels, memory, state, table.settings().dim());
     }
   }
 
   private void initialWeights(ParameterRecord table, long key, MemorySegment target, long at) {
-    TableSettings form = table.form();
-    long seed = Initializer.rowSeed(form.seed(), key);
+    TableSettings settings = table.settings();
+    long seed = Initializer.rowSeed(settings.seed(), key);
     if (table.codec() == Codec.F32) {
-      form.initializer().fill(kernels, seed, target, at, form.dim());
-    } else if (form.initializer().zeros()) {
+      settings.initializer().fill(kernels, seed, target, at, settings.dim());
+    } else if (settings.initializer().zeros()) {
       target.asSlice(at, table.rowWeightBytes()).fill((byte) 0);
     } else {
-      weightScratch = OffHeap.atLeast(4L * form.dim(), weightScratch);
-      form.initializer().fill(kernels, seed, weightScratch, 0, form.dim());
-      table.codec().encode(kernels, weightScratch, 0, target, at, form.dim());
+      weightScratch = OffHeap.atLeast(4L * settings.dim(), weightScratch);
+      settings.initializer().fill(kernels, seed, weightScratch, 0, settings.dim());
+      table.codec().encode(kernels, weightScratch, 0, target, at, settings.dim());
     }
   }
 
@@ -61,7 +61,7 @@ public final class RowUpdate extends ElementUpdate {
     MemorySegment.copy(memory, row + weights, target, weights, table.rowWeightBytes());
     if (table.trained()) {
       long state = weights + table.rowWeightBytes();
-      table.rule().initialize(kernels, target, state, table.form().dim());
+      table.rule().initialize(kernels, target, state, table.settings().dim());
     }
   }
 
@@ -95,7 +95,7 @@ public final class RowUpdate extends ElementUpdate {
       Codec codec,
       MemorySegment out,
       long at) {
-    int dim = table.form().dim();
+    int dim = table.settings().dim();
     if (codec == table.codec()) {
       MemorySegment.copy(weights, from, out, at, table.rowWeightBytes());
     } else if (codec == Codec.F32) {
@@ -128,7 +128,7 @@ public final class RowUpdate extends ElementUpdate {
       long row,
       long index) {
     ParameterRecord table = with(push.hyper(), record);
-    int dim = table.form().dim();
+    int dim = table.settings().dim();
     Operation operation = push.operation();
     long weights = row + RowLayout.HEADER_BYTES;
     if (operation == Operation.EVICT) {
@@ -179,7 +179,7 @@ public final class RowUpdate extends ElementUpdate {
       MemorySegment gradient,
       long gradientAt) {
     UpdateRule rule = table.rule();
-    int dim = table.form().dim();
+    int dim = table.settings().dim();
     long direction = 4L * dim;
     weightScratch = OffHeap.atLeast(2 * direction, weightScratch);
     MemorySegment w = weightScratch;

@@ -6,7 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.shard.ShardFlush;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreException;
@@ -30,11 +30,11 @@ class DatabaseReplacementTest {
 
   private void database(String name, long index) {
     try (ShardStore store = new ShardStore(folder.resolve(name), folder.resolve("staging"), rocks);
-        ShardMachine machine = new ShardMachine(0, store, () -> 1 << 20, Kernels.best())) {
-      machine.advance(1, index);
-      ShardFlush flush = Objects.requireNonNull(machine.beginFlush());
+        ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best())) {
+      state.advance(1, index);
+      ShardFlush flush = Objects.requireNonNull(state.beginFlush());
       flush.run();
-      machine.endFlush(flush, true);
+      state.endFlush(flush, true);
     }
   }
 
@@ -44,7 +44,7 @@ class DatabaseReplacementTest {
     assertThat(folder.resolve("db.old")).doesNotExist();
     assertThat(folder.resolve("received")).doesNotExist();
     try (ShardStore store = new ShardStore(files.database(), files.staging(), rocks)) {
-      return ShardMachine.flushedIndexOf(store);
+      return ShardState.flushedIndexOf(store);
     }
   }
 
@@ -85,7 +85,7 @@ class DatabaseReplacementTest {
     database("db", 9);
     database("received", 5);
     try (ShardStore open = new ShardStore(folder.resolve("db"), folder.resolve("other"), rocks)) {
-      assertThat(ShardMachine.flushedIndexOf(open)).isEqualTo(9);
+      assertThat(ShardState.flushedIndexOf(open)).isEqualTo(9);
       assertThatThrownBy(this::adopted).isInstanceOf(StoreException.class);
     }
     assertThat(adopted()).isEqualTo(9);

@@ -10,7 +10,7 @@ import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.raft.snapshot.NoPeers;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.TableSettings;
@@ -43,7 +43,7 @@ class FlushSchedulerTest {
   private FlushScheduler scheduler(
       RocksDbResources rocks,
       SnapshotFetcher fetches,
-      ShardMachine machine,
+      ShardState state,
       Executor flusher,
       Runnable purge) {
     ShardResources resources =
@@ -59,7 +59,7 @@ class FlushSchedulerTest {
               throw new UnsupportedOperationException();
             });
     return new FlushScheduler(
-        0, resources, () -> machine, () -> {}, purge, spares::incrementAndGet);
+        0, resources, () -> state, () -> {}, purge, spares::incrementAndGet);
   }
 
   private static List<ByteBuffer> entry(byte[] command) {
@@ -88,30 +88,30 @@ class FlushSchedulerTest {
     try (RocksDbResources rocks = new RocksDbResources(1 << 20);
         ShardStore store =
             new ShardStore(directory.resolve("db"), staging, rocks, damage -> false, slow);
-        ShardMachine machine = new ShardMachine(0, store, () -> 1 << 20, Kernels.best());
+        ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
         SnapshotFetcher fetches =
             new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
-      FlushScheduler flushes = scheduler(rocks, fetches, machine, task -> {}, () -> {});
+      FlushScheduler flushes = scheduler(rocks, fetches, state, task -> {}, () -> {});
       TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 1);
       ParameterRecord table =
           new ParameterRecord(7, DType.F32, Codec.F32, 0, 256, null, rows, List.of());
-      var _ = flushes.apply(machine, 1, 1, entry(EntryFormat.register(table)));
+      var _ = flushes.apply(state, 1, 1, entry(EntryFormat.register(table)));
       CompletableFuture<Void> flush = CompletableFuture.runAsync(flushes::flush, threads);
       writes.await();
-      var _ = flushes.apply(machine, 1, 2, entry(EntryFormat.drop(8, 8)));
+      var _ = flushes.apply(state, 1, 2, entry(EntryFormat.drop(8, 8)));
       CompletableFuture<byte[]> drop =
           CompletableFuture.supplyAsync(
-              () -> flushes.apply(machine, 1, 3, entry(EntryFormat.drop(7, 7))), threads);
+              () -> flushes.apply(state, 1, 3, entry(EntryFormat.drop(7, 7))), threads);
       while (!flushes.lock.hasQueuedThreads() && !drop.isDone() && !Thread.interrupted()) {
         Thread.onSpinWait();
       }
-      long during = machine.appliedIndex();
+      long during = state.appliedIndex();
       goesOn.countDown();
       flush.join();
       drop.join();
       assertThat(during).isEqualTo(2);
-      assertThat(machine.flushedIndex()).isEqualTo(1);
-      assertThat(machine.appliedIndex()).isEqualTo(3);
+      assertThat(state.flushedIndex()).isEqualTo(1);
+      assertThat(state.appliedIndex()).isEqualTo(3);
     }
   }
 
@@ -123,25 +123,25 @@ class FlushSchedulerTest {
     Path staging = directory.resolve("staging");
     try (RocksDbResources rocks = new RocksDbResources(1 << 20);
         ShardStore store = new ShardStore(directory.resolve("db"), staging, rocks);
-        ShardMachine machine = new ShardMachine(0, store, () -> 1 << 20, Kernels.best());
+        ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
         SnapshotFetcher fetches =
             new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
       FlushScheduler flushes =
-          scheduler(rocks, fetches, machine, flusher::add, purges::incrementAndGet);
-      machine.apply(1, 5, entry(EntryFormat.drop(7, 7)));
+          scheduler(rocks, fetches, state, flusher::add, purges::incrementAndGet);
+      state.apply(1, 5, entry(EntryFormat.drop(7, 7)));
       FileUtil.delete(staging);
       Files.createFile(staging); // in the place of the folder: nothing can be written there
 
-      flushes.afterEntry(machine, 1L << 30);
+      flushes.afterEntry(state, 1L << 30);
       flusher.take().run();
-      assertThat(machine.flushedIndex()).isLessThan(0);
+      assertThat(state.flushedIndex()).isLessThan(0);
       assertThat(purges).hasValue(0);
       assertThat(spares).hasValue(1);
 
       Files.delete(staging);
       Files.createDirectory(staging);
       flusher.take().run();
-      assertThat(machine.flushedIndex()).isEqualTo(5);
+      assertThat(state.flushedIndex()).isEqualTo(5);
       assertThat(purges).hasValue(1);
       assertThat(flusher).isEmpty();
     }
@@ -154,16 +154,16 @@ class FlushSchedulerTest {
     try (RocksDbResources rocks = new RocksDbResources(1 << 20);
         ShardStore store =
             new ShardStore(directory.resolve("db"), directory.resolve("staging"), rocks);
-        ShardMachine machine = new ShardMachine(0, store, () -> 1 << 20, Kernels.best());
+        ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
         SnapshotFetcher fetches =
             new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
-      FlushScheduler flushes = scheduler(rocks, fetches, machine, flusher::add, () -> {});
-      var _ = flushes.apply(machine, 1, 5, entry(EntryFormat.drop(7, 7)));
-      flushes.afterEntry(machine, 25);
+      FlushScheduler flushes = scheduler(rocks, fetches, state, flusher::add, () -> {});
+      var _ = flushes.apply(state, 1, 5, entry(EntryFormat.drop(7, 7)));
+      flushes.afterEntry(state, 25);
 
       flusher.take().run();
 
-      assertThat(machine.flushedIndex()).isEqualTo(5);
+      assertThat(state.flushedIndex()).isEqualTo(5);
     }
   }
 }

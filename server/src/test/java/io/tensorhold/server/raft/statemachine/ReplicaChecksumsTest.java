@@ -4,7 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.shard.ShardFlush;
-import io.tensorhold.server.shard.ShardMachine;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import java.nio.file.Path;
@@ -23,26 +23,26 @@ class ReplicaChecksumsTest {
   private final Queue<Runnable> background = new ArrayDeque<>();
   private final ReplicaChecksums checksums = new ReplicaChecksums(0, background::add);
   private ShardStore store;
-  private ShardMachine machine;
+  private ShardState state;
 
   @BeforeEach
   void open() {
     store = new ShardStore(folder.resolve("db"), folder.resolve("staging"), rocks);
-    machine = new ShardMachine(0, store, () -> 1 << 20, Kernels.best());
+    state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
   }
 
   @AfterEach
   void close() {
-    machine.close();
+    state.close();
     store.close();
     rocks.close();
   }
 
   private void flushAt(long index) {
-    machine.advance(1, index);
-    ShardFlush flush = Objects.requireNonNull(machine.beginFlush());
+    state.advance(1, index);
+    ShardFlush flush = Objects.requireNonNull(state.beginFlush());
     flush.run();
-    machine.endFlush(flush, true);
+    state.endFlush(flush, true);
   }
 
   private void runAll() {
@@ -54,13 +54,13 @@ class ReplicaChecksumsTest {
   @Test
   void checksumIsThatOfTheIndexThoughFlushesGoOn() {
     flushAt(5);
-    long then = machine.checksum();
+    long then = state.checksum();
     checksums.begin(5, store::scan);
     flushAt(9);
     assertThat(checksums.at(5)).isEmpty();
     runAll();
     assertThat(checksums.at(5)).hasValue(then);
-    assertThat(machine.checksum()).isNotEqualTo(then);
+    assertThat(state.checksum()).isNotEqualTo(then);
   }
 
   @Test
@@ -84,7 +84,7 @@ class ReplicaChecksumsTest {
   void databaseThatIsClosedMeanwhileEndsTheWalk() {
     flushAt(5);
     checksums.begin(5, store::scan);
-    machine.close();
+    state.close();
     store.close();
     runAll();
     assertThat(checksums.at(5)).isEmpty();

@@ -1,0 +1,29 @@
+package io.tensorhold.server.rpc.access;
+
+import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.catalog.CatalogState;
+import io.tensorhold.server.catalog.Principal;
+import io.tensorhold.server.catalog.StoredModel;
+import org.jspecify.annotations.Nullable;
+
+/** The models and sessions that requests name by number, as this server's catalog has them. */
+record ModelLookup(CatalogState catalog) {
+  /** The name of a model, deleted or not; null if there is none with the id. */
+  @Nullable String name(long id) {
+    StoredModel model = catalog.byId(id);
+    return model == null ? null : model.name();
+  }
+
+  /** Whether a caller has a permission for the model with an id; false if there is none. */
+  boolean may(Principal caller, Permission permission, long id) {
+    String name = name(id);
+    return name != null && caller.may(permission, name);
+  }
+
+  /** Whether a session is that of a worker whose model the caller may not push to. */
+  boolean foreign(Principal caller, long session) {
+    WorkerSession worker = catalog.worker(session);
+    return worker != null && !may(caller, Permission.PUSH, worker.getModelId());
+  }
+}

@@ -1,0 +1,4 @@
+@NullMarked
+package io.tensorhold.server.shard.metadata;
+
+import org.jspecify.annotations.NullMarked;

@@ -1,4 +1,0 @@
-@NullMarked
-package io.tensorhold.server.shard.state;
-
-import org.jspecify.annotations.NullMarked;
