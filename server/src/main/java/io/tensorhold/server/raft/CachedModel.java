@@ -1,12 +1,12 @@
 package io.tensorhold.server.raft;
 
-import io.tensorhold.server.shard.ParameterRecords;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.catalog.StoredModel;
+import io.tensorhold.server.shard.ParameterRecords;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.wire.RowShards;
 import io.tensorhold.wire.StepNeeds;

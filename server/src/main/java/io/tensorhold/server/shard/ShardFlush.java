@@ -2,9 +2,9 @@ package io.tensorhold.server.shard;
 
 import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.shard.block.ShardBlocks;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.shard.row.RowFlush;
 import io.tensorhold.server.shard.row.ShardRows;
-import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.FlushBatch;
 import io.tensorhold.server.store.ShardStore;
 
@@ -22,7 +22,8 @@ public record ShardFlush(
     long term,
     long index) {
   /** Begins a flush; under the shard's lock. */
-  static ShardFlush begin(ShardStore store, ShardMetadata metadata, ShardBlocks blocks, ShardRows rows) {
+  static ShardFlush begin(
+      ShardStore store, ShardMetadata metadata, ShardBlocks blocks, ShardRows rows) {
     RowFlush dirtyRows = rows.beginFlush();
     FlushBatch batch =
         new FlushBatch(
@@ -31,7 +32,8 @@ public record ShardFlush(
             metadata.parameters.beginFlush(),
             dirtyRows,
             blocks.versions().beginFlush());
-    return new ShardFlush(store, batch, metadata.beginFlush(), dirtyRows, metadata.term, metadata.index);
+    return new ShardFlush(
+        store, batch, metadata.beginFlush(), dirtyRows, metadata.term, metadata.index);
   }
 
   /** Writes the state where the log loses nothing; see the other method. */

@@ -9,7 +9,6 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.SessionNumber;
 import io.tensorhold.server.shard.block.BlockOverlay;
 import io.tensorhold.server.shard.block.ShardBlocks;
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.Command.SessionRange;
@@ -18,11 +17,12 @@ import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.StepPart;
-import io.tensorhold.server.shard.row.ShardRows;
 import io.tensorhold.server.shard.metadata.FlushPressure;
 import io.tensorhold.server.shard.metadata.SealedVersion;
 import io.tensorhold.server.shard.metadata.ShardLock;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
+import io.tensorhold.server.shard.row.ShardRows;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.ShardStore;
 import java.nio.ByteBuffer;
 import java.util.Arrays;
@@ -38,8 +38,8 @@ import org.jspecify.annotations.Nullable;
  * the shard's log change it.
  *
  * <p>The result of {@link #apply} depends only on the state and the entry, so that all replicas
- * have the same bytes; {@link #checksum} compares them. It has no thread and no clock. Its
- * methods are atomic to each other; readers keep blocks beyond a call by reference, see {@link
+ * have the same bytes; {@link #checksum} compares them. It has no thread and no clock. Its methods
+ * are atomic to each other; readers keep blocks beyond a call by reference, see {@link
  * BlockBuffer}.
  *
  * <p>Disk has the state of some log index, written by an atomic flush, and the log has all later

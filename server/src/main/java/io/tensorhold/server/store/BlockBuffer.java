@@ -1,6 +1,5 @@
 package io.tensorhold.server.store;
 
-import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.OffHeap;
 import java.lang.foreign.MemorySegment;
 import java.util.concurrent.atomic.AtomicInteger;

@@ -8,8 +8,8 @@ import java.util.function.LongSupplier;
  * say. What workers have sent meanwhile has not been read yet, so that time is no silence of
  * theirs. Thread-safe.
  *
- * <p>The sweep of {@link WritePath} reads it all the time. So a longer interval between two readings
- * is a standstill, of which only the first {@value #MOST_MILLIS} ms count.
+ * <p>The sweep of {@link WritePath} reads it all the time. So a longer interval between two
+ * readings is a standstill, of which only the first {@value #MOST_MILLIS} ms count.
  */
 final class AwakeClock implements LongSupplier {
   /** Less than the shortest lease. */

@@ -216,7 +216,9 @@ final class GradientBuffer {
   /** The next model from an id on of which something is here, or else the first. */
   private long next(long model) {
     long next =
-        Stream.of(held.ceilingKey(SendPosition.first(model)), dropped.ceilingKey(SendPosition.first(model)))
+        Stream.of(
+                held.ceilingKey(SendPosition.first(model)),
+                dropped.ceilingKey(SendPosition.first(model)))
             .filter(Objects::nonNull)
             .map(SendPosition::model)
             .min(Long::compareUnsigned)

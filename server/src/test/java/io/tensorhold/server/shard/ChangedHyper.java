@@ -1,8 +1,8 @@
 package io.tensorhold.server.shard;
 
 import io.tensorhold.numerics.Optimizer;
-import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
 import java.util.Map;
 import java.util.Random;
 

@@ -2,12 +2,12 @@ package io.tensorhold.server.shard;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
-import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.SessionNumber;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Outcome;
+import io.tensorhold.server.shard.command.Push;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.RocksDbResources;
 import java.io.ByteArrayOutputStream;

@@ -6,11 +6,8 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Initializer;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.EvictRows;
 import io.tensorhold.server.shard.command.Command.TakeRows;
 import io.tensorhold.server.shard.command.Command.VersionChange;
@@ -18,9 +15,12 @@ import io.tensorhold.server.shard.command.Command.VersionChange.Kind;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ForkParent;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.TableSettings;
 import io.tensorhold.server.shard.row.RowScan;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.DiskFaults;
 import io.tensorhold.server.store.RocksDbResources;
@@ -445,9 +445,7 @@ class ForksReplayTest {
     }
     for (int block = 0; block < BLOCKS; block++) {
       BlockBuffer unit =
-          version == 0
-              ? shard.state.read(record, block)
-              : shard.state.read(record, block, version);
+          version == 0 ? shard.state.read(record, block) : shard.state.read(record, block, version);
       values[block] = BlockLayout.weights(unit.memory()).get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0);
       unit.release();
     }

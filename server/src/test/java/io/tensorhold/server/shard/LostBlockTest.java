@@ -7,15 +7,15 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.StoreException;
@@ -107,9 +107,7 @@ class LostBlockTest {
 
   private float value(int block, long version) {
     BlockBuffer unit =
-        version == 0
-            ? shard.state.read(TENSOR, block)
-            : shard.state.read(TENSOR, block, version);
+        version == 0 ? shard.state.read(TENSOR, block) : shard.state.read(TENSOR, block, version);
     float value = BlockLayout.weights(unit.memory()).get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0);
     unit.release();
     return value;

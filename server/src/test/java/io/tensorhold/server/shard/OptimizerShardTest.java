@@ -15,17 +15,17 @@ import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Factors;
-import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.BlockPushValidator;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
@@ -83,8 +83,7 @@ class OptimizerShardTest {
   }
 
   private Outcome log(byte[] command) {
-    byte[] done =
-        state.apply(1, index, List.of(ByteBuffer.wrap(EntryFormat.of(List.of(command)))));
+    byte[] done = state.apply(1, index, List.of(ByteBuffer.wrap(EntryFormat.of(List.of(command)))));
     index++;
     return Outcome.of(done[0]);
   }

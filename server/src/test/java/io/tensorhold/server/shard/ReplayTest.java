@@ -11,15 +11,15 @@ import io.tensorhold.numerics.Schedule;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.metadata.FlushPressure;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
@@ -293,8 +293,7 @@ class ReplayTest {
     assertThat(compared > 0 || versions.size() < 5).as("versions were compared").isTrue();
   }
 
-  private int compare(
-      ShardState state, Map<String, float[]> expected, long version, String what) {
+  private int compare(ShardState state, Map<String, float[]> expected, long version, String what) {
     int compared = 0;
     for (Map.Entry<String, float[]> entry : expected.entrySet()) {
       int slash = entry.getKey().indexOf('/');

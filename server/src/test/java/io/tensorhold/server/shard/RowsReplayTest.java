@@ -14,18 +14,18 @@ import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.RowKey;
 import io.tensorhold.server.shard.command.Admission;
-import io.tensorhold.server.shard.command.Push.Operation;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.EvictRows;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.command.StepParts;
 import io.tensorhold.server.shard.command.TableSettings;
-import io.tensorhold.server.shard.row.RowScan;
 import io.tensorhold.server.shard.metadata.FlushPressure;
+import io.tensorhold.server.shard.row.RowScan;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreScan;
@@ -203,8 +203,7 @@ class RowsReplayTest {
         shard.apply(log, log.size() - 1);
         shard.flush();
         shard.sweep();
-        versions.forEach(
-            (left, then) -> compare(shard.state, tables.get(1L), left, then, version));
+        versions.forEach((left, then) -> compare(shard.state, tables.get(1L), left, then, version));
       }
       assertThat(keptOnDisk(shard)).isZero();
     }
@@ -498,8 +497,7 @@ class RowsReplayTest {
   }
 
   /** The changes from one version to another. */
-  private void compareChanges(
-      ShardState state, ParameterRecord table, long version, Sealed from) {
+  private void compareChanges(ShardState state, ParameterRecord table, long version, Sealed from) {
     Sealed to = versions.get(version);
     Map<Long, Boolean> expected = new TreeMap<>();
     to.touched.forEach(

@@ -4,11 +4,11 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.Outcome;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.shard.command.StepParts;

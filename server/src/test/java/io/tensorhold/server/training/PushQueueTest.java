@@ -211,10 +211,7 @@ class PushQueueTest {
     StepPart step = StepParts.numbered(1, 1, 0, 1, true, 0, 0);
     BlockPush push =
         new BlockPush(
-            List.of(new Push.Tag(5, 1, 1)),
-            Push.Operation.GRADIENT,
-            List.of(),
-            MemorySegment.NULL);
+            List.of(new Push.Tag(5, 1, 1)), Push.Operation.GRADIENT, List.of(), MemorySegment.NULL);
     assertThat(shard.state.overlay().push(1, 1, push, step, Map.of())).isEqualTo(Outcome.APPLIED);
     assertThat(overlay.hold(Map.of(), 1, VersionChange.seal(1, 1, 1), true)).isEqualTo(1);
     overlay.gate().giveUp(1);
@@ -290,10 +287,7 @@ class PushQueueTest {
     OverlayWriter overlay = new OverlayWriter(new Log(), queue, () -> shard.nanos, () -> {});
     BlockPush nothing =
         new BlockPush(
-            List.of(new Push.Tag(5, 1, 1)),
-            Push.Operation.GRADIENT,
-            List.of(),
-            MemorySegment.NULL);
+            List.of(new Push.Tag(5, 1, 1)), Push.Operation.GRADIENT, List.of(), MemorySegment.NULL);
     StepPart part = StepParts.numbered(1, 1, 0, 2, true, 0, 0);
     assertThat(shard.state.overlay().push(1, 1, nothing, part, Map.of()))
         .isEqualTo(Outcome.APPLIED);

@@ -154,8 +154,7 @@ public final class LeaderFailureDetector extends ServerTransportFilter
    */
   static boolean isDead(RaftPeer server) {
     String api = ApiAddress.of(server);
-    return refusesConnections(server.getAddress())
-        && (api.isEmpty() || refusesConnections(api));
+    return refusesConnections(server.getAddress()) && (api.isEmpty() || refusesConnections(api));
   }
 
   /** Probes an address several times: its port may close a moment after the connection. */

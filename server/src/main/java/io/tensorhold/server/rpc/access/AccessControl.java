@@ -152,7 +152,8 @@ public final class AccessControl implements AutoCloseable {
     private final MethodType type;
     private final MethodRule<Q, A> rule;
 
-    private MethodAccess(AccessControl control, MethodDescriptor<Q, A> method, MethodRule<Q, A> rule) {
+    private MethodAccess(
+        AccessControl control, MethodDescriptor<Q, A> method, MethodRule<Q, A> rule) {
       this.control = control;
       this.method = method.getFullMethodName().replaceFirst("^tensorhold\\.v1\\.", "");
       this.type = method.getType();

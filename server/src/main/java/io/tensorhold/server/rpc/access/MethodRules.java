@@ -116,8 +116,12 @@ final class MethodRules {
     put(
         CatalogGrpc.getPublishModelMethod(),
         MethodRule.numbered(MANAGE, PublishModelRequest::getModelId));
-    put(CatalogGrpc.getKeepLoadingMethod(), MethodRule.numbered(PUSH, KeepLoadingRequest::getModelId));
-    put(CatalogGrpc.getDescribeModelMethod(), MethodRule.named(READ, DescribeModelRequest::getName));
+    put(
+        CatalogGrpc.getKeepLoadingMethod(),
+        MethodRule.numbered(PUSH, KeepLoadingRequest::getModelId));
+    put(
+        CatalogGrpc.getDescribeModelMethod(),
+        MethodRule.named(READ, DescribeModelRequest::getName));
     // Shows those that the caller may read: the filter is in the service, for the sake of its
     // pages.
     put(CatalogGrpc.getListModelsMethod(), MethodRule.needing(Needs.IDENTITY));
@@ -126,8 +130,12 @@ final class MethodRules {
         CatalogGrpc.getRenameModelMethod(),
         MethodRule.<RenameModelRequest, Object>numbered(MANAGE, RenameModelRequest::getModelId)
             .checking(MethodRules::withManagedNames));
-    put(CatalogGrpc.getPauseEvictionMethod(), MethodRule.named(MANAGE, PauseEvictionRequest::getName));
-    put(CatalogGrpc.getSetOptimizerMethod(), MethodRule.numbered(PUSH, SetOptimizerRequest::getModelId));
+    put(
+        CatalogGrpc.getPauseEvictionMethod(),
+        MethodRule.named(MANAGE, PauseEvictionRequest::getName));
+    put(
+        CatalogGrpc.getSetOptimizerMethod(),
+        MethodRule.numbered(PUSH, SetOptimizerRequest::getModelId));
     put(CatalogGrpc.getOpenSessionMethod(), MethodRule.needing(Needs.IDENTITY));
   }
 
@@ -246,12 +254,16 @@ final class MethodRules {
         VersionsGrpc.getSealVersionMethod(),
         MethodRule.<SealVersionRequest, Object>numbered(MANAGE, SealVersionRequest::getModelId)
             .forBackups(seal -> BackupVersion.is(seal.getName())));
-    put(VersionsGrpc.getListVersionsMethod(), MethodRule.numbered(READ, ListVersionsRequest::getModelId));
+    put(
+        VersionsGrpc.getListVersionsMethod(),
+        MethodRule.numbered(READ, ListVersionsRequest::getModelId));
     put(
         VersionsGrpc.getDeleteVersionMethod(),
         MethodRule.<DeleteVersionRequest, Object>numbered(MANAGE, DeleteVersionRequest::getModelId)
             .forBackups(deletion -> BackupVersion.is(deletion.getName())));
-    put(VersionsGrpc.getTagVersionMethod(), MethodRule.numbered(MANAGE, TagVersionRequest::getModelId));
+    put(
+        VersionsGrpc.getTagVersionMethod(),
+        MethodRule.numbered(MANAGE, TagVersionRequest::getModelId));
     put(
         VersionsGrpc.getGetSealedStepsMethod(),
         MethodRule.numbered(READ, GetSealedStepsRequest::getModelId));
@@ -283,7 +295,9 @@ final class MethodRules {
             MethodRules::joining,
             null,
             null));
-    put(ClusterGrpc.getRemoveServerMethod(), MethodRule.operating(RemoveServerRequest::getServerId));
+    put(
+        ClusterGrpc.getRemoveServerMethod(),
+        MethodRule.operating(RemoveServerRequest::getServerId));
     put(ClusterGrpc.getDrainServerMethod(), MethodRule.operating(DrainServerRequest::getServerId));
     put(ClusterGrpc.getMoveLeadersMethod(), MethodRule.operating(MoveLeadersRequest::getServerId));
     put(ClusterGrpc.getShareMemoryMethod(), MethodRule.needing(Needs.IDENTITY));
@@ -293,7 +307,9 @@ final class MethodRules {
             .showing(
                 (status, caller, models) -> // it names models that are being deleted
                 caller.operates() ? status : status.toBuilder().clearControllerWork().build()));
-    put(ClusterGrpc.getMeasureModelMethod(), MethodRule.numbered(READ, MeasureModelRequest::getModelId));
+    put(
+        ClusterGrpc.getMeasureModelMethod(),
+        MethodRule.numbered(READ, MeasureModelRequest::getModelId));
     put(AccessGrpc.getChangeAccessMethod(), MethodRule.operating(MethodRules::text));
     put(AccessGrpc.getGetAccessMethod(), MethodRule.operating(null));
     put(AccessGrpc.getWhoAmIMethod(), MethodRule.needing(Needs.NOTHING));

@@ -1,6 +1,5 @@
 package io.tensorhold.server.rpc.check;
 
-import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
@@ -19,9 +18,9 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.rpc.call.ServiceContext;
-import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.RowPushValidator;
 import io.tensorhold.server.shard.command.ScaleFactors;

@@ -58,7 +58,8 @@ public final class CallGuard {
     return result.build();
   }
 
-  private <Q, A> ServerMethodDefinition<ReceivedRequest<Q>, A> on(ServerMethodDefinition<Q, A> method) {
+  private <Q, A> ServerMethodDefinition<ReceivedRequest<Q>, A> on(
+      ServerMethodDefinition<Q, A> method) {
     MethodDescriptor<Q, A> plain = method.getMethodDescriptor();
     Descriptor request =
         ((ProtoMethodDescriptorSupplier) Objects.requireNonNull(plain.getSchemaDescriptor()))

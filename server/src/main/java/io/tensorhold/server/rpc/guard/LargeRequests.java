@@ -26,7 +26,9 @@ final class LargeRequests<Q> extends ServerCall.Listener<ReceivedRequest<Q>> {
    * @param waits whether the handling of a request may have to wait, as that of a large one does
    */
   LargeRequests(
-      ServerCall.Listener<ReceivedRequest<Q>> listener, Executor threads, Predicate<@Nullable Q> waits) {
+      ServerCall.Listener<ReceivedRequest<Q>> listener,
+      Executor threads,
+      Predicate<@Nullable Q> waits) {
     this.listener = listener;
     this.waits = waits;
     this.threads = threads;

@@ -6,8 +6,8 @@ import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.shard.ShardState;
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.BlockLayout;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
@@ -37,8 +37,7 @@ public final class BlockBatch {
   }
 
   /** Adds a block in a codec; null: as it is stored. */
-  public void add(
-      ShardState state, ParameterRecord parameter, int block, @Nullable Codec codec) {
+  public void add(ShardState state, ParameterRecord parameter, int block, @Nullable Codec codec) {
     if (asked.getSince() != 0) {
       addSince(state, parameter, block);
       return;
@@ -72,8 +71,7 @@ public final class BlockBatch {
     add(header.setLogIndex(logIndex).setStep(step), weights);
   }
 
-  private BlockBuffer read(
-      ShardState state, ParameterRecord parameter, int block, long version) {
+  private BlockBuffer read(ShardState state, ParameterRecord parameter, int block, long version) {
     read += parameter.weightBytes(block);
     return version == 0 ? state.read(parameter, block) : state.read(parameter, block, version);
   }

@@ -2,9 +2,9 @@ package io.tensorhold.server.shard.block;
 
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.IdRanges;
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.metadata.FlushPressure;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreException;
 import java.lang.foreign.MemorySegment;

@@ -1,12 +1,12 @@
 package io.tensorhold.server.shard.block;
 
 import io.tensorhold.server.base.BlockKey;
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.metadata.SealedVersion;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.ShardStore;
 import java.util.Collection;
 import java.util.List;

@@ -1,10 +1,9 @@
 package io.tensorhold.server.shard.command;
 
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.server.base.RefCountedMemory;
+import io.tensorhold.server.store.BlockBuffer;
 import java.lang.foreign.MemorySegment;
-import java.nio.ByteBuffer;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;

@@ -1,16 +1,18 @@
 package io.tensorhold.server.shard.command;
 
-import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.numerics.Blocks;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.DelayCompensation;
 import io.tensorhold.numerics.Initializer;
+import io.tensorhold.numerics.Kernels;
 import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.Rounding;
 import io.tensorhold.numerics.Schedule;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
+import io.tensorhold.server.base.OffHeap;
+import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.server.store.RoundLayout;
 import io.tensorhold.server.store.RowLayout;
@@ -18,11 +20,9 @@ import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
 import java.io.DataInputStream;
 import java.io.DataOutputStream;
-import io.tensorhold.numerics.Kernels;
-import io.tensorhold.server.base.OffHeap;
-import java.lang.foreign.MemorySegment;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.List;
@@ -189,12 +189,7 @@ public record ParameterRecord(
   /** A block that no push has reached: weights of zero, and initial optimizer state. */
   public BlockBuffer zeroBlock(int block) {
     MemorySegment memory = OffHeap.allocate(blockBytes(block));
-    BlockLayout.clear(
-        memory,
-        codec.id(),
-        elementsIn(block),
-        weightBytes(block),
-        stateBytes(block));
+    BlockLayout.clear(memory, codec.id(), elementsIn(block), weightBytes(block), stateBytes(block));
     if (trained()) {
       long state = BlockLayout.stateOffset(memory);
       rule().initialize(Kernels.best(), memory, state, elementsIn(block));
@@ -404,7 +399,8 @@ public record ParameterRecord(
     return List.copyOf(parents);
   }
 
-  private static TableSettings readSettings(DataInputStream in, boolean admitting) throws IOException {
+  private static TableSettings readSettings(DataInputStream in, boolean admitting)
+      throws IOException {
     int dim = in.readInt();
     Initializer initializer = Initializer.of(in.readUTF(), readNumbers(in), dim);
     long seed = in.readLong();

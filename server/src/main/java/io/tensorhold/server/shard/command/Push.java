@@ -85,5 +85,4 @@ public sealed interface Push permits BlockPush, RowPush {
       return tags;
     }
   }
-
 }

@@ -1,9 +1,9 @@
 package io.tensorhold.server.shard.metadata;
 
 import io.tensorhold.server.shard.command.BlockPush;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.Push;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart;

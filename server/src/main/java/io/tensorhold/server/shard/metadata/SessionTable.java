@@ -2,10 +2,10 @@ package io.tensorhold.server.shard.metadata;
 
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.SessionNumber;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.AppliedPushes;
 import io.tensorhold.server.shard.command.Command.SessionRange;
 import io.tensorhold.server.shard.command.Outcome;
+import io.tensorhold.server.shard.command.Push.Tag;
 import java.io.DataInput;
 import java.io.DataOutput;
 import java.io.IOException;

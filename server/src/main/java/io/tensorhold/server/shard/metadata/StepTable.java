@@ -1,10 +1,10 @@
 package io.tensorhold.server.shard.metadata;
 
 import io.tensorhold.server.base.IdRanges;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.Push;
+import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.StepPart;
 import java.io.DataInput;
 import java.io.DataOutput;

@@ -1,10 +1,10 @@
 package io.tensorhold.server.shard.row;
 
 import io.tensorhold.server.shard.command.Admission;
-import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.RowPushValidator;
 import io.tensorhold.server.shard.command.StepPart;

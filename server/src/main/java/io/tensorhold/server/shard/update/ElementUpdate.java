@@ -5,8 +5,8 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
 import java.lang.foreign.MemorySegment;
 import java.util.Map;
 

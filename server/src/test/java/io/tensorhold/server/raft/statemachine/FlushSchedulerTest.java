@@ -58,8 +58,7 @@ class FlushSchedulerTest {
             () -> {
               throw new UnsupportedOperationException();
             });
-    return new FlushScheduler(
-        0, resources, () -> state, () -> {}, purge, spares::incrementAndGet);
+    return new FlushScheduler(0, resources, () -> state, () -> {}, purge, spares::incrementAndGet);
   }
 
   private static List<ByteBuffer> entry(byte[] command) {

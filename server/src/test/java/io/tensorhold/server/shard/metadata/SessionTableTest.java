@@ -4,9 +4,9 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.SessionNumber;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.Command.SessionRange;
 import io.tensorhold.server.shard.command.Outcome;
+import io.tensorhold.server.shard.command.Push.Tag;
 import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
 import java.io.DataInputStream;

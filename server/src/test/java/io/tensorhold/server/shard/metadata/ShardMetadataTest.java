@@ -2,9 +2,9 @@ package io.tensorhold.server.shard.metadata;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
-import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.base.SessionNumber;
 import io.tensorhold.server.shard.command.BlockPush;
+import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import java.io.IOException;
