@@ -24,7 +24,8 @@ with contextlib.suppress(ImportError):  # which files over HTTP do without
     import tensorhold
 
 COMMAND = os.environ["TENSORHOLD"]
-VERSIONS = int(os.environ.get("VERSIONS", "12"))  # that are followed in each way, the first two as a warm-up
+VERSIONS = int(os.environ.get("VERSIONS", "12"))  # that are followed in each way
+WARM = min(2, VERSIONS // 3)  # the first of them, which do not count
 STEPS = 10  # between two versions
 KEPT = 3  # of the latest versions
 ROUNDS = 7  # of downloads
@@ -256,10 +257,10 @@ def followed(trainer, kind, *files):
     folder = run.folder / kind
     folder.mkdir()
     tell = f"curl -sf http://{address}/update/$TENSORHOLD_NUMBER"
-    run.start(COMMAND, "watch", "model", files[0], folder, *files[1:], "--run", tell, "--servers", run.address)
+    watch = run.start(COMMAND, "watch", "model", files[0], folder, *files[1:], "--run", tell, "--servers", run.address)
     while not any(folder.rglob("model.safetensors")):
         time.sleep(0.1)
-    run.start(sys.executable, __file__, "engine", address.rpartition(":")[2], kind, folder)
+    serving = run.start(sys.executable, __file__, "engine", address.rpartition(":")[2], kind, folder)
     while answer(address) < 0:
         time.sleep(0.1)
     times, travelled = [], []
@@ -271,9 +272,12 @@ def followed(trainer, kind, *files):
             time.sleep(0.002)
         times.append(time.monotonic() - begin)
         travelled.append(trainer.pulled() - before)
+    for process in watch, serving:  # or the other way would be charged with their work and their bytes
+        process.terminate()
+        process.wait()
     return {
-        f"{kind}_s": round(statistics.median(times[2:]), 2),
-        f"{kind}_travelled_mib": round(statistics.median(travelled[2:]) / (1 << 20), 1),
+        f"{kind}_s": round(statistics.median(times[WARM:]), 2),
+        f"{kind}_travelled_mib": round(statistics.median(travelled[WARM:]) / (1 << 20), 1),
     }
 
 
