@@ -186,13 +186,13 @@ class InterruptedServerTest {
       ModelHandle model = client.create(named.build());
       LongConsumer pushed = bytes -> restart();
       assertThatThrownBy(
-              () -> new NextVersion(client, model, "v1").load(client, checkpoint, pushed))
+              () -> new NextVersion(client, model, "v1").loadInPlace(client, checkpoint, pushed))
           .isInstanceOfSatisfying(
               TensorholdException.class, e -> assertThat(e.reason()).isEqualTo("OVERLAY_LOST"));
       ModelVersions versions = client.versions(model);
       assertThat(versions.tags().get("main").getName()).isEqualTo("before-v1");
       versions.deleteTag("main"); // as if the load had been killed before there was one
-      new NextVersion(client, model, "v1").load(client, checkpoint, bytes -> {});
+      new NextVersion(client, model, "v1").loadInPlace(client, checkpoint, bytes -> {});
       assertThat(versions.reader("main").pullFloats(model.parameter("w"))).containsExactly(1, 2);
     }
   }
