@@ -252,10 +252,10 @@ final class TextTable {
             : !isNumber(name, separator)
                 && (fromZero || (fromOne && fields.length > 2))
                 && fractions;
-    if (!header && doubtful) {
+    if (!header && doubtful && separator != ' ') { // word vectors, as GloVe's, have no header
       throw new CheckpointException(
           file,
-          "its first line, %s, may be a header or a row: say --header or --no-header"
+          "its first line, %s, may be a header or a row: give --header or --no-header"
               .formatted(quote(first)));
     }
     return header;
