@@ -338,12 +338,14 @@ def test_a_file_becomes_the_next_version(server, client, name, tmp_path):
     assert client.pull(name, ["head"], version="night1")["head"].tolist() == [1, 1, 1]
     assert [one.parameter.name for one in versions.diff("night1", "night2")] == ["head"]
 
-    refusal = load(server.refusal, "other", head=np.zeros(5, np.float32), frozen=frozen)
-    assert "has head as F32[5], and the model as F32[3]" in refusal
     with client.join(name, rank=0):
         refusal = load(server.refusal, "again", head=np.zeros(3, np.float32), frozen=frozen)
     assert "it can be written once that has left" in refusal
     assert client.pull(name, ["head"])["head"].tolist() == [2, 2, 2]
+
+    load(server.command, "wider", head=np.full(5, 3, np.float32), frozen=frozen)
+    assert client.pull(name, ["head"])["head"].tolist() == [3] * 5
+    assert client.pull(name, ["head"], version="night2")["head"].tolist() == [2, 2, 2]
 
 
 def test_a_model_takes_the_place_of_another(client, name):
