@@ -95,7 +95,7 @@ def test_the_readmes_commands_run_as_printed(tmp_path):
     """In their order, by a shell, in a folder that has none of the files that they name."""
     text = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / "README.md").read_text()).replace("\\\n", "")
     start, install, train, *commands = re.findall(r"(?m)^    (?!step \d)(.+)", text)
-    assert install == "pip install ./client/python"  # test_package builds what it installs
+    assert install == "pip install ./client/python"  # which the next test runs
     launcher = tmp_path / "tensorhold"  # that does not build
     launcher.write_text("#!/usr/bin/env bash" + LAUNCH.format(root=ROOT))
     launcher.chmod(0o755)
@@ -122,6 +122,19 @@ def test_the_readmes_commands_run_as_printed(tmp_path):
         finally:
             one.kill()
     assert (tmp_path / "backups").is_dir()
+
+
+def test_the_readmes_installation_is_all_that_its_workers_need(address, tmp_path):
+    subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
+    environment = {**os.environ, "PIP_RETRIES": "0", "PYTHONPATH": ""}
+    environment["PATH"] = f"{tmp_path}/venv/bin:{os.environ['PATH']}"
+    install, train = re.findall(r"(?m)^    ((?:pip|python) .+)", (ROOT / "README.md").read_text())
+    for command in install, f"{train} {address}":
+        done = subprocess.run(
+            ["bash", "-c", command], cwd=ROOT, env=environment, capture_output=True, text=True
+        )
+        assert done.returncode == 0, f"{command}: {done.stderr}"
+    assert done.stdout.count("loss") == 4
 
 
 def test_the_readmes_programs_run_twice(address, capsys):
