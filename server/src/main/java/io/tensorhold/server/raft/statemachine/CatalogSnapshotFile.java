@@ -14,7 +14,6 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.zip.CRC32C;
-import java.util.zip.CheckedInputStream;
 import java.util.zip.CheckedOutputStream;
 import org.apache.ratis.server.protocol.TermIndex;
 
@@ -52,29 +51,29 @@ record CatalogSnapshotFile(Path path) {
     return header.put(CHECKSUM_TAG).putInt((int) crc.getValue()).array();
   }
 
-  CatalogSnapshot read() throws IOException {
+  /** Compares the checksum, if the file has one, without parsing it. */
+  void verify() throws IOException {
     try (InputStream in = Files.newInputStream(path)) {
       byte[] header = in.readNBytes(HEADER_BYTES);
       if (header.length < HEADER_BYTES) {
         throw damaged("it has " + header.length + " bytes");
       }
-      if (!Arrays.equals(Arrays.copyOf(header, CHECKSUM_TAG.length), CHECKSUM_TAG)) {
-        return readUnchecked();
+      if (Arrays.equals(Arrays.copyOf(header, CHECKSUM_TAG.length), CHECKSUM_TAG)) {
+        CRC32C crc = new CRC32C();
+        in.transferTo(new CheckedOutputStream(OutputStream.nullOutputStream(), crc));
+        if (!Arrays.equals(header, header(crc))) {
+          throw damaged("its checksum does not match");
+        }
       }
-      CRC32C crc = new CRC32C();
-      CatalogSnapshot snapshot = CatalogSnapshot.parseFrom(new CheckedInputStream(in, crc));
-      if (!Arrays.equals(header, header(crc))) {
-        throw damaged("its checksum does not match");
-      }
-      return snapshot;
-    } catch (InvalidProtocolBufferException e) {
-      throw damaged(e.getMessage());
     }
   }
 
-  private CatalogSnapshot readUnchecked() throws IOException {
+  CatalogSnapshot read() throws IOException {
+    verify();
     try (InputStream in = Files.newInputStream(path)) {
       return CatalogSnapshot.parseFrom(in);
+    } catch (InvalidProtocolBufferException e) {
+      throw damaged(e.getMessage());
     }
   }
 
@@ -104,7 +103,11 @@ record CatalogSnapshotFile(Path path) {
   /** Whether it is intact, and ends with a later entry than this. */
   boolean endsAfter(long index) throws IOException {
     try {
-      return end().getIndex() > index && read().getIndex() > index;
+      if (end().getIndex() <= index) {
+        return false;
+      }
+      verify();
+      return true;
     } catch (Damaged _) {
       return false;
     }

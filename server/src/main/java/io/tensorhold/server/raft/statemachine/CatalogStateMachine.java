@@ -87,7 +87,7 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   public TermIndex inspect() throws IOException {
     adoptReceived();
     if (file.exists()) {
-      var _ = file.read();
+      file.verify();
     }
     return file.end();
   }
