@@ -218,7 +218,8 @@ public final class DiLoCo {
 
   /**
    * Sends fragments in turn up to the last that has changed, and pulls the rest. A step without
-   * gradients would stay in their open rounds, and count for the quorum of the next job.
+   * gradients would leave this rank in their open rounds, where it counts for the quorum until one
+   * of the ranks there comes again: the next job may have others.
    */
   private void finishRounds() {
     int due = fragments.size();
