@@ -8,7 +8,7 @@ from test_training import together
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec
-from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, create_from_module
+from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
 FAILING = {"consistency": "bsp", "workers": 2, "on_straggler": "fail", "straggler_timeout": 3}
 PLAIN = {
@@ -57,6 +57,56 @@ def test_a_worker_sends_the_rows_of_a_failed_step_again_once(client, name, net, 
         for _ in range(2):
             together(lambda rank: (other if rank else worker).step({}), 2)
     assert (client.pull_rows(table, [7]) == -0.5).all()
+
+
+@pytest.mark.parametrize("way", ["finish", "complete", "aio"])
+def test_each_way_to_step_keeps_the_rows_of_a_refused_one(client, name, way):
+    net = torch.nn.ParameterDict({"w": torch.zeros(4)})
+    model = create_from_module(client, name, net, consistency="bsp", workers=1, **PLAIN)
+    with client.join(name, 0) as worker:
+
+        def step(hyper):
+            if way == "aio":
+                worker._loop.run(worker.core.step({"w": None}, None, hyper=hyper))
+                return
+            begun = worker.begin(worker.plan([[worker.model["w"]]]), hyper=hyper)
+            worker.finish(begun) if way == "finish" else worker.complete(begun, {})
+
+        RemoteEmbedding(client, model.table("rows"), worker=worker)([7]).sum().backward()
+        with pytest.raises(tensorhold.TensorholdError, match="OPTIMIZER_INVALID"):
+            step({"": {"lr": -1}})
+        step(None)
+        step(None)
+    assert (client.pull_rows(model.table("rows"), [7]) == -1).all()
+
+
+def test_the_outer_step_after_a_refused_one_has_the_rows_of_both_rounds(client, name):
+    net = torch.nn.ParameterDict({"w": torch.zeros(4)})
+    model = create_from_module(client, name, net, consistency="bsp", workers=1, **PLAIN)
+    with client.join(name, 0) as worker:
+        diloco = DiLoCo(net, torch.optim.SGD(net.parameters(), lr=1), worker, every=1)
+        words = RemoteEmbedding(client, model.table("rows"), worker=worker)
+        (words([7]).sum() + torch.nan * net["w"].sum()).backward()
+        with pytest.raises(tensorhold.TensorholdError, match="NONFINITE"):
+            diloco.step()
+        net["w"].data.zero_()
+        for _ in range(2):
+            diloco.zero_grad()
+            words([8]).sum().backward()
+            diloco.step()
+    assert client.pull_rows(model.table("rows"), [7, 8])[:, 0].tolist() == [-1, -2]
+
+
+def test_rows_that_were_refused_themselves_hold_up_no_later_step(client, name):
+    net = torch.nn.ParameterDict({"w": torch.zeros(4)})
+    model = create_from_module(client, name, net, consistency="bsp", workers=1, **PLAIN)
+    with client.join(name, 0) as worker:
+        words = RemoteEmbedding(client, model.table("rows"), worker=worker)
+        (torch.nan * words([7])).sum().backward()
+        with pytest.raises(tensorhold.TensorholdError, match="NONFINITE"):
+            worker.step({})
+        worker.step({})
+    assert not client.pull_rows(model.table("rows"), [7]).any()
 
 
 def test_a_step_whose_gradients_have_left_with_overlap_warns(client, name, net):

@@ -10,12 +10,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
-import numpy as np
-
 from tensorhold._arrays import Array
 from tensorhold._cluster import Cluster
 from tensorhold._heartbeat import keep_alive
 from tensorhold._hyper import Hyper
+from tensorhold._kept_rows import KeptRows
 from tensorhold._loop import LoopThread, together
 from tensorhold._push_check import require_optimizer
 from tensorhold._rows import Keys, Values, checked_rows
@@ -26,6 +25,7 @@ from tensorhold._waits import training_status, waits
 from tensorhold.errors import (
     DeadlineError,
     ExistsError,
+    InvalidError,
     SessionExpiredError,
     StepError,
     TensorholdError,
@@ -79,9 +79,7 @@ class WorkerCore:
         """What the program itself changes of the trained tensors, if PyTorch trains them."""
         self.before_leaving: Callable[[], Awaitable[None]] | None = None
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
-        self._rows: dict[str, list[tuple[Keys, Values]]] = {}
-        self._accepted_rows: dict[str, list[tuple[Keys, Values]]] = {}
-        """Gradients of rows from DiLoCo's inner steps, which `forget_rows` leaves."""
+        self._kept = KeptRows()
         self._aside: SessionCore | None = None
         """The session of pushes that are no steps, opened with the first of them."""
         self._opening = asyncio.Lock()
@@ -218,27 +216,18 @@ class WorkerCore:
     def keep_rows(self, table: Table, keys: object, values: Any) -> None:
         """Keeps gradients of rows for the next step; the values are not copied."""
         require_optimizer(table)
-        self._rows.setdefault(table.name, []).append(checked_rows(table, keys, values))
+        self._kept.add(table, checked_rows(table, keys, values))
 
     def kept_rows(self, table: Table) -> tuple[Keys, Values]:
         """Removes and returns the kept gradients of a table."""
-        kept = self._accepted_rows.pop(table.name, []) + self._rows.pop(table.name, [])
-        none = np.empty(0, np.int64), np.empty((0, table.dim), np.float32)
-        keys, values = zip(none, *kept, strict=True)
-        return np.concatenate(keys), np.concatenate(values)
+        return self._kept.pop(table)
 
     def forget_rows(self) -> None:
-        """Drops the kept gradients, after their step was refused."""
-        self._rows.clear()
-
-    def _accept_rows(self) -> None:
-        """Makes the gradients so far a part of the next step, whatever is dropped later."""
-        for name, kept in self._rows.items():
-            self._accepted_rows.setdefault(name, []).extend(kept)
-        self._rows.clear()
+        """Drops the kept gradients, as `zero_grad` does those of tensors."""
+        self._kept.forget()
 
     def _warn_of_unsent_rows(self) -> None:
-        if tables := ", ".join(sorted({*self._rows, *self._accepted_rows})):
+        if tables := ", ".join(self._kept.untried_tables()):
             warnings.warn(
                 f'a worker of model "{self.model.name}" is closed with gradients of rows '
                 f"({tables}) that no step has sent, and they are dropped: RemoteOptimizer.step() "
@@ -332,7 +321,7 @@ class WorkerCore:
 
     def made(self, step: StepCore) -> None:
         """Records that every shard has made a step."""
-        self.last_step = step.number
+        self.last_step = max(self.last_step, step.number)
         self._begun = self.unfinished = None
         self.failed = False
         self.encoder.made()
@@ -380,21 +369,28 @@ class WorkerCore:
         parameters = in_order({self.model[name] for name in gradients})
         step = self.begin(self.plan([parameters]), targets, hyper)
         self._add_rows(step, rows or {})
-        await step.send_all({0: gradients})
-        await self.finish(step)
+        try:
+            await step.send_all({0: gradients})
+            await self.finish(step)
+        except InvalidError as refusal:
+            if refusal.reason != "OPTIMIZER_INVALID":  # the next gradients are of another batch
+                self._kept.forget_tried()
+            raise
 
     def _add_rows(self, step: StepCore, rows: Mapping[str, tuple[Any, Any]]) -> None:
         """Adds gradients of rows to a step; for BSP and SSP models, also the kept ones."""
         tables = self.model.stepped_tables
         if tables:
-            # All are checked before any is kept, or the next step would have it too.
             for name in rows:
                 require_optimizer(self.model.table(name))
-            rows = {name: checked_rows(self.model.table(name), *one) for name, one in rows.items()}
-            for name, (keys, values) in rows.items():
-                self.keep_rows(self.model.table(name), keys, values)
-            rows = {table.name: self.kept_rows(table) for table in tables}
-        step.add_rows(rows)
+            given = {key: [checked_rows(self.model.table(key), *one)] for key, one in rows.items()}
+            self._kept.give_to(step.number)
+            rows = {one.name: self._kept.of_step(one, *given.get(one.name, ())) for one in tables}
+        try:
+            step.add_rows(rows)
+        except TensorholdError:
+            self._kept.refused()
+            raise
 
     def _add_kept_rows(self, step: StepCore) -> None:
         if step.lacks_rows:

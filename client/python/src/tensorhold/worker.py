@@ -11,9 +11,8 @@ from typing import Any, TypeVar
 from tensorhold._arrays import Array, new_array
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread
-from tensorhold._rows import Keys, Values
 from tensorhold._steps import StepCore, StepRecord
-from tensorhold.errors import TensorholdError, error
+from tensorhold.errors import error
 from tensorhold.gradients import GradientCodec, StepPlan
 from tensorhold.model import Model, Parameter
 from tensorhold.plot import progress
@@ -65,8 +64,6 @@ class Worker(Closing):
     def __init__(self, loop: LoopThread, core: WorkerCore) -> None:
         self._loop = loop
         self.core = core
-        self._failed_rows: tuple[int, dict[str, list[tuple[Keys, Values]]]] = (0, {})
-        """`last_step` when a step failed that is to be sent again, and the rows kept for it."""
         loop.to_close[core] = loop
 
     def __enter__(self) -> Worker:
@@ -194,19 +191,8 @@ class Worker(Closing):
         rows: Mapping[str, tuple[Any, Any]] | None,
         hyper: Hyper | None,
     ) -> None:
-        """Makes a step. Its repetition has the rows of embeddings again, unless they are new."""
         self._require_finished()
-        core = self.core
-        (after, failed), self._failed_rows = self._failed_rows, (0, {})
-        if after == core.last_step and not core._rows:
-            core._rows.update(failed)
-        kept = {name: list(some) for name, some in core._rows.items()}
-        try:
-            self._run(core._make(gradients, targets, rows, hyper))
-        except TensorholdError as failure:
-            if failure.reason in ("STEP_FAILED", "OPTIMIZER_INVALID"):
-                self._failed_rows = core.last_step, kept
-            raise
+        self._run(self.core._make(gradients, targets, rows, hyper))
 
     def _require_finished(self) -> None:
         if self.unfinished is not None:

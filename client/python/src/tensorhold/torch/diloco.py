@@ -207,7 +207,7 @@ class DiLoCo:
         require_own_memory(self._tensors)
         loss = self._optimizer.step(closure)
         take_tables(self._worker)
-        self._worker.core._accept_rows()
+        self._worker.core._kept.accept()
         self.inner_steps += 1
         self._unsent_steps += 1
         self._unsent_samples += counted

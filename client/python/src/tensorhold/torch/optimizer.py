@@ -371,9 +371,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 loss = closure()
         self._warn_of_replaced()
         if self.worker.unfinished is None:  # else that step is retried, which has its gradients
-            if self._attempts:
-                self._attempts.pop().repeat()
-            self._attempts.append(Attempt(self.worker.core, self._exchange.tensors.values()))
+            self._begin_attempt()
         take_tables(self.worker)
         self._unscale()
         had = [one for one in self._exchange.tensors.values() if one.grad is not None]
@@ -387,8 +385,6 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self._scale_again()
             for attempt in self._attempts:
                 attempt.refused()
-            if self.worker.unfinished is None:
-                self.worker.core.forget_rows()
             raise
         self._attempts.clear()
         if made is not None:
@@ -405,6 +401,15 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if buffers := self._exchange.edits.buffers:
             buffers.stepped()
         return loss
+
+    def _begin_attempt(self) -> None:
+        """Gives the step the rows; those of a refused one as long as it has its dense gradients."""
+        kept = self.worker.core._kept
+        again = bool(self._attempts) and self._attempts[0].is_repeated()
+        if self._attempts and not again:
+            kept.forget_tried()
+        kept.give_to(self.worker.last_step + 1, again=again)
+        self._attempts[:] = [Attempt(self._exchange.tensors.values())]
 
     def _send(self) -> None:
         """Makes a step of what is in `.grad`."""

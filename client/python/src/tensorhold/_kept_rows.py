@@ -1,0 +1,81 @@
+"""Gradients of rows, from the backward pass that computes them until their step is made."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from tensorhold._rows import Keys, Values
+from tensorhold.tables import Table
+
+Rows = tuple[Keys, Values]
+
+
+class KeptRows:
+    """A worker's gradients of rows. A step does not use them up: its repetition has them again.
+
+    `module.zero_grad()` can't reach them, so the next backward pass replaces those that a step has
+    tried. Those that DiLoCo's inner steps have accepted stay until an outer step is made.
+    """
+
+    def __init__(self) -> None:
+        self._new: list[tuple[str, Rows]] = []
+        self._accepted: list[tuple[str, Rows]] = []
+        self._tried: list[tuple[str, Rows]] = []
+        self._tried_accepted: list[tuple[str, Rows]] = []
+        self._step: int | None = None
+        """Number of the step that has tried them. Any other step finds them gone."""
+
+    def add(self, table: Table, rows: Rows) -> None:
+        self._tried.clear()
+        self._new.append((table.name, rows))
+
+    def accept(self) -> None:
+        """Makes the new ones a part of the next step, whatever is forgotten later."""
+        self._accepted += self._new
+        self._new.clear()
+
+    def forget(self) -> None:
+        """Drops all but the accepted ones."""
+        self._new.clear()
+        self._tried.clear()
+
+    def forget_tried(self) -> None:
+        """Drops those that a step has tried, but for the accepted ones."""
+        self._tried.clear()
+
+    def give_to(self, step: int, *, again: bool = False) -> None:
+        """Has a step try all of them; with `again`, also those of a step with another number."""
+        if step != self._step:
+            self._tried_accepted.clear()
+            if not again:
+                self._tried.clear()
+        self._step = step
+        self._tried += self._new
+        self._tried_accepted += self._accepted
+        self._new.clear()
+        self._accepted.clear()
+
+    def refused(self) -> None:
+        """Keeps the tried ones from the step's repetition: they are what is wrong with it."""
+        self._step = None
+
+    def of_step(self, table: Table, *more: Rows) -> Rows:
+        """Those of a table that the step tries, followed by others."""
+        tried = self._tried_accepted + self._tried
+        return _joined(table, [*(rows for name, rows in tried if name == table.name), *more])
+
+    def pop(self, table: Table) -> Rows:
+        """Removes and returns those of a table that no step has tried."""
+        found = [rows for name, rows in self._accepted + self._new if name == table.name]
+        for kept in self._accepted, self._new:
+            kept[:] = [one for one in kept if one[0] != table.name]
+        return _joined(table, found)
+
+    def untried_tables(self) -> list[str]:
+        return sorted({name for name, _ in self._accepted + self._new})
+
+
+def _joined(table: Table, parts: list[Rows]) -> Rows:
+    none = np.empty(0, np.int64), np.empty((0, table.dim), np.float32)
+    keys, values = zip(none, *parts, strict=True)
+    return np.concatenate(keys), np.concatenate(values)
