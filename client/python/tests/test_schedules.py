@@ -14,7 +14,7 @@ from torch.optim import lr_scheduler
 
 import tensorhold
 from tensorhold import Optimizer
-from tensorhold.torch import RemoteOptimizer, create_from_module
+from tensorhold.torch import RemoteOptimizer, create_from_module, resume_schedule
 
 pytestmark = pytest.mark.long
 
@@ -74,33 +74,57 @@ def test_schedules_set_the_rate_of_each_step(client, name, kind, hyper):
         Pair(client, f"{name}-{schedule}", kind, hyper).run(loop)
 
 
-@pytest.mark.parametrize("schedule", SCHEDULES)
+RESUMED: dict[str, Callable[[Any], Any]] = {
+    **SCHEDULES,
+    "sequence": lambda rule: lr_scheduler.SequentialLR(
+        rule, [lr_scheduler.LinearLR(rule, 0.1, total_iters=2), SCHEDULES["OneCycleLR"](rule)], [2]
+    ),
+    "chain": lambda rule: lr_scheduler.ChainedScheduler(
+        [SCHEDULES["StepLR"](rule), lr_scheduler.ExponentialLR(rule, 0.9)]
+    ),
+}
+
+
+@pytest.mark.parametrize("schedule", RESUMED)
 def test_a_restarted_worker_goes_on_in_the_middle_of_a_schedule(client, name, schedule):
     net, plain = network(), torch.optim.SGD([torch.zeros(1, requires_grad=True)], **MOMENTUM)
     rule = Optimizer("sgd", MOMENTUM)
     create_from_module(client, name, net, optimizer=rule, consistency="bsp", workers=1)
 
-    def rates(optimizer: Any, made: Any, steps: int = 3) -> list[float]:
+    def options(optimizer: Any, made: Any, steps: int = 3) -> list[float]:
         seen = []
         for _ in range(steps):
-            seen.append(optimizer.param_groups[0]["lr"])
+            seen += [optimizer.param_groups[0][one] for one in ("lr", "momentum")]
             optimizer.step()
             made.step(*[1.0] * isinstance(made, lr_scheduler.ReduceLROnPlateau))
         return seen
 
-    right = rates(plain, SCHEDULES[schedule](plain), 6)
+    right = options(plain, RESUMED[schedule](plain), 6)
     with client.join(name, 0, 1) as worker:
         remote = RemoteOptimizer(net, worker)
-        made = SCHEDULES[schedule](remote)
-        before = rates(remote, made)
-        saved = made.state_dict(), [group["lr"] for group in remote.param_groups]
-    with client.join(name, 0, 1) as worker:
-        remote = RemoteOptimizer(net, worker)
-        made = SCHEDULES[schedule](remote)
-        made.load_state_dict(saved[0])
-        for group, rate in zip(remote.param_groups, saved[1], strict=True):
-            group["lr"] = rate
-        assert before + rates(remote, made) == pytest.approx(right)
+        made = RESUMED[schedule](remote)
+        before = options(remote, made)
+        saved, steps = made.state_dict(), worker.last_step
+    for at in [saved] if schedule == "plateau" else [saved, steps]:
+        with client.join(name, 0, 1) as worker:
+            remote = RemoteOptimizer(net, worker)
+            made = RESUMED[schedule](remote)
+            resume_schedule(made, at)
+            assert before + options(remote, made) == pytest.approx(right)
+
+
+@pytest.mark.parametrize(
+    ("schedule", "at", "said"),
+    [
+        ("plateau", 3, "give its state_dict"),
+        ("StepLR", -1, "value=-1"),
+        ("StepLR", {"state": {}, "param_groups": []}, "value=0 allowed=1"),
+    ],
+)
+def test_a_schedule_is_not_resumed_at_a_point_that_is_unknown(schedule, at, said):
+    made = SCHEDULES[schedule](torch.optim.SGD([torch.zeros(1, requires_grad=True)], **MOMENTUM))
+    with pytest.raises(tensorhold.InvalidError, match=said):
+        resume_schedule(made, at)
 
 
 def test_groups_have_options_of_their_own(client, name):

@@ -7,6 +7,7 @@ import textwrap
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy
@@ -63,9 +64,12 @@ def moving(client: tensorhold.Client) -> Names:
 
 
 def schedules(client: tensorhold.Client) -> Names:
-    """The snippet needs param_groups alone, which torch.optim has too."""
+    """The snippet needs param_groups, which torch.optim has too, and a number of steps."""
     sgd = torch.optim.SGD(torch.nn.Linear(8, 1).parameters(), lr=0.1)
-    return {"remote": sgd, "schedule": torch.optim.lr_scheduler.StepLR(sgd, 2)}
+    return {
+        "worker": SimpleNamespace(last_step=3),
+        "schedule": torch.optim.lr_scheduler.StepLR(sgd, 2),
+    }
 
 
 def versions(client: tensorhold.Client) -> Names:
@@ -103,7 +107,7 @@ GIVEN: dict[str, Callable[[tensorhold.Client], Names]] = {
     'client.create_model("m"': arrays,
     "tensorhold.TableSpec(64": rows,
     "adam.load_state_dict(state)": moving,
-    "saved = schedule.state_dict()": schedules,
+    "resume_schedule(": schedules,
     "versions.watch()": versions,
     "evaluate(net)": following,
     '"clicks", "monday"': recommender,

@@ -24,6 +24,7 @@ from tensorhold.torch.following import follow
 from tensorhold.torch.launching import launch
 from tensorhold.torch.optimizer import RemoteOptimizer
 from tensorhold.torch.prefetching import prefetched
+from tensorhold.torch.resuming import resume_schedule
 from tensorhold.torch.state import create_from_module, pull_state_dict, push_state_dict
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ __all__ = [
     "prefetched",
     "pull_state_dict",
     "push_state_dict",
+    "resume_schedule",
 ]
 
 

@@ -1,0 +1,71 @@
+"""Schedules of PyTorch that go on where a former process was."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Mapping
+from typing import Any
+
+from torch.optim import lr_scheduler
+
+from tensorhold.errors import error
+
+
+def resume_schedule(schedule: lr_scheduler.LRScheduler, at: Mapping[str, Any] | int) -> None:
+    """Takes a new schedule, and the rates and momenta of its optimizer, to where another one was.
+
+    `schedule.load_state_dict` leaves those to the optimizer's `load_state_dict`, which a worker
+    that has its state from the store does not call.
+
+    Args:
+        schedule: made as the former one was, and not stepped yet.
+        at: the former one's `state_dict()`, or how often it was stepped: `worker.last_step` if that
+            was once for each step. ReduceLROnPlateau needs its state.
+
+    Example:
+        optimizer = RemoteOptimizer(net, worker)
+        schedule = OneCycleLR(optimizer, 0.1, total_steps=steps)
+        resume_schedule(schedule, worker.last_step)
+    """
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step|To get the last")
+        if isinstance(at, Mapping):
+            _load(schedule, at)
+        else:
+            _repeat(schedule, at)
+
+
+def _repeat(schedule: lr_scheduler.LRScheduler, steps: int) -> None:
+    if steps < 0:
+        raise error("REQUEST_INVALID", f"steps of a schedule: value={steps} allowed=from 0")
+    if isinstance(schedule, lr_scheduler.ReduceLROnPlateau):
+        raise error(
+            "REQUEST_INVALID",
+            "ReduceLROnPlateau follows losses, not a number of steps: give its state_dict()",
+        )
+    for _ in range(steps):
+        schedule.step()
+
+
+def _load(schedule: lr_scheduler.LRScheduler, state: Mapping[str, Any]) -> None:
+    groups, rates = schedule.optimizer.param_groups, state.get("_last_lr", ())
+    if len(rates) != len(groups):
+        raise error(
+            "REQUEST_INVALID",
+            f"rates in the schedule's state: value={len(rates)} allowed={len(groups)}, one for "
+            f"each group of its optimizer: give what the former schedule's state_dict() returned",
+        )
+    schedule.load_state_dict(dict(state))
+    _cycle_momenta(schedule)
+    for group, rate in zip(groups, rates, strict=True):
+        # A rate that is a tensor is changed in place by later steps.
+        group["lr"] = rate.clone() if hasattr(rate, "clone") else rate
+
+
+def _cycle_momenta(schedule: lr_scheduler.LRScheduler) -> None:
+    """Schedules that cycle the momentum keep none in their state: `get_lr` sets it."""
+    cycles = isinstance(schedule, (lr_scheduler.OneCycleLR, lr_scheduler.CyclicLR))
+    if cycles and schedule.last_epoch >= 0:  # else its turn in a sequence is still to come
+        schedule.get_lr()
+    for inner in getattr(schedule, "_schedulers", ()):
+        _cycle_momenta(inner)
