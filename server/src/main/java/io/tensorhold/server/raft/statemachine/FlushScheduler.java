@@ -111,9 +111,17 @@ final class FlushScheduler {
 
   /**
    * Applies an entry once there is memory for it; one that deletes rows, while there is no flush.
+   *
+   * <p>The log is fsynced before an entry whose effect the catalog records, whatever the policy.
+   * The catalog could otherwise outlast it in a loss of power, and have a version that the shard
+   * lacks, or a flattened fork that has not copied its parent's blocks.
    */
   byte[] apply(ShardState target, long term, long index, List<ByteBuffer> entry) {
     awaitMemory(target);
+    if (!EntryFormat.isRecordedInCatalog(entry)) {
+      return target.apply(term, index, entry);
+    }
+    syncLog.run();
     if (EntryFormat.deletions(entry).isEmpty()) {
       return target.apply(term, index, entry);
     }

@@ -366,13 +366,22 @@ public final class EntryFormat {
     return read(entry, type -> true);
   }
 
+  /** Whether an entry seals or deletes a version, flattens a fork, or deletes a model. */
+  public static boolean isRecordedInCatalog(List<ByteBuffer> entry) {
+    return !read(entry, EntryFormat::isRecordedInCatalog).isEmpty();
+  }
+
+  private static boolean isRecordedInCatalog(int type) {
+    return type == DROP || type == VERSION || type == TAKE;
+  }
+
   /**
    * The parameters that an entry deletes, wholly or in a version, and the tables that it separates
    * from a parent.
    */
   public static IdRanges deletions(List<ByteBuffer> entry) {
     IdRanges deleted = new IdRanges();
-    for (Command command : read(entry, type -> type == DROP || type == VERSION || type == TAKE)) {
+    for (Command command : read(entry, EntryFormat::isRecordedInCatalog)) {
       if (command instanceof Command.Drop(long first, long last)) {
         deleted.add(first, last);
       } else if (command instanceof Command.VersionChange version && !version.seals()) {

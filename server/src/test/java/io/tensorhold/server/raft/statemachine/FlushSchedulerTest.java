@@ -12,6 +12,7 @@ import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.raft.snapshot.NoPeers;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import io.tensorhold.server.shard.ShardState;
+import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.TableSettings;
@@ -28,6 +29,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -41,6 +43,9 @@ import org.junit.jupiter.api.io.TempDir;
 class FlushSchedulerTest {
   /** How often spare files were deleted. */
   private final AtomicInteger spares = new AtomicInteger();
+
+  /** The applied index at each fsync of the log. */
+  private final List<Long> synced = new CopyOnWriteArrayList<>();
 
   private FlushScheduler scheduler(
       RocksDbResources rocks,
@@ -61,7 +66,13 @@ class FlushSchedulerTest {
               throw new UnsupportedOperationException();
             });
     return new FlushScheduler(
-        0, resources, () -> state, () -> {}, purge, spares::incrementAndGet, () -> false);
+        0,
+        resources,
+        () -> state,
+        () -> synced.add(state.appliedIndex()),
+        purge,
+        spares::incrementAndGet,
+        () -> false);
   }
 
   private static List<ByteBuffer> entry(byte[] command) {
@@ -114,6 +125,25 @@ class FlushSchedulerTest {
       assertThat(during).isEqualTo(2);
       assertThat(state.flushedIndex()).isEqualTo(1);
       assertThat(state.appliedIndex()).isEqualTo(3);
+    }
+  }
+
+  /** A fork that the catalog has as flattened would read zeros after a loss of power. */
+  @Test
+  void entriesThatTheCatalogReliesOnAreFsyncedBeforeTheyAreApplied(@TempDir Path directory) {
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ShardStore store =
+            new ShardStore(directory.resolve("db"), directory.resolve("staging"), rocks);
+        ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
+        SnapshotFetcher fetches =
+            new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
+      FlushScheduler flushes = scheduler(rocks, fetches, state, task -> {}, () -> {});
+      VersionChange seal = new VersionChange(VersionChange.Kind.SEAL, 1, 7, 7);
+      var _ = flushes.apply(state, 1, 1, entry(EntryFormat.time(0)));
+      var _ = flushes.apply(state, 1, 2, entry(EntryFormat.version(seal)));
+      var _ = flushes.apply(state, 1, 3, entry(EntryFormat.take(8, 1, 0, 1)));
+      var _ = flushes.apply(state, 1, 4, entry(EntryFormat.drop(7, 7)));
+      assertThat(synced).containsExactly(1L, 2L, 3L);
     }
   }
 
