@@ -282,7 +282,7 @@ final class MembershipReconciler {
   private void align(ShardReplica shard, Predicate<Server> isReachable, Predicate<String> hasSpace)
       throws IOException {
     List<String> holders = holders(shard);
-    if (!raft.leadership(shard.group()).leads() || holders.isEmpty()) {
+    if (!shard.leadership().leads() || holders.isEmpty()) { // a damaged leader removes nobody
       return;
     }
     List<Server> members = withMe(servers(catalog.state().map(), holders));

@@ -11,6 +11,7 @@ import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Comparator;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -295,7 +296,7 @@ final class ReplicaRepair implements AutoCloseable {
     if (!catalog.isLoaded()) {
       return;
     }
-    List<String> peers = catalog.peersOf(shard.shard());
+    List<String> peers = peersOf(shard);
     if (peers.isEmpty()) {
       warn(
           shard,
@@ -309,30 +310,49 @@ final class ReplicaRepair implements AutoCloseable {
     if (leader != null) {
       leaders.put(shard, leader);
     }
-    stop(shard);
+    // The only replica may have brought its damage along in a move. Quarantined at both ends, it
+    // would never be served again, so the end that is to keep it stops only once it has a copy.
+    boolean keepsShard = catalog.peersOf(shard.shard()).isEmpty();
+    if (!keepsShard) {
+      stop(shard);
+    }
     String peer;
     try {
       peer =
           fetch(
               shard,
               leaderFirst(peers, leaders.get(shard)),
-              Math.max(0, logs.firstIndex(shard.group()) - 1));
+              Math.max(0, logs.firstIndex(shard.group()) - 1),
+              keepsShard || shard.stateMachine().isUnreadable());
     } catch (IOException e) {
       if (!shard.stateMachine().isUnreadable()) {
         throw e;
       }
       // The others may have lost their disks at the same time. Most of this one can be read.
       warn(shard, "shard %d goes on with what can be read of it: ".formatted(shard.shard()) + e, e);
+      stop(shard);
       resume(shard, null);
       return;
     }
     MembershipFile members = membersAt(shard, peer);
+    stop(shard);
     shard.stateMachine().replaceDatabase();
     resume(shard, members);
     if (!isDamaged(shard)) {
       messages.remove(shard);
       log.info("shard {} is repaired", shard.shard());
     }
+  }
+
+  /** The other servers on which a shard is placed; without any, the voters that it moves from. */
+  private List<String> peersOf(ShardReplica shard) throws IOException {
+    Set<String> peers = new LinkedHashSet<>(catalog.peersOf(shard.shard()));
+    MembershipFile members = peers.isEmpty() ? MembershipFile.last(logs.of(shard.group())) : null;
+    if (members != null) {
+      peers.addAll(members.voters());
+    }
+    peers.remove(raft.self().toString());
+    return List.copyOf(peers);
   }
 
   /**
@@ -417,13 +437,18 @@ final class ReplicaRepair implements AutoCloseable {
     return peers.stream().sorted(Comparator.comparing(peer -> !peer.equals(leader))).toList();
   }
 
-  /** Fetches a snapshot from the first peer that has one; the peer. */
-  private String fetch(ShardReplica shard, List<String> peers, long minIndex) throws IOException {
+  /**
+   * Fetches a snapshot from the first peer that has one; the peer.
+   *
+   * @param keepsDatabase whether the database stays even if the disk has no space for both
+   */
+  private String fetch(ShardReplica shard, List<String> peers, long minIndex, boolean keepsDatabase)
+      throws IOException {
     IOException failure = new IOException("no other replica");
     for (String peer : peers) {
       try {
         DataFiles.Replica files = shard.stateMachine().files();
-        if (shard.stateMachine().isUnreadable()) {
+        if (keepsDatabase) {
           fetcher.fetch(shard.shard(), files, peer, minIndex);
         } else {
           fetcher.replace(shard.shard(), files, peer, minIndex);

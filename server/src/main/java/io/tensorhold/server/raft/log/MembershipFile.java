@@ -4,6 +4,8 @@ import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.FileUtil;
 import java.io.IOException;
 import java.nio.file.Files;
+import java.util.List;
+import java.util.stream.Stream;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.proto.RaftProtos.RaftConfigurationProto;
 import org.apache.ratis.protocol.RaftPeer;
@@ -68,6 +70,14 @@ public final class MembershipFile {
     }
     byte[] file = read(log);
     return file.length == 0 ? null : new MembershipFile(file);
+  }
+
+  /** Ids of the voters, with the former ones while a change of members is under way. */
+  public List<String> voters() throws IOException {
+    RaftConfigurationProto members = LogEntryProto.parseFrom(bytes).getConfigurationEntry();
+    return Stream.concat(members.getPeersList().stream(), members.getOldPeersList().stream())
+        .map(peer -> peer.getId().toStringUtf8())
+        .toList();
   }
 
   /** Whether a server is the only member, and no change of members is under way. */
