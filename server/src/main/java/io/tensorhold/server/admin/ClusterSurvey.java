@@ -252,6 +252,7 @@ public final class ClusterSurvey {
     List<ShardStatus> held =
         reports.values().stream().flatMap(report -> report.shards().stream()).toList();
     if (!responding.contains(serverId)) {
+      requireCopiedFrom(serverId, map, held, responding);
       requireRecoverableWithout(serverId, map, held);
       return;
     }
@@ -267,6 +268,32 @@ public final class ClusterSurvey {
                 Reason.REQUEST_INVALID,
                 "server %s can't be removed: it is needed for a majority while the servers %s don't answer; start or remove those first"
                     .formatted(serverId, silent))
+            .with("value", serverId);
+      }
+    }
+  }
+
+  /**
+   * The catalog places a shard on servers before they have a copy. If all of them respond and none
+   * reports voters, the only replica is still on the silent server that the shard moves from.
+   */
+  private static void requireCopiedFrom(
+      String serverId, ClusterMap map, List<ShardStatus> held, Set<String> responding) {
+    for (Shard shard : map.getShardsList()) {
+      List<String> others =
+          shard.getReplicasList().stream().filter(id -> !id.equals(serverId)).toList();
+      boolean source =
+          shard.getReplicasList().contains(serverId) || map.getDrainingList().contains(serverId);
+      if (source
+          && !others.isEmpty()
+          && responding.containsAll(others)
+          && held.stream()
+              .filter(one -> one.shard() == shard.getShard())
+              .allMatch(one -> !one.leads() && one.members().isEmpty())) {
+        throw new Refusal(
+                Reason.REQUEST_INVALID,
+                "server %s can't be removed: no other server has a replica of shard %d yet; start the server, or if its data are lost, restore a backup into a new cluster"
+                    .formatted(serverId, shard.getShard()))
             .with("value", serverId);
       }
     }

@@ -42,6 +42,9 @@ public final class Controller implements AutoCloseable {
   /** Time that a server may take to start before its silence is logged. */
   private static final Duration START = Duration.ofSeconds(10);
 
+  /** Silence of a server that is longer than a restart. */
+  private static final Duration GONE = Duration.ofMinutes(1);
+
   /** Rounds within which a server that joined should have been polled: thirty seconds. */
   private static final int REACHED_ROUNDS = 60;
 
@@ -89,7 +92,7 @@ public final class Controller implements AutoCloseable {
     this.survey = survey;
     this.disk = disk;
     this.upgrade = new FormatUpgrade(node.catalog(), survey, secret);
-    this.placer = new ReplicaPlacer(node.catalog(), survey);
+    this.placer = new ReplicaPlacer(node.catalog(), survey, GONE);
   }
 
   /** Starts the loop. */

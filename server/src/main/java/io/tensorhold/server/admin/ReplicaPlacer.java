@@ -7,6 +7,7 @@ import io.tensorhold.server.catalog.Placement;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.raft.ShardStatus;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashMap;
@@ -31,8 +32,15 @@ final class ReplicaPlacer {
 
   private final CatalogLog catalog;
   private final ClusterSurvey survey;
+  private final Duration gone;
 
-  ReplicaPlacer(CatalogLog catalog, ClusterSurvey survey) {
+  /**
+   * A placer for the catalog's leader.
+   *
+   * @param gone silence of a server after which it is no longer to get a shard's only replica
+   */
+  ReplicaPlacer(CatalogLog catalog, ClusterSurvey survey, Duration gone) {
+    this.gone = gone;
     this.catalog = catalog;
     this.survey = survey;
   }
@@ -75,19 +83,21 @@ final class ReplicaPlacer {
   }
 
   /**
-   * Places shards where they still are if the servers that they move to have no space for them. The
-   * next rounds move them to others.
+   * Places shards where they still are if the servers that they move to have no space for them, or
+   * the only one is gone. The next rounds move them to others.
    */
   void abandonMoves() {
     ClusterMap map = catalog.state().map();
     Map<String, PeerStatus> reports = survey.reports();
+    Set<String> silent = survey.unreachable(gone).keySet();
     List<List<String>> placed = new ArrayList<>();
     map.getShardsList().forEach(shard -> placed.add(List.copyOf(shard.getReplicasList())));
     List<Integer> abandoned = new ArrayList<>();
     reports.forEach(
         (leader, report) -> {
           for (ShardStatus shard : report.shards()) {
-            if (shard.leads() && isStuck(leader, shard, placed.get(shard.shard()), reports)) {
+            if (shard.leads()
+                && isStuck(leader, shard, placed.get(shard.shard()), reports, silent)) {
               placed.set(shard.shard(), present(leader, shard, placed.get(shard.shard()), map));
               abandoned.add(shard.shard());
             }
@@ -95,18 +105,27 @@ final class ReplicaPlacer {
         });
     if (!abandoned.isEmpty()) {
       append(new Placement(map.getCatalogReplicasList(), placed));
-      log.info("shards {} stay where they are: the servers to get them lack space", abandoned);
+      log.info(
+          "shards {} stay where they are: the servers to get them lack space or are gone",
+          abandoned);
     }
   }
 
   /**
-   * Whether a server that is to get a shard has refused its copy, or all that are to keep it are
-   * too full to lead it.
+   * Whether a server that is to get a shard has refused its copy, the only one is silent, or all
+   * that are to keep it are too full to lead it.
    */
   private static boolean isStuck(
-      String leader, ShardStatus shard, List<String> placed, Map<String, PeerStatus> reports) {
+      String leader,
+      ShardStatus shard,
+      List<String> placed,
+      Map<String, PeerStatus> reports,
+      Set<String> silent) {
     if (shard.members().isEmpty()) {
       return false; // they are being changed
+    }
+    if (placed.size() == 1 && silent.containsAll(placed) && !shard.members().containsAll(placed)) {
+      return true; // the catalog would refuse to remove that server
     }
     return placed.stream()
             .filter(id -> !shard.members().contains(id))

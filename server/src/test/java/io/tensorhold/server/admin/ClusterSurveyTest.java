@@ -112,6 +112,32 @@ class ClusterSurveyTest {
         .hasMessageContaining("shard 0 would never have a majority again");
   }
 
+  /** The shard has only been on s4, and s1 and s2 are to get their first copies. */
+  @Test
+  void serverThatIsDownIsNotRemovedWhileAShardGrowsFromIt() {
+    held = shardOn();
+    down.add("s4");
+    assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
+        .hasMessageContaining("no other server has a replica of shard 0");
+    held = shardOn("s1", "s2", "s4");
+    survey.requireMajorityWithout("s4");
+  }
+
+  @Test
+  void serverThatIsDownIsNotRemovedWhileItsOnlyReplicaMoves() {
+    CatalogCommand.Builder drain = CatalogCommand.newBuilder();
+    drain.getDrainBuilder().setServerId("s4");
+    catalog.append(drain.build()).join();
+    CatalogCommand.Builder place = CatalogCommand.newBuilder();
+    place.getPlaceBuilder().addReplicas("s1").addShardsBuilder().addServers("s2");
+    catalog.append(place.build()).join();
+    down.add("s4");
+    assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
+        .hasMessageContaining("no other server has a replica of shard 0");
+    held = shardOn("s2");
+    survey.requireMajorityWithout("s4");
+  }
+
   @Test
   void fullDisksCountOnceAMajorityNeedsOne() {
     full.addAll(List.of("s3", "s4"));

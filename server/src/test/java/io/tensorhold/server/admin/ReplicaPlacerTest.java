@@ -9,6 +9,8 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.server.raft.ReplicaSpace;
 import io.tensorhold.server.raft.ShardStatus;
+import java.io.IOException;
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -24,6 +26,7 @@ class ReplicaPlacerTest {
   /** What the servers besides the catalog's leader report, by their ids. */
   private final Map<String, PeerStatus> reports = new HashMap<>();
 
+  private ClusterSurvey survey;
   private ReplicaPlacer placer;
 
   private static Server server(String id) {
@@ -36,6 +39,14 @@ class ReplicaPlacerTest {
 
   private void report(String id, boolean diskFull, ReplicaSpace space, ShardStatus... shards) {
     reports.put(id, new PeerStatus(List.of(shards), FormatLevel.LATEST, diskFull, space));
+  }
+
+  private PeerStatus poll(Server server) throws IOException {
+    PeerStatus report = reports.get(server.getId());
+    if (report == null) {
+      throw new IOException("silent");
+    }
+    return report;
   }
 
   private List<String> placed() {
@@ -55,13 +66,10 @@ class ReplicaPlacerTest {
     CatalogCommand.Builder place = CatalogCommand.newBuilder();
     place.getPlaceBuilder().addReplicas("s1").addShardsBuilder().addServers("s3");
     catalog.append(place.build()).join();
-    ClusterSurvey survey =
+    survey =
         new ClusterSurvey(
-            catalog.server(server("s1")),
-            server -> reports.get(server.getId()),
-            new ClusterSecret(false),
-            () -> true);
-    placer = new ReplicaPlacer(catalog, survey);
+            catalog.server(server("s1")), this::poll, new ClusterSecret(false), () -> true);
+    placer = new ReplicaPlacer(catalog, survey, Duration.ofHours(1));
   }
 
   @Test
@@ -81,6 +89,17 @@ class ReplicaPlacerTest {
     catalog.append(drain.build()).join();
     assertThat(placer.place()).isEmpty();
     assertThat(placed()).containsExactly("s4");
+  }
+
+  /** The server could not be removed otherwise: the catalog has it as the only replica. */
+  @Test
+  void shardStaysIfTheOnlyServerToGetItIsGone() {
+    report("s2", false, ENOUGH, replica(true, "s2"));
+    reports.remove("s3");
+    placer.abandonMoves();
+    assertThat(placed()).as("while it may be restarting").containsExactly("s3");
+    new ReplicaPlacer(catalog, survey, Duration.ZERO).abandonMoves();
+    assertThat(placed()).containsExactly("s2");
   }
 
   /** It would give the leadership back as often as it gets it. */
