@@ -31,7 +31,8 @@ spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: tensorhold}
   ingress:
-    - ports: [{port: 1, endPort: 7070}, {port: 7072, endPort: 65535}]
+    # Some network plugins ignore endPort: no range ends with a port that the servers need.
+    - ports: [{port: 1, endPort: 7069}, {port: 7070}, {port: 7072, endPort: 65535}]
     - ports: [{port: 7071}]
       from:
         - podSelector:

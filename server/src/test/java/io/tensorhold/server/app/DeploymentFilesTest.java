@@ -95,6 +95,9 @@ class DeploymentFilesTest {
     List<JsonNode> reaching = new ArrayList<>();
     ingress.forEach(rule -> rule.get("ports").forEach(p -> addIfRaft(reaching, rule, p)));
     assertThat(reaching).singleElement().as("who reaches raft.listen").isEqualTo(podsOf(set));
+    assertThat(ingress.findValuesAsText("port"))
+        .as("open where the network plugin ignores endPort")
+        .containsAll(server.get("ports").findValuesAsText("containerPort"));
 
     long limit = bytes(server.at("/resources/limits/memory").asText() + "B");
     assertThat(limit - bytes(environment.get("TENSORHOLD_MEMORY_BUDGET"))).isEqualTo(1L << 30);
