@@ -37,6 +37,9 @@ public final class CallAccess<Q, A> {
   /** Says why a server has no catalog, so that of an open cluster does not wait for one. */
   private static final String STATUS = "Cluster/GetServerStatus";
 
+  /** Says whether the cluster is open, and the HTTP endpoint relies on that. */
+  private static final String WHO_AM_I = "Access/WhoAmI";
+
   /** Is audited though it takes no grant to manage; a schedule may call it at each step. */
   private static final String SET_OPTIMIZER = "Catalog/SetOptimizer";
 
@@ -97,8 +100,11 @@ public final class CallAccess<Q, A> {
   public void begin() {
     call.setCaller(this::who);
     boolean anybody = rule.needs() == Needs.NOTHING || rule.needs() == Needs.SERVER;
-    boolean early = method.equals(STATUS) ? control.awaitsGrants() : !control.isCurrent();
-    if (early && !anybody && !caller.server()) {
+    boolean early =
+        (method.equals(STATUS) || method.equals(WHO_AM_I))
+            ? control.awaitsGrants()
+            : !anybody && !control.isCurrent();
+    if (early && !caller.server()) {
       throw new Refusal(
           Reason.UNAVAILABLE, "this server is learning who may do what: try again in a moment");
     }

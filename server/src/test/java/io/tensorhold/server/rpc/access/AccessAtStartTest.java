@@ -1,8 +1,10 @@
 package io.tensorhold.server.rpc.access;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.google.protobuf.ByteString;
+import io.tensorhold.proto.v1.AccessGrpc;
 import io.tensorhold.proto.v1.ChangeAccessRequest;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.admin.StoredRows;
@@ -12,6 +14,7 @@ import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.wire.BearerToken;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -63,6 +66,23 @@ class AccessAtStartTest {
       assertThat(access.isCurrent()).isFalse();
       catalog.fence.complete(null);
       assertThat(access.isCurrent()).isTrue();
+    }
+  }
+
+  /** By the answer, the HTTP endpoint decides who reads its metrics. */
+  @Test
+  void nobodyIsToldThatAClosedClusterIsOpen() {
+    start(initialized()).close();
+    LocalCatalog behind = new LocalCatalog();
+    behind.fence = new CompletableFuture<>();
+    try (AccessControl access = start(behind)) {
+      var method = AccessGrpc.getWhoAmIMethod();
+      Caller anybody = new Caller(false, null, List.of(), "test");
+      var rule = new MethodRules().of(method);
+      var call = new CallAccess<>(access, "Access/WhoAmI", method.getType(), rule, anybody);
+      assertThatThrownBy(call::begin).hasMessageContaining("learning who may do what");
+      behind.fence.complete(null);
+      call.begin();
     }
   }
 
