@@ -34,6 +34,8 @@ import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.SealCoordinator;
 import io.tensorhold.server.shard.metadata.SealedVersion;
 import io.tensorhold.wire.BackupVersion;
+import io.tensorhold.wire.VisibleText;
+import io.tensorhold.wire.WireLimits;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeoutException;
@@ -46,6 +48,9 @@ import org.slf4j.LoggerFactory;
 /** The Versions service. */
 final class VersionsService extends VersionsGrpc.VersionsImplBase {
   private static final Logger log = LoggerFactory.getLogger(VersionsService.class);
+
+  /** Of a title or description that is shortened. */
+  private static final int BRIEF_BYTES = 80;
 
   private final ServiceContext server;
   private final ClusterLogs node;
@@ -136,7 +141,7 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
           return ready.thenApply(
               led -> {
                 var _ = model(request.getModelId());
-                return listed(request);
+                return fitted(listed(request));
               });
         });
   }
@@ -164,6 +169,34 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
                     .addAllVersions(asked(all, request).toList())
                     .putAllTags(all.tags(request.getModelId()))
                     .build());
+  }
+
+  /**
+   * Shortens the messages of the oldest commits until a list fits one response. Clients need the
+   * whole list to read, back up or delete any version of the model.
+   */
+  private static ListVersionsResponse fitted(ListVersionsResponse whole) {
+    int excess = whole.getSerializedSize() - WireLimits.MESSAGE_BYTES;
+    if (excess <= 0) {
+      return whole;
+    }
+    ListVersionsResponse.Builder fitted = whole.toBuilder();
+    for (int i = 0; i < whole.getVersionsCount() && excess > 0; i++) {
+      Version version = whole.getVersions(i);
+      if (version.hasCommit()) {
+        Commit said = version.getCommit();
+        Commit brief =
+            said.toBuilder()
+                .setTitle(VisibleText.of(said.getTitle(), BRIEF_BYTES))
+                .setDescription(VisibleText.of(said.getDescription(), BRIEF_BYTES))
+                .build();
+        if (brief.getSerializedSize() < said.getSerializedSize()) {
+          excess -= said.getSerializedSize() - brief.getSerializedSize();
+          fitted.setVersions(i, version.toBuilder().setCommit(brief));
+        }
+      }
+    }
+    return fitted.build();
   }
 
   /** Called at each change of the catalog for each waiting client. */
