@@ -36,6 +36,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
+import java.util.function.LongSupplier;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -179,6 +180,34 @@ class HubTest {
     assertThat(unchanged.headers().firstValueAsLong("Content-Length")).hasValue(end);
     assertThat(get(pinned, "Range", "bytes=5-9", "If-Range", "\"other\"").body())
         .isEqualTo(weights);
+  }
+
+  @Test
+  void redirectStaysBelowThePrefixOfAProxy() throws Exception {
+    var _ = create("proxied");
+    HttpRequest request =
+        HttpRequest.newBuilder(URI.create("http://" + remote + "/proxied/resolve/main/config.json"))
+            .header("X-Forwarded-Prefix", "/hub")
+            .build();
+    try (HttpClient plain = HttpClient.newHttpClient()) {
+      var redirect = plain.send(request, HttpResponse.BodyHandlers.discarding());
+      assertThat(redirect.headers().firstValue("Location").orElseThrow())
+          .matches("/hub/proxied/resolve/[0-9a-f]{40}/config.json");
+    }
+  }
+
+  @Test
+  void failureOfTheServerIsAnswered(@TempDir Path uploads) throws Exception {
+    int port = LocalCluster.freePort();
+    LongSupplier failing =
+        () -> {
+          throw new IllegalStateException("no figures of the disk");
+        };
+    try (var _ = LocalServer.listenBeside(SharedServer.address(), port, uploads, failing)) {
+      HubClient hub = new HubClient("127.0.0.1:" + port, "");
+      assertThat(hub.create("team/failing").said()).isEqualTo("200");
+      assertThat(hub.batch("team/failing", CONFIG).said()).startsWith("500 ");
+    }
   }
 
   @Test

@@ -4,6 +4,7 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import io.netty.handler.codec.http.HttpResponseStatus;
 import io.tensorhold.client.TensorholdException;
 import java.io.IOException;
+import java.io.OutputStream;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
 
@@ -22,7 +23,29 @@ final class Answers {
 
   static void json(Exchange exchange, HttpResponseStatus status, Object content)
       throws IOException {
-    exchange.send(status, "application/json; charset=utf-8", JSON.writeValueAsBytes(content));
+    // Measured first: with its escapes, JSON can be six times as long as the texts in it.
+    Counter counter = new Counter();
+    JSON.writeValue(counter, content);
+    exchange.send(
+        status,
+        "application/json; charset=utf-8",
+        counter.bytes,
+        () -> JSON.writeValueAsBytes(content));
+  }
+
+  /** Counts bytes and drops them. */
+  private static final class Counter extends OutputStream {
+    private long bytes;
+
+    @Override
+    public void write(int one) {
+      bytes++;
+    }
+
+    @Override
+    public void write(byte[] some, int offset, int length) {
+      bytes += length;
+    }
   }
 
   static void refuse(Exchange exchange, TensorholdException e) throws IOException {

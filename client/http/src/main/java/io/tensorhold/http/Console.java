@@ -1,7 +1,9 @@
 package io.tensorhold.http;
 
-import com.fasterxml.jackson.databind.util.RawValue;
-import com.google.protobuf.InvalidProtocolBufferException;
+import com.fasterxml.jackson.core.JsonGenerator;
+import com.fasterxml.jackson.databind.JsonSerializable;
+import com.fasterxml.jackson.databind.SerializerProvider;
+import com.fasterxml.jackson.databind.jsontype.TypeSerializer;
 import com.google.protobuf.MessageOrBuilder;
 import com.google.protobuf.util.JsonFormat;
 import io.netty.handler.codec.http.HttpHeaderNames;
@@ -105,12 +107,21 @@ final class Console {
     return true;
   }
 
-  static RawValue raw(MessageOrBuilder message) {
-    try {
-      return new RawValue(PRINTER.print(message));
-    } catch (InvalidProtocolBufferException e) {
-      throw new IllegalStateException(e); // of messages with Any alone
-    }
+  /** A message as JSON. It is printed while the answer is written, and not kept. */
+  static JsonSerializable raw(MessageOrBuilder message) {
+    return new JsonSerializable.Base() {
+      @Override
+      public void serialize(JsonGenerator json, SerializerProvider unused) throws IOException {
+        json.writeRawValue(PRINTER.print(message));
+      }
+
+      @Override
+      public void serializeWithType(
+          JsonGenerator json, SerializerProvider provider, TypeSerializer unused)
+          throws IOException {
+        serialize(json, provider);
+      }
+    };
   }
 
   private static Map<String, Object> cluster(TensorholdClient client) {

@@ -121,7 +121,7 @@ final class ConsoleModels {
     answer.put(
         "versions",
         versions.subList(Math.max(0, versions.size() - LISTED), versions.size()).stream()
-            .map(Console::raw)
+            .map(version -> Console.raw(version.toBuilder().clearCommit().build())) // not shown
             .toList());
     answer.put("version_count", versions.size());
     answer.put("manages", Console.caller(client).may(Permission.MANAGE, model.name()));

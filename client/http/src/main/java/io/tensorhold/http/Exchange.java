@@ -177,8 +177,13 @@ final class Exchange {
         channel.pipeline().get(SslHandler.class) != null
             || "https".equalsIgnoreCase(header("X-Forwarded-Proto"));
     String host = request.headers().get("X-Forwarded-Host", header(HttpHeaderNames.HOST));
-    String prefix = request.headers().get("X-Forwarded-Prefix", "");
-    return (tls ? "https://" : "http://") + String.valueOf(host).split(",", 2)[0] + prefix + path;
+    return (tls ? "https://" : "http://") + String.valueOf(host).split(",", 2)[0] + prefixed(path);
+  }
+
+  /** A path of this server with the prefix that a proxy has taken off, if any. */
+  String prefixed(String path) {
+    String prefix = request.headers().get("X-Forwarded-Prefix", "").replaceFirst("/$", "");
+    return prefix.matches("/[^\\\\\\s]*") ? prefix + path : path; // else it could name a host
   }
 
   /** The URL of this request with another value of a parameter. */
@@ -267,16 +272,34 @@ final class Exchange {
     return answered;
   }
 
+  /** Makes the body of an answer. */
+  interface Content {
+    byte[] bytes() throws IOException;
+  }
+
   /** Answers with a whole body. */
   void send(HttpResponseStatus status, String type, byte[] content) throws IOException {
-    set(HttpHeaderNames.CONTENT_TYPE, type);
-    set(HttpHeaderNames.CONTENT_LENGTH, content.length);
-    int counted = content.length > SHORT_BYTES ? content.length : 0;
+    send(status, type, content.length, () -> content);
+  }
+
+  /** Answers with a body of some length, which is made only once there is memory for it. */
+  void send(HttpResponseStatus status, String type, long length, Content making)
+      throws IOException {
+    if (length > Limits.ANSWER_BYTES) {
+      throw new TensorholdException(
+          "LIMIT",
+          "bytes of an answer: value=%d limit=%d; ask for less at once"
+              .formatted(length, Limits.ANSWER_BYTES));
+    }
+    long counted = length > SHORT_BYTES ? length : 0;
     if (counted > 0 && !limits.answerBytes.await(client, counted, PATIENCE_SECONDS)) {
       throw new TensorholdException(
           "UNAVAILABLE", "too many answers are being sent to this address: try again later");
     }
     try {
+      byte[] content = making.bytes();
+      set(HttpHeaderNames.CONTENT_TYPE, type);
+      set(HttpHeaderNames.CONTENT_LENGTH, content.length);
       begin(status);
       if (!is(HttpMethod.HEAD) && content.length > 0) {
         await(piece(ByteBuffer.wrap(content)), content.length);

@@ -215,6 +215,7 @@ public final class HttpEndpoint implements HttpListener {
         log.debug("HTTP {}", exchange.rawPath(), e);
       } catch (RuntimeException | Error e) {
         log.warn("HTTP {}: {}", exchange.rawPath(), e.toString());
+        failed(exchange);
       } finally {
         exchange.rest();
       }
@@ -293,6 +294,23 @@ public final class HttpEndpoint implements HttpListener {
         return true;
       } catch (IOException e) {
         return false;
+      }
+    }
+
+    /** Says that the server has failed, unless an answer has begun. The cause is for its log. */
+    private static void failed(Exchange exchange) {
+      if (exchange.answered()) {
+        return;
+      }
+      try {
+        exchange.set(HttpHeaderNames.CONNECTION, "close");
+        Answers.refuse(
+            exchange,
+            HttpResponseStatus.INTERNAL_SERVER_ERROR,
+            "INTERNAL",
+            "the server has failed at this request: see its log");
+      } catch (IOException e) {
+        log.debug("HTTP {}", exchange.rawPath(), e);
       }
     }
 

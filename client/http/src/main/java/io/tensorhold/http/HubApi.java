@@ -125,7 +125,7 @@ final class HubApi {
       // What follows is then of one state, however long it takes.
       String[] parts = exchange.rawPath().replaceFirst("^/", "").split("/", -1);
       parts[exchange.path().indexOf("resolve") + 1] = found.commit();
-      String pinned = "/" + String.join("/", parts);
+      String pinned = exchange.prefixed("/" + String.join("/", parts));
       // What begins with two slashes would be another host.
       exchange.set(HttpHeaderNames.LOCATION, pinned.replaceFirst("^//", "/%2F"));
       exchange.send(HttpResponseStatus.TEMPORARY_REDIRECT, "text/plain", new byte[0]);

@@ -31,6 +31,10 @@ final class HubListings {
   static final List<String> KINDS =
       List.of("revision", "tree", "refs", "commits", "paths-info", "auth-check");
   private static final int PAGE = 1000;
+
+  /** Of the messages on a page of commits; sixteen of the longest. */
+  private static final int PAGE_CHARS = 256 << 10;
+
   private static final String CURSOR = "cursor";
   private static final DateTimeFormatter DATE =
       new DateTimeFormatterBuilder().appendInstant(3).toFormatter(Locale.ROOT);
@@ -85,8 +89,13 @@ final class HubListings {
 
   /** The first page of a list, with a link to the next if there are more. */
   private static <T> List<T> page(Exchange exchange, Stream<T> rest, Function<T, String> cursor) {
+    return page(exchange, rest, cursor, PAGE);
+  }
+
+  private static <T> List<T> page(
+      Exchange exchange, Stream<T> rest, Function<T, String> cursor, int most) {
     int asked = exchange.number("limit");
-    int size = asked == 0 ? PAGE : Math.min(asked, PAGE);
+    int size = asked == 0 ? most : Math.min(asked, most);
     List<T> page = rest.limit(size + 1L).toList();
     if (page.size() <= size) {
       return page;
@@ -273,10 +282,13 @@ final class HubListings {
     String cursor = exchange.value(CURSOR);
     long end = last == null ? Long.MAX_VALUE : last.getId() + 1;
     long before = cursor.matches("\\d{1,18}") ? Long.parseLong(cursor) : end;
-    Stream<Version> rest =
-        client.versions(model).list().reversed().stream().filter(one -> one.getId() < before);
+    List<Version> rest =
+        client.versions(model).list().reversed().stream()
+            .filter(one -> one.getId() < before)
+            .toList();
     List<Map<String, Object>> commits = new ArrayList<>();
-    for (Version version : page(exchange, rest, one -> Long.toString(one.getId()))) {
+    for (Version version :
+        page(exchange, rest.stream(), one -> Long.toString(one.getId()), fitting(rest))) {
       Commit said = version.getCommit();
       commits.add(
           Map.of(
@@ -290,5 +302,18 @@ final class HubListings {
               "date", date(version.getSealedUnixMs())));
     }
     return commits;
+  }
+
+  /** How many of the first versions a page has room for; at least one. */
+  private static int fitting(List<Version> versions) {
+    int chars = 0;
+    for (int i = 0; i < Math.min(versions.size(), PAGE); i++) {
+      Commit said = versions.get(i).getCommit();
+      chars += said.getTitle().length() + said.getDescription().length();
+      if (chars > PAGE_CHARS) {
+        return Math.max(1, i);
+      }
+    }
+    return PAGE;
   }
 }

@@ -2,6 +2,9 @@ package io.tensorhold.http;
 
 /** What all requests may take of the server's process together; each client has its share. */
 final class Limits {
+  /** Of one answer that is in memory as a whole: the share of a client that is alone. */
+  static final int ANSWER_BYTES = 16 << 20;
+
   /** Connections: an idle one takes some 10 KB. */
   final Shares connections = new Shares(1024);
 
@@ -18,7 +21,7 @@ final class Limits {
   final HeldDescriptions descriptions = new HeldDescriptions(Runtime.getRuntime().maxMemory() / 3);
 
   /** Answers that are in memory as a whole, until they are sent. */
-  final Shares answerBytes = new Shares(32 << 20);
+  final Shares answerBytes = new Shares(2L * ANSWER_BYTES);
 
   /** Files that are being sent, each with a small piece in memory. */
   final Shares files = new Shares(512);

@@ -1,6 +1,7 @@
 package io.tensorhold.http;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.google.protobuf.Any;
 import com.google.rpc.ErrorInfo;
@@ -11,9 +12,12 @@ import io.netty.handler.codec.http.HttpMethod;
 import io.netty.handler.codec.http.HttpResponse;
 import io.netty.handler.codec.http.HttpVersion;
 import io.tensorhold.client.TensorholdException;
+import java.util.Collections;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import org.assertj.core.api.ThrowingConsumer;
 import org.junit.jupiter.api.Test;
 
 /** The statuses and headers that the cluster's errors get. */
@@ -23,6 +27,10 @@ class AnswersTest {
     ErrorInfo info = ErrorInfo.newBuilder().setReason(reason).putAllMetadata(details).build();
     TensorholdException error =
         TensorholdException.of(Status.newBuilder().addDetails(Any.pack(info)).build());
+    return answer(exchange -> Answers.refuse(exchange, error));
+  }
+
+  private static HttpResponse answer(ThrowingConsumer<Exchange> answering) throws Exception {
     CompletableFuture<Exchange> received = new CompletableFuture<>();
     Requests requests = new Requests(new Limits(), new Backlog(), received::complete);
     EmbeddedChannel channel = new EmbeddedChannel();
@@ -33,7 +41,7 @@ class AnswersTest {
       CompletableFuture<Void> idle = new CompletableFuture<>();
       requests.whenIdle(() -> idle.complete(null));
       idle.get(30, TimeUnit.SECONDS); // an embedded channel is for one thread at a time
-      Answers.refuse(received.get(), error);
+      answering.accept(received.get());
       return channel.readOutbound();
     } finally {
       channel.finishAndReleaseAll();
@@ -46,6 +54,14 @@ class AnswersTest {
     assertThat(rate.status().code()).isEqualTo(429);
     assertThat(rate.headers().get("Retry-After")).isEqualTo("1");
     assertThat(answerTo("LIMIT", Map.of()).status().code()).isEqualTo(400);
+  }
+
+  /** Its JSON is counted and not kept, so the heap does not matter. */
+  @Test
+  void answerThatCanNeverBeSentIsRefusedAtOnce() {
+    List<String> texts = Collections.nCopies(20, "x".repeat(1 << 20));
+    assertThatThrownBy(() -> answer(exchange -> Answers.json(exchange, texts)))
+        .hasMessageContaining("value=20971581 limit=16777216");
   }
 
   @Test
