@@ -37,6 +37,9 @@ import org.jspecify.annotations.Nullable;
  * {@value #JOINED_BYTES} bytes. So a single push is sent at once, and under load the log's cost is
  * shared (group commit). When an entry fails, everything behind it fails too: a later push must not
  * overtake an earlier one of the same stream.
+ *
+ * <p>The rows of a BSP step come in one message for each table, too slowly to accumulate. Small
+ * ones wait for the step's last message, or for the next {@link #releaseHeld} if that stays away.
  */
 final class PushQueue implements PushSink {
   /** Entries that are being replicated at once: enough to keep the disk and the followers busy. */
@@ -63,6 +66,9 @@ final class PushQueue implements PushSink {
 
   private boolean sending;
 
+  /** While this is positive, what is in the queue waits for so many more bytes of its step. */
+  private long patience;
+
   /**
    * Failed entries whose pushes are being answered. A push that comes meanwhile may be of a stream
    * whose earlier push failed: it is refused, too.
@@ -84,7 +90,20 @@ final class PushQueue implements PushSink {
       implements VersionGate.Turn {
     @Override
     public void pass() {
+      if (queue.waiting.isEmpty()) {
+        queue.patience = PATIENT_BYTES;
+      }
       queue.waiting.add(this);
+      queue.patience = isFollowed() ? queue.patience - command.size() : 0;
+    }
+
+    /** Whether it has rows of a step whose ranks send more without waiting for its answer. */
+    private boolean isFollowed() {
+      return stepPart != null
+          && stepPart.together()
+          && stepPart.rows() != null
+          && stepPart.factors() == null
+          && stepPart.messages().stream().anyMatch(one -> one.part() + 1 < one.parts());
     }
   }
 
@@ -213,6 +232,9 @@ final class PushQueue implements PushSink {
   /** Queues what is held no more. */
   void releaseHeld() {
     gate.open();
+    synchronized (gate) {
+      patience = 0;
+    }
     send();
   }
 
@@ -221,7 +243,10 @@ final class PushQueue implements PushSink {
     while (true) {
       List<Waiting> batch;
       synchronized (gate) {
-        if (sending || waiting.isEmpty() || underWay.size() >= entriesInFlight(waiting.peek())) {
+        if (sending
+            || waiting.isEmpty()
+            || patience > 0
+            || underWay.size() >= entriesInFlight(waiting.peek())) {
           return;
         }
         sending = true;

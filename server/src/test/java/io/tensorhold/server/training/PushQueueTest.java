@@ -27,6 +27,7 @@ import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.command.StepParts;
 import io.tensorhold.server.shard.command.TableSettings;
+import io.tensorhold.wire.RowRange;
 import java.lang.foreign.MemorySegment;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -36,6 +37,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import org.junit.jupiter.api.AfterEach;
@@ -166,6 +168,39 @@ class PushQueueTest {
     CompletableFuture<PushAck> later = command(10);
     answer(1);
     assertThat(later).isCompleted();
+  }
+
+  private CompletableFuture<PushAck> rowsOfStep(int part, int parts, int rows) {
+    List<StepPart.Message> message = List.of(new StepPart.Message(0, part, parts, 0));
+    RowRange range = new RowRange(TABLE.id(), 0, 1);
+    StepPart step = new StepPart(1, 1, true, List.of(), message, List.of(), range, null, false);
+    MemorySegment values = MemorySegment.ofArray(new float[rows]);
+    RowPush push =
+        new RowPush(
+            new Push.Tag(5, 1, 1), Push.Operation.GRADIENT, 1, Codec.F32, new long[rows], values);
+    return queue.append(1, 1, step, push, Set.of(TABLE));
+  }
+
+  @Test
+  void rowsOfAllTablesOfOneStepShareAnEntry() {
+    var tables = List.of(rowsOfStep(0, 3, 10), rowsOfStep(1, 3, 10), rowsOfStep(2, 3, 10));
+    answer(4); // the table is introduced before them
+    assertThat(tables).allMatch(table -> table.state() == Future.State.SUCCESS);
+    assertThat(entries).isEmpty();
+  }
+
+  @Test
+  void rowsWaitForTheRestOfTheirStepOnlyWhileFewAndAloneAndUntilTheNextSweep() {
+    var _ = rowsOfStep(0, 9, 10);
+    assertThat(entries).isEmpty();
+    queue.releaseHeld();
+    answer(2);
+    var _ = rowsOfStep(1, 9, 30_000);
+    answer(2);
+    var _ = rowsOfStep(2, 9, 10);
+    CompletableFuture<PushAck> other = command(10);
+    answer(3);
+    assertThat(other).isCompleted();
   }
 
   @Test
