@@ -21,6 +21,7 @@ import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
 import java.util.BitSet;
 import java.util.Collection;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -422,8 +423,9 @@ final class BspBarrier {
         return;
       }
       Set<Integer> excluded = excluded(step);
+      Set<Item> seen = new HashSet<>();
       for (Arrival arrival : List.copyOf(some)) {
-        for (List<Item> items : step.ready(arrival, excluded)) {
+        for (List<Item> items : step.ready(arrival, excluded, seen)) {
           if (!step.complete(items.getFirst(), excluded)) {
             continue; // a push that it had has just failed with other items
           }
@@ -431,6 +433,7 @@ final class BspBarrier {
             StepBatch batch = next(step, items, brought, excluded, measured);
             if (batch != null) {
               batches.add(batch);
+              items.forEach(seen::remove); // some may not have fitted
             }
           } catch (RuntimeException | OutOfMemoryError e) {
             for (Arrival one : BspStep.arrivals(items)) {
@@ -749,7 +752,7 @@ final class BspBarrier {
         if (step.key.model() == model) {
           Set<Integer> excluded = excluded(step);
           before.addAll(unfinished(step));
-          waits.addAll(step.waits(excluded, before, nanos.getAsLong()));
+          waits.addAll(StepStatus.of(step, excluded, before, nanos.getAsLong()));
           waits.addAll(step.wantedAgain(excluded));
           before.addAll(step.missing(excluded));
         }

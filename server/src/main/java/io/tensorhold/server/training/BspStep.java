@@ -23,7 +23,6 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
-import java.util.concurrent.TimeUnit;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -463,24 +462,6 @@ final class BspStep {
   }
 
   /**
-   * By the number of a message, the ranks that have sent it, and those that it waits for.
-   *
-   * @param before ranks that earlier steps wait for
-   */
-  Collection<StepWait.Builder> waits(Set<Integer> excluded, Set<Integer> before, long now) {
-    Map<Integer, StepWait.Builder> waits = new TreeMap<>();
-    for (Arrival arrival : arrivals) {
-      Set<Integer> missing = new TreeSet<>(arrival.underWay() ? Set.of() : before);
-      arrival.items.forEach(item -> missing.addAll(missing(item, excluded)));
-      wait(waits, arrival.push, missing, now);
-    }
-    Set<Integer> missing = missing(excluded);
-    missing.addAll(before);
-    late.forEach(push -> wait(waits, push, missing, now));
-    return waits.values();
-  }
-
-  /**
    * The messages that were answered with norms and dropped, and that other gradients wait for, such
    * as those of a worker that has joined since. Their ranks have no push of them open that could be
    * refused, so they learn it from the status: of a wait in which no rank is waiting.
@@ -503,24 +484,6 @@ final class BspStep {
                     .setPart(one.part())
                     .addMissing(one.rank()))
         .toList();
-  }
-
-  private void wait(
-      Map<Integer, StepWait.Builder> waits, ClientPush push, Set<Integer> missing, long now) {
-    if (!missing.isEmpty()) {
-      StepWait.Builder wait =
-          waits.computeIfAbsent(
-              push.ofStep().message().part(),
-              part ->
-                  StepWait.newBuilder()
-                      .setStep(key.number())
-                      .setPart(part)
-                      .setAgeMs(TimeUnit.NANOSECONDS.toMillis(now - since)));
-      wait.addWaiting(push.rank());
-      missing.stream()
-          .filter(rank -> !wait.getMissingList().contains(rank))
-          .forEach(wait::addMissing);
-    }
   }
 
   /**
@@ -564,11 +527,13 @@ final class BspStep {
   /**
    * What an arrival has that is complete and not sent, by the pushes that it has come with: what
    * they have in common is applied together.
+   *
+   * @param seen items that are skipped, since all ranks have the same; receives the others
    */
-  Collection<List<Item>> ready(Arrival arrival, Set<Integer> excluded) {
+  Collection<List<Item>> ready(Arrival arrival, Set<Integer> excluded, Set<Item> seen) {
     Map<List<Arrival>, List<Item>> ready = new LinkedHashMap<>();
     for (Item item : arrival.items) {
-      if (!item.sent && complete(item, excluded)) {
+      if (!item.sent && seen.add(item) && complete(item, excluded)) {
         ready.computeIfAbsent(item.arrivals(), pushes -> new ArrayList<>()).add(item);
       }
     }

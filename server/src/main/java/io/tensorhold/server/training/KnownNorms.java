@@ -87,13 +87,16 @@ final class KnownNorms {
    */
   @Nullable ScaleFactors factors(Arrival arrival, List<Item> items) {
     ScaleFactors factors = arrival.push.ofStep().factors();
+    if (factors == null) {
+      return null;
+    }
     Map<BlockKey, Measured> ofRank = told.getOrDefault(arrival.push.rank(), Map.of());
     boolean outdated = false;
     for (Item item : items) {
       Measured measured = ofRank.get(item.key);
       outdated |= measured != null && !measured.of().equals(item.messages());
     }
-    if (factors == null || !outdated) {
+    if (!outdated) {
       return factors;
     }
     arrival.push = arrival.push.withoutFactors();
