@@ -10,6 +10,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -31,7 +32,14 @@ final class KnownNorms {
       @Nullable SquaredNorms block,
       Map<Integer, Long> rows,
       List<Message> of,
-      Map<Integer, Long> sessions) {}
+      Map<Integer, Long> sessions) {
+    /** Whether it is of all gradients that an item has now, and of the same workers. */
+    boolean covers(Item item) {
+      return Set.copyOf(of).containsAll(item.messages())
+          && item.arrivals().stream()
+              .allMatch(one -> Objects.equals(sessions.get(one.push.rank()), one.push.session()));
+    }
+  }
 
   final long modelId;
 
@@ -72,7 +80,7 @@ final class KnownNorms {
   boolean isMeasured(Arrival arrival) {
     for (Item item : arrival.items) {
       Measured measured = item.measured == null ? latest.get(item.key) : item.measured;
-      if (measured == null || !measured.of().containsAll(item.messages())) {
+      if (measured == null || !measured.covers(item)) {
         return false;
       }
       item.measured = measured;

@@ -221,6 +221,18 @@ class SlicedNormsTest {
   }
 
   @Test
+  void theSameGradientOfANewWorkerIsNotToldTheNormsOfAWithdrawnOne() {
+    join(1);
+    pushSlices(0, SLICES, 2);
+    assertThat(squares(pushAll(null))).isEqualTo(SQUARES * 4);
+    join(0);
+    join(1);
+    CompletableFuture<PushAck> again = pushAll(null);
+    pushSlices(0, SLICES, 4);
+    assertThat(squares(again)).isEqualTo(SQUARES * 9);
+  }
+
+  @Test
   void normsHaveEachSliceOnceIfALateRankHasSentOneInTheMiddle() {
     join(1);
     pushSlices(3, 4, 4);
