@@ -263,18 +263,26 @@ class SecondPhase:
             "after the last step",
         )
 
-    def _total(self, what: str, parameter: int | None = None) -> float:
-        """A sum over blocks in the protocol's order: by parameter id, then block."""
-        terms = [
-            ((block.parameter.id, block.block), getattr(answer.sums, what)[i])
+    def _terms(self, what: str) -> list[tuple[int, int, float]]:
+        """Parameter id, block and a sum of each block, in the protocol's order."""
+        return sorted(
+            (block.parameter.id, block.block, getattr(answer.sums, what)[i])
             for message, answer in zip(self._messages, self._answers, strict=True)
             for i, block in enumerate(message.blocks if answer.HasField("sums") else ())
-            if parameter is None or block.parameter.id == parameter
-        ]
+        )
+
+    def _total(self, what: str) -> float:
         total = 0.0  # sum() rounds otherwise from Python 3.12 on, and other ranks do not
-        for _, term in sorted(terms):
+        for _, _, term in self._terms(what):
             total += term
         return total
+
+    def _by_parameter(self, what: str) -> dict[int, float]:
+        """The same total for each parameter; 0 for one without blocks in the step."""
+        totals: dict[int, float] = defaultdict(float)
+        for parameter, _, term in self._terms(what):
+            totals[parameter] += term
+        return totals
 
     def _total_of_rows(self) -> float:
         sums: dict[int, int] = {}
@@ -285,13 +293,13 @@ class SecondPhase:
 
     def _ratios(self) -> list[float]:
         ratios = []
+        of_weights, of_directions = self._by_parameter("weights"), self._by_parameter("directions")
         for spec in self._model.spec.parameters:
             if spec.HasField("table"):
                 ratios.append(1.0)
                 continue
             parameter = self._model.by_id(spec.id)
-            weights = self._total("weights", parameter.id)
-            directions = self._total("directions", parameter.id)
+            weights, directions = of_weights[parameter.id], of_directions[parameter.id]
             if not (math.isfinite(weights) and math.isfinite(directions)):
                 raise _not_finite(parameter.name)
             ratios.append(trust_ratio(weights, directions))
