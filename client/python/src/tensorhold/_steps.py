@@ -155,7 +155,7 @@ class StepCore:
     def add_rows(self, rows: Mapping[str, tuple[Any, Any]]) -> None:
         """Adds (keys, gradients) of rows to the step, by the name of their table.
 
-        For BSP and SSP models, call it once, with all tables that have optimizers; before the first
+        Call it once. For BSP and SSP models, with all tables that have optimizers; before the first
         bucket is sent, they can have more rows. For ASP models, with any tables, and before that.
         """
         parts = dict(self._plan.parts)
