@@ -176,6 +176,7 @@ def _checksums(states: Mapping[Any, Mapping[str, Any]]) -> dict[tuple[Any, str],
     }
 
 
+@torch.inference_mode(False)  # later code may change them in place
 def states_of(worker: Worker, tensors: Mapping[str, torch.Tensor]) -> States:
     """The state that the store has for tensors, in memory of the host.
 
@@ -198,9 +199,21 @@ def states_of(worker: Worker, tensors: Mapping[str, torch.Tensor]) -> States:
         made = {"step": torch.tensor(step, dtype=torch.float32, device="cpu")}
         states[tensor] = made if counts else {}
         for slot, values in stored[name].items():
-            shape = tensor.shape if values.size == tensor.numel() else values.shape
-            states[tensor][slot] = torch.from_numpy(values).reshape(shape)
+            states[tensor][slot] = _laid_out_like(tensor, torch.from_numpy(values))
     return states
+
+
+def _laid_out_like(tensor: torch.Tensor, values: torch.Tensor) -> torch.Tensor:
+    """Values for a tensor's elements with its shape and strides; other values as they are.
+
+    Fused optimizers pair the elements of a parameter and its state by their order in memory.
+    """
+    if values.numel() != tensor.numel():
+        return values
+    shaped = values.reshape(tensor.shape)
+    if tensor.is_contiguous():
+        return shaped
+    return torch.empty_like(tensor, dtype=values.dtype, device="cpu").copy_(shaped)
 
 
 async def store_states(
