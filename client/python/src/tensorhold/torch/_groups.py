@@ -26,6 +26,8 @@ _NAMES = {"initial_accumulator": "initial_accumulator_value"}
 _FLAGS = ("amsgrad", "centered", "nesterov")
 _OTHER_RULES = {"maximize": (), "decoupled_weight_decay": ("adamw",)}
 """Options that change what a step does, and the optimizers of the servers that do it so."""
+_ROUNDING = 1e-12
+"""A rate that is less than this below 0 counts as 0: LinearLR can end at -1e-18."""
 
 
 @functools.cache
@@ -57,7 +59,13 @@ def changed(group: Group, hyper: Mapping[str, float]) -> dict[str, float]:
     if "beta1" in hyper and "betas" in group:
         now["beta1"], now["beta2"] = group["betas"]
     values = {name: float(value) for name, value in now.items() if value is not None}
+    if "lr" in values:
+        values["lr"] = _rate(values["lr"])
     return {name: value for name, value in values.items() if value != hyper[name]}
+
+
+def _rate(value: float) -> float:
+    return 0.0 if -_ROUNDING < value < 0 else value
 
 
 def _initial_rate(model: Model) -> float:
@@ -126,7 +134,7 @@ def step_hyper(
     if schedule != 1:
         for table in model.tables.values():
             if table.name in found and "lr" in table.hyper:
-                found[table.name] = {"lr": table.hyper["lr"] * schedule}
+                found[table.name] = {"lr": _rate(table.hyper["lr"] * schedule)}
     return {name: values for name, values in found.items() if values != rest} | {"": rest}
 
 
