@@ -34,10 +34,10 @@ class KeptRows:
         self._accepted += self._new
         self._new.clear()
 
-    def forget(self) -> None:
-        """Drops all but the accepted ones."""
-        self._new.clear()
-        self._tried.clear()
+    def forget(self, table: Table | None = None) -> None:
+        """Drops all but the accepted ones: those of a table, or of all."""
+        for kept in self._new, self._tried:
+            kept[:] = [one for one in kept if table is not None and one[0] != table.name]
 
     def forget_tried(self) -> None:
         """Drops those that a step has tried, but for the accepted ones."""

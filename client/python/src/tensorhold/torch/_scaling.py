@@ -1,15 +1,18 @@
-"""Gradients of rows that have left under a GradScaler which their embedding was not given.
+"""Gradients of rows under a GradScaler, which sees only those in an optimizer's groups.
 
-Backward can't tell a scaled loss from another one. That shows when a scaler steps an optimizer of
-the same model, which it asks for `_step_supports_amp_scaling` first.
+Backward can't tell a scaled loss from another one, nor whether its step will be left out. Both show
+when a scaler steps an optimizer of the same model, which it asks for `_step_supports_amp_scaling`
+first.
 """
 
 from __future__ import annotations
 
 import sys
 import warnings
+from typing import Any
 
 import torch
+from torch.amp.grad_scaler import OptState
 
 from tensorhold.client import Client
 from tensorhold.tables import Table
@@ -46,3 +49,30 @@ def stepping_scaler(worker: Worker) -> torch.amp.GradScaler | None:
             stacklevel=1,
         )
     return scaler
+
+
+def drop_rows_on_overflow(scaler: torch.amp.GradScaler, optimizer: Any, worker: Worker) -> None:
+    """Drops the gradients of rows if the scaler is about to leave out the optimizer's step."""
+    if not worker.core._kept.untried_tables():
+        return
+    state = scaler._per_optimizer_states[id(optimizer)]
+    if state["stage"] is OptState.READY:  # else clipping may have hidden what it has found
+        scaler._check_inf_per_device(optimizer)
+    if any(state["found_inf_per_device"].values()):
+        worker.core.forget_rows()
+
+
+def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler | None, worker: Worker) -> bool:
+    """Whether a RemoteOptimizer's `step` is to be called whatever the scaler finds.
+
+    Other ranks of a BSP model would wait for a step that is left out. And a scaler refuses to
+    decide about an optimizer without gradients in its groups, as that of embeddings alone is.
+    """
+    if worker.model.consistency == "bsp" and worker.model.spec.workers > 1:
+        return True
+    if scaler is None:
+        return False
+    drop_rows_on_overflow(scaler, optimizer, worker)
+    return bool(worker.model.tables) and all(
+        one.grad is None for group in optimizer.param_groups for one in group["params"]
+    )

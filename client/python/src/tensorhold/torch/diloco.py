@@ -19,7 +19,7 @@ from tensorhold.torch._edits import Edits
 from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.torch._identity import groups_of, module_of, named, tensors_of, whole_module
 from tensorhold.torch._memory import require_own_memory
-from tensorhold.torch._scaling import stepping_scaler, take_tables
+from tensorhold.torch._scaling import drop_rows_on_overflow, stepping_scaler, take_tables
 from tensorhold.worker import Worker
 
 
@@ -82,6 +82,8 @@ class DiLoCo:
         self._worker = worker
         self._every = every
         self._sent: dict[str, torch.Tensor] = {}
+        self._sent_thawed: set[str] = set()
+        """Those of `_sent` that required gradients when the outer step began."""
         self._sent_work = 0, 0
         self._updated: dict[str, torch.Tensor] = {}
         self.inner_steps = 0
@@ -182,6 +184,7 @@ class DiLoCo:
             inner = states.get(id(self._optimizer))
             if inner is not None and inner["stage"] is OptState.UNSCALED:
                 states[id(self)].update(inner)
+            drop_rows_on_overflow(scaler, self, self._worker)
         return False
 
     @property
@@ -316,6 +319,7 @@ class DiLoCo:
             name: one.detach().to("cpu", torch.float32, copy=True)
             for name, one in self._tensors.items()
         }
+        self._sent_thawed = {name for name, one in self._tensors.items() if one.requires_grad}
         self._updated = {name: torch.empty_like(one) for name, one in self._received.items()}
         self._pending, self._parts.refused = self._worker.last_step + 1, None
 
@@ -333,9 +337,14 @@ class DiLoCo:
     def _arrays(self) -> tuple[dict[str, Any], dict[str, Any]]:
         """The pseudo-gradients by name, and memory for the values that are made of them."""
         return (
-            {name: (self._received[name] - sent).numpy() for name, sent in self._sent.items()},
+            {name: self._pseudo_gradient(name) for name in self._sent},
             {name: one.numpy() for name, one in self._updated.items()},
         )
+
+    def _pseudo_gradient(self, name: str) -> Any:
+        """None of an unchanged frozen tensor: a step of zeros would apply momentum and decay."""
+        difference = self._received[name] - self._sent[name]
+        return difference.numpy() if name in self._sent_thawed or difference.any() else None
 
     @torch.no_grad()
     def _take_over(self) -> None:
@@ -348,6 +357,14 @@ class DiLoCo:
         self._unsent_steps -= self._sent_work[0]
         self._unsent_samples -= self._sent_work[1]
         self._buffers.stepped()
+
+    def __deepcopy__(self, _: object) -> DiLoCo:
+        # Not an error: libraries copy what holds an optimizer, such as a module with its trainer.
+        warnings.warn(
+            "the copy of a DiLoCo is the same DiLoCo: it goes on training the original tensors",
+            stacklevel=3,
+        )
+        return self
 
 
 class _Parts:

@@ -65,15 +65,15 @@ class _Pending:
             await in_thread(self.wait)
 
 
-class _Overflow:
-    """Stands before a GradScaler for the optimizer of rows whose gradients have overflowed.
+class _RowsOptimizer:
+    """Stands before a GradScaler for the optimizer of rows whose gradients are finite, or not.
 
-    The scaler lowers its scale only for what it finds in the gradients of an optimizer.
+    The scaler updates its scale only by what it finds in the gradients of an optimizer.
     """
 
-    def __init__(self, device: torch.device) -> None:
+    def __init__(self, device: torch.device, finite: bool) -> None:
         tensor = torch.zeros(1, dtype=torch.float32, device=device)
-        tensor.grad = torch.full_like(tensor, torch.inf)
+        tensor.grad = torch.full_like(tensor, 0 if finite else torch.inf)
         self.param_groups = [{"params": [tensor]}]
 
 
@@ -170,12 +170,13 @@ class _Rows(torch.nn.Module):
         self._session: Session | None = None
         self._pushes: list[concurrent.futures.Future[None]] = []
         self._fetched: dict[bytes, concurrent.futures.Future[Any]] = {}
-        self._overflow: Any = None
+        self._for_scaler: dict[bool, Any] = {}
+        """By whether gradients were finite: a scaler knows an optimizer by its `id`."""
         self._noted: dict[str, int] = {}
         """Texts that are stored if their ids get a row, and the last step before that."""
 
     def __getstate__(self) -> dict[str, Any]:
-        own = ("_process", "_session", "_pushes", "_fetched", "_noted", "_overflow")
+        own = ("_process", "_session", "_pushes", "_fetched", "_noted", "_for_scaler")
         return {name: value for name, value in self.__dict__.items() if name not in own}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -211,6 +212,13 @@ class _Rows(torch.nn.Module):
         alone, and an embedding over a table has none."""
         self._frozen = not requires_grad
         return self
+
+    def zero_grad(self, set_to_none: bool = True) -> None:
+        """Drops its table's gradients that wait for the worker's next step. Call it here: that of a
+        module around it clears parameters alone."""
+        super().zero_grad(set_to_none)
+        if self._worker is not None:
+            self._worker.core._kept.forget(self.table)
 
     def prefetch(self, ids: torch.Tensor | Ids) -> None:
         """Begins to pull the rows of a batch to come, as they are now; `forward` takes them.
@@ -361,10 +369,13 @@ class _Rows(torch.nn.Module):
             sent_without_scaler(self.client, self.table)
         else:
             gradients = gradients / np.float32(self.scaler.get_scale())
-            if not np.isfinite(gradients).all():
-                self._overflow = self._overflow or _Overflow(self._like.device)
-                with contextlib.suppress(RuntimeError):  # it was told since its last update
-                    self.scaler.unscale_(self._overflow)
+            finite = bool(np.isfinite(gradients).all())
+            if finite not in self._for_scaler:
+                self._for_scaler[finite] = _RowsOptimizer(self._like.device, finite)
+            # It was told since its last update, or has scaled no loss yet.
+            with contextlib.suppress(RuntimeError, AssertionError):
+                self.scaler.unscale_(self._for_scaler[finite])
+            if not finite:
                 return
         if self._worker is not None:
             self._worker.core.keep_rows(self.table, keys, gradients)

@@ -44,7 +44,7 @@ from tensorhold.torch._optimizer_state import (
 from tensorhold.torch._overlap import Overlap
 from tensorhold.torch._parts import as_said, require_place, unwrapped
 from tensorhold.torch._refused import Attempt
-from tensorhold.torch._scaling import stepping_scaler, take_tables
+from tensorhold.torch._scaling import leaves_step_to, stepping_scaler, take_tables
 from tensorhold.torch._schedules import offer
 from tensorhold.worker import Worker
 
@@ -310,13 +310,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     @property
     def _step_supports_amp_scaling(self) -> bool:
-        """Whether a GradScaler leaves it to `step` what becomes of an overflow.
-
-        Otherwise it leaves out the step, and other ranks of a BSP model would wait for this one.
-        """
-        stepping_scaler(self.worker)
-        model = self.worker.model
-        return self._overlap is None and model.consistency == "bsp" and model.spec.workers > 1
+        """Whether a GradScaler leaves it to `step` what becomes of an overflow."""
+        scaler = stepping_scaler(self.worker)
+        return self._overlap is None and leaves_step_to(self, scaler, self.worker)
 
     def _unscale(self) -> None:
         """What a GradScaler does that leaves the rest to `step`: it sets these attributes."""

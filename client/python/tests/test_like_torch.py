@@ -1,0 +1,110 @@
+"""Layouts, rates and frozen layers at the edges of what torch.optim does."""
+
+from __future__ import annotations
+
+import copy
+
+import pytest
+import torch
+
+from tensorhold import InvalidError, Optimizer, TableSpec
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteEmbedding,
+    RemoteOptimizer,
+    create_from_module,
+    pull_state_dict,
+)
+
+ALONE = {"consistency": "bsp", "workers": 1}
+OUTER = Optimizer("sgd", {"lr": 0.7, "momentum": 0.9})
+
+
+def step(net, optimizer, inputs):
+    optimizer.zero_grad()
+    net(inputs).square().mean().backward()
+    optimizer.step()
+
+
+def test_a_fused_optimizer_goes_on_from_the_state_of_channels_last_weights(client, name):
+    net = torch.nn.Conv2d(3, 4, 3).to(memory_format=torch.channels_last)
+    twin, images = copy.deepcopy(net), torch.randn(2, 3, 5, 5)
+    fused, plain = (torch.optim.AdamW(one.parameters(), 0.01, fused=True) for one in (net, twin))
+    step(net, fused, images)
+    create_from_module(client, name, net, optimizer=fused, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        remote.load_state_dict(fused.state_dict())
+        fused.load_state_dict(remote.state_dict())
+    step(net, fused, images)
+    for _ in range(2):
+        step(twin, plain, images)
+    torch.testing.assert_close(net.weight, twin.weight)
+
+
+def test_a_state_that_was_read_in_inference_mode_can_be_changed(client, name):
+    net = torch.nn.Linear(2, 1)
+    create_from_module(client, name, net, optimizer="adam", **ALONE)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        with torch.inference_mode():
+            average = remote.state[net.bias]["exp_avg"]
+        average.fill_(2)
+        assert remote.state_dict()["state"][1]["exp_avg"] == 2
+
+
+def test_a_rate_that_a_schedule_rounds_to_below_zero_is_zero(client, name):
+    net, inputs = torch.nn.Linear(2, 1), torch.ones(2)
+    create_from_module(client, name, net, optimizer=Optimizer("sgd", {"lr": 0.05}), **ALONE)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        schedule = torch.optim.lr_scheduler.LinearLR(remote, end_factor=0, total_iters=7)
+        for _ in range(7):
+            step(net, remote, inputs)
+            schedule.step()
+        assert schedule.get_last_lr()[0] < 0
+        before = net.weight.clone()
+        step(net, remote, inputs)
+        assert net.weight.equal(before)
+        remote.param_groups[0]["lr"] = -1e-8
+        with pytest.raises(InvalidError, match="lr of sgd is out of range"):
+            step(net, remote, inputs)
+
+
+@pytest.mark.parametrize("meeting", [ALONE, {"quorum": 1}], ids=["bsp", "quorum"])
+def test_the_outer_momentum_does_not_move_what_was_frozen(client, name, meeting):
+    net, inputs = torch.nn.Linear(2, 1), torch.ones(2)
+    create_from_module(client, name, net, optimizer=OUTER, **meeting)
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, torch.optim.SGD(net.parameters(), 0.1), worker, 2)
+        first = net.weight.clone()
+        step(net, outer, inputs)
+        net.weight.requires_grad_(False)
+        step(net, outer, inputs)
+        frozen, bias = net.weight.clone(), net.bias.clone()
+        assert not pull_state_dict(client, name)["weight"].equal(first)
+        for _ in range(2):
+            step(net, outer, inputs)
+        assert net.weight.equal(frozen)
+        assert not net.bias.equal(bias)
+    assert pull_state_dict(client, name)["weight"].equal(frozen)
+
+
+def test_a_module_that_holds_its_diloco_can_be_copied(client, name):
+    net = torch.nn.Linear(2, 1)
+    create_from_module(client, name, net, optimizer=OUTER, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        net.outer = DiLoCo(net, torch.optim.SGD(net.parameters()), worker, 2)
+        with pytest.warns(UserWarning, match="the copy of a DiLoCo is the same"):
+            assert copy.deepcopy(net).outer is net.outer
+
+
+def test_an_embedding_drops_the_gradients_of_its_own_table(client, name):
+    specs = {"users": TableSpec(1), "items": TableSpec(1)}
+    model = client.create_model(name, specs, optimizer="sgd", **ALONE)
+    with client.join(name, 0, 1) as worker:
+        users, items = (RemoteEmbedding(client, model.table(one), worker=worker) for one in specs)
+        (users([1]) + items([1])).sum().backward()
+        users.zero_grad()
+        worker.step({})
+    assert [client.count_rows(model.table(one)).rows for one in specs] == [0, 1]
