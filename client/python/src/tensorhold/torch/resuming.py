@@ -20,7 +20,9 @@ def resume_schedule(schedule: lr_scheduler.LRScheduler, at: Mapping[str, Any] | 
     Args:
         schedule: made as the former one was, and not stepped yet.
         at: the former one's `state_dict()`, or how often it was stepped: `worker.last_step` if that
-            was once for each step. ReduceLROnPlateau needs its state.
+            was once for each step. ReduceLROnPlateau needs its state. Steps are repeated from the
+            optimizer's present rates: give the state if a schedule has changed these already, as
+            in a model that was created of an optimizer in the middle of its schedule.
 
     Example:
         optimizer = RemoteOptimizer(net, worker)
