@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -24,6 +25,7 @@ from tensorhold.tables import TableSpec
 from tensorhold.torch import _table_rows
 from tensorhold.torch._creation import existing, optimizers, parameters_of
 from tensorhold.torch._holders import send_before_restoring, tell_pulled
+from tensorhold.torch._loading import load_copies
 from tensorhold.torch._progress import in_portions
 
 Array = NDArray[Any]
@@ -391,7 +393,11 @@ class _Destination:
         tied = _tied_of(model)
         for alias, first in tied.items():
             self._names[first].append(alias)
-        self._given = into.state_dict(keep_vars=True) if isinstance(into, torch.nn.Module) else into
+        self._load: Callable[[Container[str]], None] | None = None
+        if isinstance(into, torch.nn.Module):
+            module, into = into, into.state_dict(keep_vars=True)
+            self._load = partial(load_copies, module, into)
+        self._given = into
         self._dtype = dtype
         if self._given is not None:
             _compare(model, set(self._given), strict, set(tied))
@@ -442,6 +448,8 @@ class _Destination:
                     target.copy_(self._made[key])
                 elif not target.is_inference():  # or backward would use it for an earlier forward
                     torch.autograd.graph.increment_version(target)
+        if self._load is not None:
+            self._load({name for key in self._made for name in self._names[key]})
 
     def tensors(self) -> list[torch.Tensor]:
         """Those that take the values, of a module or state dict that was given."""
