@@ -108,3 +108,14 @@ def test_an_embedding_drops_the_gradients_of_its_own_table(client, name):
         users.zero_grad()
         worker.step({})
     assert [client.count_rows(model.table(one)).rows for one in specs] == [0, 1]
+
+
+def test_adamw_stays_decoupled_when_a_state_of_adam_is_loaded(client, name):
+    net = torch.nn.Linear(2, 1)
+    state = torch.optim.Adam(net.parameters(), weight_decay=0.1).state_dict()
+    create_from_module(client, name, net, optimizer="adamw", **ALONE)
+    with client.join(name, 0, 1) as worker:
+        remote, plain = RemoteOptimizer(net, worker), torch.optim.AdamW(net.parameters())
+        remote.load_state_dict(state)
+        plain.load_state_dict(state)
+        assert remote.state_dict()["param_groups"] == plain.state_dict()["param_groups"]

@@ -575,6 +575,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
     def __setstate__(self, state: dict[str, Any]) -> None:
         # The base class writes to `__dict__`, past the property.
         super().__setstate__({key: one for key, one in state.items() if key != "state"})
+        if self.worker.model.spec.optimizer.kind == "adamw":  # as AdamW, also of a state of Adam
+            for group in self.param_groups:
+                group["decoupled_weight_decay"] = True
         if "state" in state and not self._loading:
             self.state = state["state"]
 
