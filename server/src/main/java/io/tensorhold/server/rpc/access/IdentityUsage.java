@@ -49,6 +49,18 @@ final class IdentityUsage {
       this.name = name;
     }
 
+    /**
+     * Sets the rate; 0: none. A higher one pays the debt sooner; a lower one does not add to it.
+     */
+    void set(long limit) {
+      double left = limit == 0 ? 0 : Math.min(1, (double) perSecond / limit);
+      perSecond = limit;
+      if (left < 1) {
+        long now = System.nanoTime();
+        var _ = paidUntil.updateAndGet(until -> now + (long) (left * Math.max(until - now, 0)));
+      }
+    }
+
     void take(long count) {
       long limit = perSecond;
       if (limit > 0) {
@@ -110,8 +122,8 @@ final class IdentityUsage {
   }
 
   void limit(IdentityLimits limits) {
-    requests.perSecond = limits.getRequestsPerSecond();
-    bytes.perSecond = limits.getBytesPerSecond();
+    requests.set(limits.getRequestsPerSecond());
+    bytes.set(limits.getBytesPerSecond());
     mostInFlight = limits.getBytesInFlight();
     limited = requests.perSecond > 0 || bytes.perSecond > 0 || mostInFlight > 0;
   }
