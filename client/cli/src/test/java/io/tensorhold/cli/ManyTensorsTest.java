@@ -7,9 +7,12 @@ import io.tensorhold.cli.UploadedFiles.Tensor;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.examples.LocalCluster;
+import io.tensorhold.proto.v1.ModelSpec;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.FutureTask;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
@@ -43,5 +46,42 @@ class ManyTensorsTest {
         assertThat(hub.get(path).bytes()).isEqualTo(config);
       }
     }
+  }
+
+  @Test
+  void theServerOutlivesLookupsAtOnce() throws Exception {
+    String http = "127.0.0.1:" + LocalCluster.freePort();
+    HubClient hub = new HubClient(http, "");
+    try (LocalCluster server = Replicas.processes("-Xmx336m", "-XX:+ExitOnOutOfMemoryError")) {
+      server.startServers(1, "--shards=1", "--memory.budget=128MiB", "--http.listen=" + http);
+      try (TensorholdClient client = Replicas.connect(server)) {
+        client.create(experts(NAME, 90_000));
+        for (String path :
+            List.of(
+                "/console/model?model=" + NAME,
+                "/console/tensor?tensor=w&model=" + NAME,
+                "/api/models?filter=safetensors")) {
+          List<FutureTask<String>> lookups =
+              Stream.generate(() -> new FutureTask<>(() -> hub.get(path).said())).limit(8).toList();
+          lookups.forEach(Thread::startVirtualThread);
+          for (FutureTask<String> one : lookups) {
+            assertThat(one.get()).as(path).isEqualTo("200");
+          }
+        }
+        client.setOptimizer(NAME, Map.of("", Map.of("lr", 0.5)));
+        assertThat(hub.get("/console/model?model=" + NAME).json().at("/about/optimizer/hyper/lr"))
+            .hasToString("0.5");
+      }
+    }
+  }
+
+  /** A model with the tensor {@code w}, and so many more. */
+  static ModelSpec experts(String name, int tensors) {
+    ModelSpec.Builder spec = AccessTest.model(name).toBuilder();
+    for (int i = 0; i < tensors; i++) {
+      spec.addParameters(
+          spec.getParameters(0).toBuilder().setName("model.layers.mlp.experts." + i + ".weight"));
+    }
+    return spec.build();
   }
 }

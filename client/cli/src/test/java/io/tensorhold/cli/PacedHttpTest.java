@@ -2,7 +2,6 @@ package io.tensorhold.cli;
 
 import static io.tensorhold.cli.AccessTest.connect;
 import static io.tensorhold.cli.AccessTest.grant;
-import static io.tensorhold.cli.AccessTest.model;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.client.TensorholdClient;
@@ -22,13 +21,16 @@ class PacedHttpTest {
   /** More than the lookups that one address may have at once. */
   private static final int REQUESTS = 24;
 
+  /** Of a model whose description all requests share. */
+  private static final String LOOKUP = "/api/models/experts/auth-check";
+
   @Test
   void othersAtItsAddressDoNotWaitWithIt(@TempDir Path data) throws Exception {
     try (LocalServer server = new LocalServer(data, "64MiB", "1MiB", 1);
         TensorholdClient open = server.connect()) {
       String operator = open.access().init(false);
       try (TensorholdClient admin = connect(server, BearerToken.of(operator))) {
-        admin.create(model("bert"));
+        admin.create(ManyTensorsTest.experts("experts", 2048));
         String token =
             admin.access().createToken("slow", null, List.of(grant(Permission.READ, "*")));
         admin.access().limit("slow", IdentityLimits.newBuilder().setBytesPerSecond(1).build());
@@ -43,14 +45,14 @@ class PacedHttpTest {
                         new FutureTask<>(
                             () -> {
                               begun.countDown();
-                              return slow.get("/api/models");
+                              return slow.get(LOOKUP);
                             }))
                 .limit(REQUESTS)
                 .toList();
         waiting.forEach(Thread::startVirtualThread);
         begun.await();
         for (int i = 0; i < REQUESTS; i++) {
-          assertThat(other.get("/api/models").said()).isEqualTo("200");
+          assertThat(other.get(LOOKUP).said()).isEqualTo("200");
         }
         assertThat(waiting).filteredOn(FutureTask::isDone).hasSizeLessThan(REQUESTS / 2);
 

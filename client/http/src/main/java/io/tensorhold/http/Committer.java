@@ -138,7 +138,7 @@ final class Committer {
     // it is sealed here only if it never was, and not for a commit that can't be made.
     Version present = latest(versions, model);
     if (present == null) {
-      var _ = plan(client, model, Revisions.present(client, model), request);
+      var _ = plan(client, model, revisions.present(client, model), request);
       if (!client.training(model).sessions().isEmpty()) {
         throw new TensorholdException(
             "RANK_TAKEN", "\"%s\" has workers: wait until they have left".formatted(model.name()));
@@ -219,7 +219,7 @@ final class Committer {
               .formatted(model.name()));
     }
     Revision before =
-        former == null ? Revisions.present(client, model) : revisions.of(client, model, former);
+        former == null ? revisions.present(client, model) : revisions.of(client, model, former);
     CommitPlan plan = plan(client, model, before, request);
     if (main != null && main.hasCommit() && plan.repeatsRevision()) {
       return main;

@@ -57,6 +57,14 @@ final class Console {
   /** Models that have had workers: listing all models for each look would cost too much. */
   private final Map<Long, String> names = new ConcurrentHashMap<>();
 
+  private final Handles handles;
+  private final ConsoleModels models;
+
+  Console(Handles handles, Revisions revisions) {
+    this.handles = handles;
+    this.models = new ConsoleModels(handles, revisions);
+  }
+
   /** Answers with one of the pages' files, which say nothing of the cluster. */
   boolean file(Exchange exchange) throws IOException {
     String name =
@@ -91,14 +99,14 @@ final class Console {
     switch (what) {
       case "cluster" -> Answers.json(exchange, cluster(client));
       case "models" -> Answers.json(exchange, ConsoleModels.page(client, exchange));
-      case "model" -> Answers.json(exchange, ConsoleModels.model(client, exchange));
+      case "model" -> Answers.json(exchange, models.model(client, exchange));
       case "training" -> Answers.json(exchange, training(client));
-      case "tensor" -> Answers.json(exchange, ConsoleModels.tensor(client, exchange));
+      case "tensor" -> Answers.json(exchange, models.tensor(client, exchange));
       case "table" -> {
-        ModelHandle model = client.model(exchange.value("model"));
+        ModelHandle model = handles.model(client, exchange.value("model"));
         Answers.json(exchange, raw(client.scan(model.table(exchange.value("table"))).summary()));
       }
-      case "sharing" -> Answers.json(exchange, ConsoleModels.sharing(client, exchange));
+      case "sharing" -> Answers.json(exchange, models.sharing(client, exchange));
       case "do" -> manage(client, exchange);
       default -> {
         return false;
@@ -171,7 +179,7 @@ final class Console {
   }
 
   /** Changes something. A page of another site can't ask for it: it may not set the header. */
-  private static void manage(TensorholdClient client, Exchange exchange) throws IOException {
+  private void manage(TensorholdClient client, Exchange exchange) throws IOException {
     if (!exchange.is(HttpMethod.POST) || exchange.header("X-Tensorhold-Console") == null) {
       Answers.refuse(
           exchange,
@@ -182,9 +190,9 @@ final class Console {
     }
     String model = exchange.value("model");
     switch (exchange.value("action")) {
-      case "seal" -> client.versions(client.model(model)).seal(exchange.value("version"));
+      case "seal" -> client.versions(handles.model(client, model)).seal(exchange.value("version"));
       case "delete-version" ->
-          client.versions(client.model(model)).delete(exchange.value("version"));
+          client.versions(handles.model(client, model)).delete(exchange.value("version"));
       case "delete" -> client.delete(model, false);
       case "drain" -> client.drainServer(exchange.value("server"), false);
       case "stay" -> client.drainServer(exchange.value("server"), true);

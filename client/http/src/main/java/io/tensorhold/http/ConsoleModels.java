@@ -7,12 +7,14 @@ import io.tensorhold.client.Reader;
 import io.tensorhold.client.SharedBytes;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.ElementSummary;
+import io.tensorhold.proto.v1.Base;
 import io.tensorhold.proto.v1.BlockRange;
 import io.tensorhold.proto.v1.ListModelsResponse.Entry;
-import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.Version;
 import java.time.Duration;
@@ -39,7 +41,13 @@ final class ConsoleModels {
   /** Blocks that are read at most for the figures of a tensor, evenly spread. */
   private static final int READ_BLOCKS = 64;
 
-  private ConsoleModels() {}
+  private final Handles handles;
+  private final Revisions revisions;
+
+  ConsoleModels(Handles handles, Revisions revisions) {
+    this.handles = handles;
+    this.revisions = revisions;
+  }
 
   /** A model in the list, and how many others it descends from. */
   private record Row(Entry model, int depth) {}
@@ -98,9 +106,9 @@ final class ConsoleModels {
     return rows;
   }
 
-  static Map<String, Object> model(TensorholdClient client, Exchange exchange) {
-    ModelHandle model = client.model(exchange.value("model"));
-    ModelSpec spec = model.model().getSpec();
+  Map<String, Object> model(TensorholdClient client, Exchange exchange) {
+    ModelHandle model = handles.model(client, exchange.value("model"));
+    Model summary = handles.summary(client, model);
     String filter = exchange.value("filter");
     List<Map<String, Object>> parameters =
         Stream.concat(model.parameters().stream(), model.attachments().values().stream())
@@ -113,11 +121,9 @@ final class ConsoleModels {
     List<Version> versions = client.versions(model).list();
     Map<String, Object> answer = new LinkedHashMap<>();
     answer.put("id", String.valueOf(model.id()));
-    answer.put(
-        "about",
-        Console.raw(spec.toBuilder().clearParameters().clearAliases().clearMetadata().build()));
+    answer.put("about", Console.raw(summary.getSpec()));
     answer.put("parameters", parameters);
-    answer.put("parameter_count", spec.getParametersCount());
+    answer.put("parameter_count", model.model().getSpec().getParametersCount());
     answer.put(
         "versions",
         versions.subList(Math.max(0, versions.size() - LISTED), versions.size()).stream()
@@ -126,7 +132,7 @@ final class ConsoleModels {
     answer.put("version_count", versions.size());
     answer.put("manages", Console.caller(client).may(Permission.MANAGE, model.name()));
     if (!exchange.asks("alone")) {
-      addFamily(client, model, answer);
+      addFamily(client, model.id(), summary.getBase(), answer);
     }
     return answer;
   }
@@ -144,19 +150,19 @@ final class ConsoleModels {
   }
 
   /** Adds what the model was forked from, and its own forks. */
-  private static void addFamily(
-      TensorholdClient client, ModelHandle model, Map<String, Object> answer) {
+  private void addFamily(
+      TensorholdClient client, long model, Base base, Map<String, Object> answer) {
     List<Map<String, String>> forks = new ArrayList<>();
     for (Entry other : client.list("", false)) {
-      if (other.getId() == model.model().getBase().getModelId()) {
+      if (other.getId() == base.getModelId()) {
         String version =
-            client.versions(client.model(other.getName())).list().stream()
-                .filter(one -> one.getId() == model.model().getBase().getVersion())
+            client.versions(handles.model(client, other.getName())).list().stream()
+                .filter(one -> one.getId() == base.getVersion())
                 .map(Version::getName)
                 .collect(Collectors.joining());
         answer.put("base", Map.of("name", other.getName(), "version", version));
       }
-      if (other.getBase().getModelId() == model.id() && forks.size() < LISTED) {
+      if (other.getBase().getModelId() == model && forks.size() < LISTED) {
         String version = String.valueOf(other.getBase().getVersion());
         forks.add(Map.of("name", other.getName(), "version", version));
       }
@@ -165,9 +171,9 @@ final class ConsoleModels {
   }
 
   /** Bytes that each model alone refers to, or, of one model, each of its versions. */
-  static Map<String, Object> sharing(TensorholdClient client, Exchange exchange) {
+  Map<String, Object> sharing(TensorholdClient client, Exchange exchange) {
     String name = exchange.value("model");
-    long model = name.isEmpty() ? 0 : client.model(name).id();
+    long model = name.isEmpty() ? 0 : handles.model(client, name).id();
     SharedBytes shared = client.sharedBytes();
     Map<String, Long> alone = new TreeMap<>();
     if (model == 0) {
@@ -185,8 +191,8 @@ final class ConsoleModels {
     return Map.of("alone", alone, "stored", shared.stored(), "unreached", shared.unreached());
   }
 
-  static Map<String, Object> tensor(TensorholdClient client, Exchange exchange) {
-    ModelHandle model = client.model(exchange.value("model"));
+  Map<String, Object> tensor(TensorholdClient client, Exchange exchange) {
+    ModelHandle model = handles.model(client, exchange.value("model"));
     Parameter tensor = model.parameter(exchange.value("tensor"));
     if (tensor.dtype() != DType.F32
         && tensor.dtype() != DType.F16
@@ -202,9 +208,11 @@ final class ConsoleModels {
     }
     ModelVersions versions = client.versions(model);
     Version sealed = versions.get(version); // once: a tag may be moved
-    return summary(
-        versions.reader(sealed.getName()),
-        versions.model(sealed).parameter(tensor.name()).tensor());
+    if (sealed.getModelId() == model.id()) {
+      return summary(versions.reader(sealed.getName()), tensor.tensor());
+    }
+    Revision earlier = revisions.of(client, model, sealed); // shares that edition's description
+    return summary(earlier.reader(), earlier.snapshot().model().parameter(tensor.name()).tensor());
   }
 
   private static Map<String, Object> summary(Reader reader, Parameter tensor) {

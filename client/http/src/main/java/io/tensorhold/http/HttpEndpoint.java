@@ -95,7 +95,7 @@ public final class HttpEndpoint implements HttpListener {
     private final FileHashes hashes = new FileHashes(limits.descriptions);
     private final HubApi hub;
     private final HubUploads uploads;
-    private final Console console = new Console();
+    private final Console console;
 
     /** Null: the server's certificate names it, and browsers check that. */
     private final @Nullable HostNames names;
@@ -114,7 +114,9 @@ public final class HttpEndpoint implements HttpListener {
         throws IOException {
       this.pages = pages;
       this.names = names;
-      Revisions revisions = new Revisions();
+      Handles handles = new Handles();
+      Revisions revisions = new Revisions(handles);
+      this.console = new Console(handles, revisions);
       this.hub = new HubApi(revisions, hashes, blocks, limits);
       this.callers = new Callers(cluster);
       this.uploads = new HubUploads(callers, revisions, spool, limits);

@@ -94,7 +94,7 @@ final class Revisions {
   /** Descriptions that may be large are decoded one at a time. */
   private final Object decoding = new Object();
 
-  private final Handles handles = new Handles();
+  private final Handles handles;
   private @Nullable String cluster;
 
   private static final class State {
@@ -103,6 +103,10 @@ final class Revisions {
 
     private String commit = "";
     private long lookedAt;
+  }
+
+  Revisions(Handles handles) {
+    this.handles = handles;
   }
 
   /** The model of a repository. */
@@ -149,9 +153,18 @@ final class Revisions {
   }
 
   /** The present state of a model, without those digits. */
-  static Revision present(TensorholdClient client, ModelHandle model) {
+  Revision present(TensorholdClient client, ModelHandle model) {
     Reader reader = client.reader(Duration.ZERO);
-    return new Revision("", new Snapshot(model, 0, reader), reader, null);
+    return new Revision("", unsealed(model, reader), reader, null);
+  }
+
+  private Snapshot unsealed(ModelHandle model, Reader reader) {
+    if (!Handles.isLarge(model)) {
+      return new Snapshot(model, 0, reader);
+    }
+    synchronized (decoding) {
+      return new Snapshot(model, 0, reader);
+    }
   }
 
   /**
@@ -229,7 +242,7 @@ final class Revisions {
   }
 
   private Snapshot look(TensorholdClient client, ModelHandle model, Reader reader, State present) {
-    Snapshot now = new Snapshot(model, 0, reader);
+    Snapshot now = unsealed(model, reader);
     Hash hash = new Hash().add(cluster(client)).add(model.id());
     now.files().forEach((path, file) -> hash.add(path).add(now.etag(reader, file)));
     present.snapshot = new SoftReference<>(now);
