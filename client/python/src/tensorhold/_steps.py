@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
+import warnings
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -120,6 +122,10 @@ class StepCore:
         self._buckets: list[list[Message]] = []
         """Messages with their payloads, by bucket."""
         self._unsent = set(range(len(plan.buckets)))
+        self._given: set[str] = set()
+        """Names under which it was given gradients, with whichever bucket."""
+        self._encoded: Counter[int] = Counter()
+        """Number of gradients that it has sent, by parameter id."""
         self._rows: list[RowMessage] = []
         tables = len(model.stepped_tables)
         self._ranks = max(1, model.spec.workers) if tables else 0
@@ -191,6 +197,7 @@ class StepCore:
     def checked(self, bucket: int, gradients: Mapping[str, Any]) -> Gradients:
         """The gradients of a bucket that are there, flat; raises InvalidError for a bad one."""
         named = _by_own_names(self._model, gradients)
+        self._given.update(name for name, gradient in named.items() if gradient is not None)
         flat = {}
         for parameter in self._plan.buckets[bucket]:
             if (gradient := named.get(parameter.name)) is not None:
@@ -223,6 +230,7 @@ class StepCore:
             quick = _quick(self._encoder.codec)
             self._buckets.append(await self._computed([bucket], quick, fill))
             self._unsent.discard(bucket)
+            self._encoded.update(flat.keys())
             if not self._clips:
                 self._start(self._pushes_of(self._buckets[-1]))
 
@@ -353,6 +361,26 @@ class StepCore:
             for task in tasks:
                 if not task.cancelled():
                     task.exception()  # retrieved, so that asyncio does not log it
+
+    def _warn_of_dropped(self, replaced: bool) -> None:
+        """Warns once of gradients that do not count, although all shards have acknowledged.
+
+        Args:
+            replaced: whether the worker had made a step of this number before.
+        """
+        model, given, encoded = self._model, self._given, self._encoded
+        self._given, self._encoded = set(), Counter()
+        unsent = sorted(one for one in given if one not in model or model[one].id not in encoded)
+        repeated = sorted(model.by_id(one).name for one, count in encoded.items() if count > 1)
+        if replaced and (given or encoded):
+            what = "was replaced by another step, whose gradients count: finish it before the next"
+        elif unsent:
+            what = f"had gradients of {', '.join(unsent)} in no bucket of theirs: they are dropped"
+        elif repeated:
+            what = f"had several gradients of {', '.join(repeated)}: only the first counts"
+        else:
+            return
+        warnings.warn(f'a step of model "{model.name}" {what}', stacklevel=1)
 
     def record(self) -> StepRecord:
         """Its duration and traffic so far."""

@@ -83,6 +83,8 @@ class WorkerCore:
         self._aside: SessionCore | None = None
         """The session of pushes that are no steps, opened with the first of them."""
         self._opening = asyncio.Lock()
+        self._turn = asyncio.Lock()
+        """Held during `step` and `retry`: steps that overlap would have the same number."""
         self._hold(joined)
 
     def _hold(self, joined: training_pb2.JoinModelResponse) -> None:
@@ -166,6 +168,7 @@ class WorkerCore:
 
         Raises:
             SessionExpiredError: another worker has taken the rank.
+            ClosedError: the worker was closed, be it meanwhile.
         """
         request = self._request
         request.keep_holder = False
@@ -178,6 +181,7 @@ class WorkerCore:
             # The rank may be held by the answer to this request, which an interrupt has lost: the
             # same nonce returns the same session, and no other holder is replaced.
             request.keep_holder = True
+        self._require_open()
         if not self._rejoining:
             request.rank, request.nonce = self.joined.rank, nonce()
             self._rejoining = True
@@ -187,6 +191,7 @@ class WorkerCore:
             )
         except ExistsError as taken:
             raise error("SESSION_EXPIRED", taken.args[0]) from None
+        self._require_open()  # nothing would stop its heartbeats; without them its lease ends
         self._rejoining = False
         former = self.session
         self._beat.cancel()
@@ -195,6 +200,10 @@ class WorkerCore:
         await former.aclose()
         last, _ = await self._claim(self.cluster, self.model, joined)
         self.last_step = max(self.last_step, last)
+
+    def _require_open(self) -> None:
+        if self.session.closed:  # `closed` is set earlier, before the last step
+            raise error("CANCELLED", "the session is closed")
 
     async def _require_rank(self) -> None:
         """Guards pushes that are no steps: shards would take them from a replaced worker, too.
@@ -334,7 +343,7 @@ class WorkerCore:
         rows: Mapping[str, tuple[Any, Any]] | None = None,
         hyper: Hyper | None = None,
     ) -> None:
-        """Makes a step of one bucket.
+        """Makes a step of one bucket, when those of other tasks before it have ended.
 
         One that is cancelled, as by `asyncio.wait_for`, is withdrawn before this returns. If all
         ranks had sent theirs, it is made, and `last_step` says so.
@@ -342,12 +351,13 @@ class WorkerCore:
         After a DeadlineError, `retry` sends the same gradients again, which count once. This goes
         on with others, also if the former ones were made.
         """
-        try:
-            await self._make(gradients, targets, rows, hyper)
-        except asyncio.CancelledError:
-            # Now, before the other ranks complete the step with these gradients.
-            await self._withdraw()
-            raise
+        async with self._turn:
+            try:
+                await self._make(gradients, targets, rows, hyper)
+            except asyncio.CancelledError:
+                # Now, before the other ranks complete the step with these gradients.
+                await self._withdraw()
+                raise
 
     async def _withdraw(self) -> None:
         """Breaks off a step that was interrupted; if no server answers, the next step does it."""
@@ -415,16 +425,19 @@ class WorkerCore:
             elif isinstance(failure, TensorholdError) and failure.reason == "NONFINITE":
                 await self._withdraw()  # before other ranks' next gradients complete the step
             raise
+        replaced = step.number <= self.last_step
         self.made(step)
         self.records.append(step.record())
         del self.records[:-RECORDS]
+        step._warn_of_dropped(replaced)
 
     async def retry(self) -> None:
         """Sends the unfinished step again, with the same bytes; it is made only once."""
-        step = self.unfinished
-        if step is not None:
-            step.again()
-            await self.finish(step)
+        async with self._turn:
+            step = self.unfinished
+            if step is not None:
+                step.again()
+                await self.finish(step)
 
     async def explain(self, step: int, failure: DeadlineError) -> TensorholdError:
         """The error of a step without an answer, naming the ranks that it waits for."""

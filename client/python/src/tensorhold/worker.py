@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Coroutine, Mapping, Sequence
+import threading
+from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import Any, TypeVar
 
@@ -59,11 +60,14 @@ class Worker(Closing):
 
     Shards store the step counter with the weights: a worker that was killed joins again, and
     continues after `last_step`. A heartbeat in the background keeps it registered.
+
+    Calls of `step`, `step_and_pull` and `retry` from several threads take turns.
     """
 
     def __init__(self, loop: LoopThread, core: WorkerCore) -> None:
         self._loop = loop
         self.core = core
+        self._stepping = threading.RLock()
         loop.to_close[core] = loop
 
     def __enter__(self) -> Worker:
@@ -191,8 +195,16 @@ class Worker(Closing):
         rows: Mapping[str, tuple[Any, Any]] | None,
         hyper: Hyper | None,
     ) -> None:
-        self._require_finished()
-        self._run(self.core._make(gradients, targets, rows, hyper))
+        with self._turn():
+            self._require_finished()
+            self._run(self.core._make(gradients, targets, rows, hyper))
+
+    @contextlib.contextmanager
+    def _turn(self) -> Iterator[None]:
+        """Keeps other threads out until a step has ended or is withdrawn."""
+        self._loop.require_process()  # a fork may have copied the lock while it was held
+        with self._stepping:
+            yield
 
     def _require_finished(self) -> None:
         if self.unfinished is not None:
@@ -274,7 +286,8 @@ class Worker(Closing):
 
     def retry(self) -> None:
         """Sends the step that failed once more, the same bytes; it is still made only once."""
-        self._loop.run(self.core.retry())
+        with self._turn():
+            self._loop.run(self.core.retry())
 
     def plot_progress(self, ax: Any = None) -> Any:
         """Draws seconds and bytes of its steps; gives Matplotlib's axes."""
