@@ -14,6 +14,8 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.Predicate;
+import java.util.function.UnaryOperator;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.slf4j.Logger;
@@ -59,6 +61,11 @@ final class ReplicaPlacer {
             map.getShardsList().stream()
                 .map(shard -> List.copyOf(shard.getReplicasList()))
                 .toList());
+    Placement possible = among(idsOf(map), now);
+    if (!possible.equals(now)) {
+      append(possible);
+      return List.of();
+    }
     Set<String> holders = now.holders();
     Set<String> unreachable = survey.unreachable().keySet();
     List<String> servers =
@@ -82,6 +89,25 @@ final class ReplicaPlacer {
     return even.shortOfSpace(servers, replication, disks);
   }
 
+  private static List<String> idsOf(ClusterMap map) {
+    return map.getServersList().stream().map(Server::getId).toList();
+  }
+
+  /**
+   * A placement without former servers. One that was removed while a placement was on its way to
+   * the log is in it again, and every later change would wait for its report. A shard that is
+   * placed on no other server is left to {@link #abandonMoves}.
+   */
+  private static Placement among(List<String> servers, Placement placement) {
+    UnaryOperator<List<String>> without =
+        holders -> {
+          List<String> present = holders.stream().filter(servers::contains).toList();
+          return present.isEmpty() ? holders : present;
+        };
+    return new Placement(
+        without.apply(placement.catalog()), placement.shards().stream().map(without).toList());
+  }
+
   /**
    * Places shards where they still are if the servers that they move to have no space for them, or
    * the only one is gone. The next rounds move them to others.
@@ -90,6 +116,8 @@ final class ReplicaPlacer {
     ClusterMap map = catalog.state().map();
     Map<String, PeerStatus> reports = survey.reports();
     Set<String> silent = survey.unreachable(gone).keySet();
+    List<String> servers = idsOf(map);
+    Predicate<String> isGone = id -> silent.contains(id) || !servers.contains(id);
     List<List<String>> placed = new ArrayList<>();
     map.getShardsList().forEach(shard -> placed.add(List.copyOf(shard.getReplicasList())));
     List<Integer> abandoned = new ArrayList<>();
@@ -97,7 +125,7 @@ final class ReplicaPlacer {
         (leader, report) -> {
           for (ShardStatus shard : report.shards()) {
             if (shard.leads()
-                && isStuck(leader, shard, placed.get(shard.shard()), reports, silent)) {
+                && isStuck(leader, shard, placed.get(shard.shard()), reports, isGone)) {
               placed.set(shard.shard(), present(leader, shard, placed.get(shard.shard()), map));
               abandoned.add(shard.shard());
             }
@@ -112,19 +140,21 @@ final class ReplicaPlacer {
   }
 
   /**
-   * Whether a server that is to get a shard has refused its copy, the only one is silent, or all
-   * that are to keep it are too full to lead it.
+   * Whether a server that is to get a shard has refused its copy, the only one is gone, or all that
+   * are to keep it are too full to lead it.
    */
   private static boolean isStuck(
       String leader,
       ShardStatus shard,
       List<String> placed,
       Map<String, PeerStatus> reports,
-      Set<String> silent) {
+      Predicate<String> isGone) {
     if (shard.members().isEmpty()) {
       return false; // they are being changed
     }
-    if (placed.size() == 1 && silent.containsAll(placed) && !shard.members().containsAll(placed)) {
+    if (placed.size() == 1
+        && isGone.test(placed.getFirst())
+        && !shard.members().containsAll(placed)) {
       return true; // the catalog would refuse to remove that server
     }
     return placed.stream()
@@ -138,7 +168,7 @@ final class ReplicaPlacer {
   /** The present members of a shard, its leader first, without those that came in addition. */
   private static List<String> present(
       String leader, ShardStatus shard, List<String> placed, ClusterMap map) {
-    List<String> servers = map.getServersList().stream().map(Server::getId).toList();
+    List<String> servers = idsOf(map);
     return Stream.concat(
             Stream.of(leader),
             shard.members().stream()

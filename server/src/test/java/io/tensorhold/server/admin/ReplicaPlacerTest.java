@@ -102,6 +102,26 @@ class ReplicaPlacerTest {
     assertThat(placed()).containsExactly("s2");
   }
 
+  /** A placement is computed before it is logged, and a server may be removed in between. */
+  @Test
+  void shardsMoveAgainAfterAPlacementThatNamesARemovedServer() {
+    CatalogCommand.Builder place = CatalogCommand.newBuilder();
+    place.getPlaceBuilder().addReplicas("s1").addReplicas("gone");
+    place.getPlaceBuilder().addShardsBuilder().addServers("gone");
+    catalog.append(place.build()).join();
+    report("s2", false, ENOUGH, replica(true, "s2"));
+
+    placer.abandonMoves();
+    assertThat(placed()).containsExactly("s2");
+    CatalogCommand.Builder drain = CatalogCommand.newBuilder();
+    drain.getDrainBuilder().setServerId("s2");
+    catalog.append(drain.build()).join();
+    var _ = placer.place();
+    assertThat(catalog.state().map().getCatalogReplicasList()).containsExactly("s1");
+    var _ = placer.place();
+    assertThat(placed()).containsExactly("s3");
+  }
+
   /** It would give the leadership back as often as it gets it. */
   @Test
   void shardStaysIfTheServerThatHasCopiedItIsTooFullToLeadIt() {
