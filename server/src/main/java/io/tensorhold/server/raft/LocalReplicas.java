@@ -10,15 +10,20 @@ import io.tensorhold.server.raft.snapshot.SnapshotFileReader;
 import java.io.IOException;
 import java.util.List;
 import java.util.OptionalLong;
+import java.util.concurrent.Future;
 
 /** This server's replicas, for other servers to download and compare. */
 public final class LocalReplicas {
+  /** A file that every database has, and that is downloaded after its table files. */
+  private static final String AFTER_TABLES = "CURRENT";
+
   private final RaftNode raft;
   private final CatalogReplica catalog;
   private final CatalogReopener catalogReplica;
   private final List<ShardReplica> shards;
   private final GroupLogs logs;
   private final ConsistencyChecker checker;
+  private final DamageScans scans = new DamageScans();
 
   LocalReplicas(
       RaftNode raft,
@@ -47,13 +52,25 @@ public final class LocalReplicas {
 
   /**
    * Opens a file of a snapshot, or the members of a shard's group, which are in the log, if the
-   * snapshot is "".
+   * snapshot is "". A shard's replica is scanned while its table files are sent, and the snapshot
+   * can't be completed unless the scan finds no damage.
    */
   public SnapshotFileReader readCopy(int shard, String snapshot, String file, long offset)
       throws IOException {
-    return snapshot.isEmpty() && file.equals(GroupLog.MEMBERS)
-        ? new SnapshotFileReader(logs.of(require(shard).group()).members(), offset, () -> {})
-        : snapshotsOf(shard).read(snapshot, file, offset);
+    if (snapshot.isEmpty() && file.equals(GroupLog.MEMBERS)) {
+      return new SnapshotFileReader(logs.of(require(shard).group()).members(), offset, () -> {});
+    }
+    if (shard == ReplicaSnapshot.CATALOG || !isRepairable(require(shard))) {
+      return snapshotsOf(shard).read(snapshot, file, offset);
+    }
+    Future<?> scan = scans.of(require(shard));
+    SnapshotFileReader reader = snapshotsOf(shard).read(snapshot, file, offset);
+    return file.equals(AFTER_TABLES) ? reader.after(scan) : reader;
+  }
+
+  /** A shard's only replica is not, even while it moves: it takes its damage along. */
+  private boolean isRepairable(ShardReplica replica) {
+    return replica.members().size() > 1 && catalog.state().map().getReplication() > 1;
   }
 
   /**

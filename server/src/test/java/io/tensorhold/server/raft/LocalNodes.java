@@ -171,6 +171,8 @@ final class LocalNodes implements PeerReplicas, AutoCloseable {
         sink.write(chunk);
       }
       return reader.crc();
+    } catch (Refusal e) {
+      throw new IOException(e);
     }
   }
 

@@ -1,10 +1,18 @@
 package io.tensorhold.server.raft.snapshot;
 
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
 import java.io.IOException;
+import java.io.InterruptedIOException;
 import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import java.util.zip.CRC32C;
 import org.jspecify.annotations.Nullable;
 
@@ -22,11 +30,19 @@ public final class SnapshotFileReader implements AutoCloseable {
   /** Bytes before the offset that are still to be read for the checksum. */
   private long skipped;
 
+  private Future<?> scan = CompletableFuture.completedFuture(null);
+
   /** A reader that starts at an offset; the bytes before it are read for the checksum. */
   public SnapshotFileReader(Path file, long offset, Runnable renewLease) throws IOException {
     this.channel = FileChannel.open(file, StandardOpenOption.READ);
     this.renewLease = renewLease;
     this.skipped = offset;
+  }
+
+  /** Holds the file back until a scan of its replica for damage has ended, and fails with that. */
+  public SnapshotFileReader after(Future<?> scan) {
+    this.scan = scan;
+    return this;
   }
 
   /** Adds the first bytes of a file to a checksum, and leaves the channel's position after them. */
@@ -43,10 +59,13 @@ public final class SnapshotFileReader implements AutoCloseable {
 
   /**
    * The next chunk of at most 1 MiB; null at the end of the file. Empty chunks tell the receiver
-   * that bytes before the offset are being read.
+   * that the replica is being scanned, or that bytes before the offset are being read.
    */
   public @Nullable ByteBuffer next() throws IOException {
     renewLease.run();
+    if (!awaitScan()) {
+      return ByteBuffer.allocate(0);
+    }
     if (skipped > 0) {
       long part = Math.min(skipped, SKIPPED_BYTES);
       checksum(channel, part, crc);
@@ -59,6 +78,23 @@ public final class SnapshotFileReader implements AutoCloseable {
     }
     crc.update(chunk.flip());
     return chunk.rewind();
+  }
+
+  /** Waits up to a second; whether the scan has ended. */
+  private boolean awaitScan() throws IOException {
+    try {
+      var _ = scan.get(1, TimeUnit.SECONDS);
+      return true;
+    } catch (TimeoutException goesOn) {
+      return false;
+    } catch (ExecutionException e) {
+      throw new Refusal(
+          Reason.UNAVAILABLE,
+          "this replica can't be read whole, and is not copied: " + Refusal.textOf(e.getCause()));
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+      throw new InterruptedIOException("interrupted while the replica was being scanned");
+    }
   }
 
   /** CRC-32C of all bytes that were read. */
