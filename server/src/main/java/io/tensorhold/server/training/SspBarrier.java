@@ -22,6 +22,7 @@ import java.util.concurrent.atomic.LongAdder;
 import java.util.function.LongSupplier;
 import java.util.function.Predicate;
 import java.util.stream.LongStream;
+import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -91,7 +92,7 @@ final class SspBarrier {
     enter(push);
     CompletableFuture<PushAck> applied;
     try {
-      // Only a worker that was started again can be here without the answer to its last step.
+      // It waits here only if its worker was started again, or has skipped steps.
       Held before = hold(push, term, part.step() - 1);
       if (before.free.isDone()) {
         applied = append(push, term, part);
@@ -197,8 +198,20 @@ final class SspBarrier {
     Map<Integer, RankProgress> ranks = sink.ranks(push.stepModel());
     Set<Integer> behind = counted(push, ranks);
     behind.remove(push.rank());
-    behind.removeIf(rank -> step - clock(spec, rank, ranks) <= spec.getStaleness());
+    behind.removeIf(
+        rank ->
+            step - clock(spec, rank, ranks) <= spec.getStaleness()
+                || step - skippedTo(ranks.get(rank)) <= spec.getStaleness());
     return behind;
+  }
+
+  /**
+   * The step before the lowest that a rank has under way; 0 if it has none. What its clock lacks up
+   * to there it has skipped, and ranks that skip steps would wait for each other's for ever.
+   */
+  private synchronized long skippedTo(@Nullable RankProgress rank) {
+    TreeMap<Long, Integer> steps = rank == null ? null : unanswered.get(rank.session());
+    return steps == null ? 0 : steps.firstKey() - 1;
   }
 
   /** How far a rank has come, with what it had made when the model was restored. */

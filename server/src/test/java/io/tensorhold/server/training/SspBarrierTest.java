@@ -249,6 +249,29 @@ class SspBarrierTest {
     }
   }
 
+  @Test
+  void ranksThatSkipStepsDoNotWaitForEachOther() throws Exception {
+    try (SimulatedShard shard = new SimulatedShard(folder, (stepPart, push) -> {})) {
+      SspBarrier gate = new SspBarrier(shard, shard, () -> shard.nanos);
+      Sim first = new Sim(0);
+      Sim second = new Sim(1);
+      restart(shard, gate, first, TWO_WORKERS, 1);
+      restart(shard, gate, second, TWO_WORKERS, 1);
+      for (Sim sim : List.of(first, second)) {
+        assertThat(shard.idle()).as("the other rank may still make the steps before").isTrue();
+        sim.step = 10;
+        sim.seq++;
+        send(shard, gate, sim, TWO_WORKERS, 1);
+      }
+      while (!shard.idle()) {
+        shard.commit(true);
+        gate.release(1);
+      }
+      assertThat(first.waiting).isCompleted();
+      assertThat(second.waiting).isCompleted();
+    }
+  }
+
   /** Workers of some ranks, with the sessions from 1 on. */
   private static Map<Integer, WorkerSession> workers(int... ranks) {
     Map<Integer, WorkerSession> workers = new HashMap<>();
