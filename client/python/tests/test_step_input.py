@@ -37,6 +37,33 @@ def test_a_gradient_under_another_name_of_its_tensor_is_applied(client, name):
     assert (client.pull(name)["w"] == -3).all()
 
 
+@pytest.mark.parametrize("layout", ["transposed", "columns", "strided"])
+def test_a_step_fills_arrays_that_are_not_contiguous(client, name, layout):
+    def array():
+        if layout == "transposed":
+            return np.ones((3, 2), np.float32).T
+        wide = np.ones((2, 6), np.float32)
+        return wide[:, :3] if layout == "columns" else wide[:, ::2]
+
+    client.create_model(name, {"w": (2, 3), "other": (2, 3)}, optimizer=SGD, aliases={"head": "w"})
+    gradient = np.arange(6, dtype=np.float32).reshape(2, 3)
+    out = {"w": array(), "head": array(), "other": array()}
+    with client.join(name) as worker:
+        assert worker.step_and_pull({"w": gradient}, out)["w"] is out["w"]
+    assert (out["w"] == -gradient).all()
+    assert (out["head"] == -gradient).all()
+    assert (out["other"] == 1).all()
+
+
+def test_a_step_into_a_read_only_array_is_refused_before_it_is_made(client, name):
+    client.create_model(name, {"w": SPREAD, "other": SPREAD}, optimizer=SGD)
+    fixed = np.frombuffer(ONES.tobytes(), np.float32)
+    with client.join(name) as worker:
+        with pytest.raises(tensorhold.InvalidError, match="read-only"):
+            worker.step_and_pull({"w": ONES}, {"w": fixed})
+        assert (worker.step_and_pull({"w": ONES}, {"other": fixed})["w"] == -1).all()
+
+
 def test_push_pull_fills_each_name_of_a_tensor(client, name):
     client.create_model(name, {"w": SPREAD}, aliases={"head": "w"})
     got = client.push_pull(name, {"head": ONES, "w": ONES}, "assign", out={"head": 0 * ONES})

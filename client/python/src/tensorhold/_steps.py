@@ -65,6 +65,21 @@ def _codec_of_all(model: Model, targets: Mapping[str, Array]) -> Codec:
     return NATIVE[dtypes.pop()]
 
 
+def _receivers(plan: StepPlan, targets: Mapping[str, Array]) -> dict[str, Array]:
+    """The arrays that updated values are received into: the targets, or contiguous copies."""
+    stepped = {parameter.id for bucket in plan.buckets for parameter in bucket}
+    receivers = dict(targets)
+    for name, array in targets.items():
+        if array.flags.writeable:
+            receivers[name] = array if array.flags.c_contiguous else array.copy()
+        elif plan.model[name].id in stepped:
+            raise error(
+                "SHAPE_INVALID",
+                f"updated values of {name}: value=a read-only array allowed=a writable one",
+            )
+    return receivers
+
+
 def _by_own_names(model: Model, gradients: Mapping[str, Any]) -> Mapping[str, Any]:
     """The same with those that are given under aliases under the names of their tensors."""
     own: dict[str, Any] = {}
@@ -146,10 +161,12 @@ class StepCore:
         )
         self._waits = StepWaits(session.cluster, model.id, model.name, joined.rank)
         self._targets = targets or {}
+        self._receivers: dict[str, Array] = {}
         self._updated: Updated | None = None
         if targets is not None:
             codec = _codec_of_all(model, targets)
-            places = {model[name].id: memory(array) for name, array in targets.items()}
+            self._receivers = _receivers(plan, targets)
+            places = {model[name].id: memory(array) for name, array in self._receivers.items()}
             self._header.pull_codec = codec  # type: ignore[assignment]
             self._updated = session.updated_into(model, places, codec)
 
@@ -295,7 +312,10 @@ class StepCore:
                 await self._two_phases(messages)
             else:
                 await self._catch_up(messages, await self._answers())
-        fill_aliases(self._model, self._targets)
+        fill_aliases(self._model, self._receivers)
+        for name, received in self._receivers.items():
+            if received is not self._targets[name]:
+                self._targets[name][...] = received
 
     async def _catch_up(
         self, messages: Sequence[Message], answers: Sequence[data_pb2.PushResponse]

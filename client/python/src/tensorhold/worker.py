@@ -178,6 +178,7 @@ class Worker(Closing):
             out: takes them, new f32 arrays otherwise. With float16 arrays, or uint16 for the bits
                 of bf16, half as many bytes travel; the store keeps what it has. All are alike.
                 Only tensors that `gradients` names are filled; None names one without a step.
+                An array that is not C-contiguous costs a copy.
             hyper: as of `step`.
         """
         model = self.core.model
