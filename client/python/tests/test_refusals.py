@@ -204,6 +204,7 @@ def test_specifications_are_checked(client, name):
         ({"w": (3,)}, {"consistency": "bps"}, 'value="bps" allowed=asp, bsp, ssp'),
         ({"w": (3,)}, {"optimizer": "adamm"}, "adamm"),
         ({"w": (3,)}, {"consistency": "ssp", "durability": "checkpointed"}, "SSP model is LOGGED"),
+        ({"w": (3,)}, {"consistency": "ssp", "staleness": 1, "on_straggler": "fail"}, "value=FAIL"),
         ({"w": (-3,)}, {}, "-3"),
         ({"w": np.array(["a"])}, {}, "dtype"),
     ):

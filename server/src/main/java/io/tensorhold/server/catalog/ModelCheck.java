@@ -156,10 +156,14 @@ public final class ModelCheck {
       case WAIT, PROCEED -> {}
       default -> {
         if (!together || spec.getOnStraggler() != StragglerPolicy.FAIL) {
+          Object given =
+              spec.getOnStraggler() == StragglerPolicy.UNRECOGNIZED
+                  ? spec.getOnStragglerValue()
+                  : spec.getOnStraggler();
           throw new Refusal(
                   Reason.REQUEST_INVALID,
-                  "on_straggler: value=%d allowed=WAIT, PROCEED%s"
-                      .formatted(spec.getOnStragglerValue(), together ? ", FAIL" : ""))
+                  "on_straggler: value=%s allowed=WAIT, PROCEED%s"
+                      .formatted(given, together ? ", FAIL" : ""))
               .with("value", spec.getOnStragglerValue());
         }
       }
