@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest import TestCase
 
 import numpy as np
 import pytest
@@ -198,6 +199,21 @@ def overlays_of_several_models(address: str, name: str) -> Iterator[None]:
         other.push(untouched, ones, "add").result()
 
 
+def version_without_lost_steps(address: str, name: str) -> Iterator[None]:
+    """A version that lacks acknowledged pushes is warned of, and a checkpoint is still refused."""
+    with tensorhold.connect(address, deadline=60) as client:
+        model = client.create_model(name, {"w": (4,)}, durability="checkpointed")
+        client.push(model, {"w": np.ones(4, np.float32)}, "add")
+        yield
+        yield
+        yield
+        with TestCase().assertLogs("tensorhold") as logs:
+            client.versions(model).seal("final")
+        assert any('version "final"' in line for line in logs.output)
+        with pytest.raises(tensorhold.StaleError, match="OVERLAY_LOST"):
+            client.checkpoint(model)
+
+
 def served_tables(address: str, name: str) -> Iterator[None]:
     """A copy for serving answers meanwhile, from one version at a time."""
     keys, ones = np.arange(2000), np.ones((2000, 8), np.float32)
@@ -307,6 +323,7 @@ ALL = (
     parts_that_were_answered,
     lost_overlays,
     overlays_of_several_models,
+    version_without_lost_steps,
     served_tables,
     closing,
     watched_versions,

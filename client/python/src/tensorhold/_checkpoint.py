@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import logging
+
 from tensorhold._cluster import Cluster
 from tensorhold._loop import all_ended
-from tensorhold.errors import StaleError
+from tensorhold.errors import StaleError, TensorholdError
 from tensorhold.v1 import data_pb2
+
+logger = logging.getLogger("tensorhold")
 
 
 async def checkpoint(cluster: Cluster, model_id: int) -> int:
@@ -29,3 +34,23 @@ async def checkpoint(cluster: Cluster, model_id: int) -> int:
         return saved.blocks
 
     return sum(await all_ended(*map(save, range(cluster.map.shard_count))))
+
+
+async def warn_of_lost_pushes(cluster: Cluster, model_id: int, sealed: str) -> None:
+    """Logs a warning if a leader that held this client's unsaved pushes has a successor.
+
+    Args:
+        sealed: names the version that may lack them.
+    """
+    terms = [cluster.unsaved.of(model_id, shard)[0] for shard in range(cluster.map.shard_count)]
+    if not any(terms):
+        return
+    with contextlib.suppress(TensorholdError):  # the version is sealed
+        now = (await cluster.refresh()).shards
+        if lost := [shard for shard, term in enumerate(terms) if 0 < term < now[shard].term]:
+            logger.warning(
+                "%s may lack pushes since the last checkpoint: the leaders of shards %s have "
+                "changed. Join again, repeat the steps after last_step, and seal another version",
+                sealed,
+                lost,
+            )

@@ -14,6 +14,7 @@ import numpy as np
 
 from tensorhold._arrays import Array, check_out, memory, new_array
 from tensorhold._catalog import Catalog
+from tensorhold._checkpoint import warn_of_lost_pushes
 from tensorhold._cluster import Cluster
 from tensorhold._copy import CopiedRows, CopyCore
 from tensorhold._following import Followers, State
@@ -97,11 +98,12 @@ class AsyncVersions:
         """Names the present state of the model; see `Versions.seal`."""
         await self._cluster.send_local_state(self.model.id)
         request = versions_pb2.SealVersionRequest(model_id=self.model.id, name=name, nonce=nonce())
-        return _version(
-            await self._cluster.catalog(
-                "Versions/SealVersion", request, versions_pb2.Version, CALL_SECONDS
-            )
+        sealed = await self._cluster.catalog(
+            "Versions/SealVersion", request, versions_pb2.Version, CALL_SECONDS
         )
+        what = f'version "{name}" of model "{self.model.name}"'
+        await warn_of_lost_pushes(self._cluster, self.model.id, what)
+        return _version(sealed)
 
     async def list(self) -> builtins.list[Version]:
         """The versions, oldest first."""

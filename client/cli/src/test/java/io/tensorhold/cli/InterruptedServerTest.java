@@ -4,6 +4,9 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import ch.qos.logback.classic.Logger;
+import ch.qos.logback.classic.spi.ILoggingEvent;
+import ch.qos.logback.core.read.ListAppender;
 import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
@@ -42,6 +45,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
+import org.slf4j.LoggerFactory;
 
 /** What a session does when its server stands still, or is started again. */
 @Timeout(600)
@@ -161,11 +165,27 @@ class InterruptedServerTest {
       assertThat(client.pullFloats(w)).containsOnly(3);
       processes.kill(0);
       processes.restart(0, FLAGS);
+      assertThat(warningsOfSeal(client.versions(model), "lacking")).isOne();
       assertThatThrownBy(() -> client.checkpoint(model))
           .isInstanceOfSatisfying(
               TensorholdException.class, e -> assertThat(e.reason()).isEqualTo("OVERLAY_LOST"));
       assertThat(client.checkpoint(model).blocks()).isZero();
       assertThat(client.pullFloats(w)).containsOnly(1);
+      assertThat(reason(client.openSession("later"), w, ones)).isEmpty();
+      assertThat(warningsOfSeal(client.versions(model), "whole")).isZero();
+    }
+  }
+
+  private static int warningsOfSeal(ModelVersions versions, String name) {
+    ListAppender<ILoggingEvent> warnings = new ListAppender<>();
+    warnings.start();
+    Logger logger = (Logger) LoggerFactory.getLogger(ModelVersions.class);
+    logger.addAppender(warnings);
+    try {
+      versions.seal(name);
+      return warnings.list.size();
+    } finally {
+      logger.detachAppender(warnings);
     }
   }
 

@@ -30,6 +30,8 @@ import java.util.concurrent.ThreadLocalRandom;
 import java.util.function.LongConsumer;
 import java.util.function.LongFunction;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * The versions of a model: immutable, named states of it. Sealing a version copies nothing: later
@@ -47,6 +49,8 @@ import org.jspecify.annotations.Nullable;
  * <p>Thread-safe; it lives as long as its client.
  */
 public final class ModelVersions {
+  private static final Logger logger = LoggerFactory.getLogger(ModelVersions.class);
+
   private final ClusterConnection cluster;
   private final ModelHandle model;
   private volatile long anyEdition;
@@ -70,7 +74,29 @@ public final class ModelVersions {
   Version seal(SealVersionRequest.Builder asked) {
     SealVersionRequest request =
         asked.setModelId(model.id()).setNonce(ThreadLocalRandom.current().nextLong() | 1).build();
-    return cluster.versions(stub -> stub.sealVersion(request));
+    Version sealed = cluster.versions(stub -> stub.sealVersion(request));
+    if (cluster.unsaved().any(model.id())) {
+      warnOfLostPushes(sealed);
+    }
+    return sealed;
+  }
+
+  /** Logs a warning if a leader that held this client's unsaved pushes has a successor. */
+  private void warnOfLostPushes(Version sealed) {
+    List<Integer> lost;
+    try {
+      lost =
+          cluster.unsaved().withLaterLeader(model.id(), cluster.refresh(cluster.deadlineNanos()));
+    } catch (TensorholdException noAnswer) {
+      return; // the version is sealed
+    }
+    if (!lost.isEmpty()) {
+      logger.warn(
+          "version \"{}\" of model \"{}\" may lack pushes since the last checkpoint: the leaders of shards {} have changed. Join again, repeat the steps after lastStep, and seal another version",
+          sealed.getName(),
+          model.name(),
+          lost);
+    }
   }
 
   /** The versions, oldest first. */

@@ -1,5 +1,7 @@
 package io.tensorhold.client;
 
+import io.tensorhold.proto.v1.ClusterMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import org.jspecify.annotations.Nullable;
@@ -26,6 +28,21 @@ final class UnsavedPushes {
   /** The unsaved pushes of a model on a shard; null if there are none. */
   @Nullable Pushes of(long model, int shard) {
     return unsaved.get(new Place(model, shard));
+  }
+
+  /** Whether a model has any. */
+  boolean any(long model) {
+    return unsaved.keySet().stream().anyMatch(place -> place.model == model);
+  }
+
+  /** The shards that have had another leader since they acknowledged pushes to a model. */
+  List<Integer> withLaterLeader(long model, ClusterMap now) {
+    return unsaved.entrySet().stream()
+        .filter(one -> one.getKey().model == model)
+        .filter(one -> one.getValue().term < now.getShards(one.getKey().shard).getTerm())
+        .map(one -> one.getKey().shard)
+        .sorted()
+        .toList();
   }
 
   /** Adds a push that was acknowledged in a term. */
