@@ -160,7 +160,8 @@ class Program:
                         slot.mul_(0.5)
                 continue
             optimizer.zero_grad(self.set_to_none)
-            stepped = stepped or action != "left out"
+            if action in ("closure", "scaler"):
+                stepped = stepped or any(each.requires_grad for each in trained)
             if action == "closure":
                 optimizer.step(lambda: loss().backward())
             elif action == "scaler":
@@ -180,6 +181,7 @@ class Program:
                     one.grad = None
                 if action == "clip":
                     nn.utils.clip_grad_norm_(net.parameters(), share)
+                stepped = stepped or any(each.grad is not None for each in trained)
                 optimizer.step()
             if schedule is not None:
                 schedule.step()
