@@ -18,4 +18,5 @@ class ProtocolHook(BuildHookInterface):  # type: ignore[misc,unused-ignore]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if self.target_name == "wheel":
-            stubs.generate(Path(self.root) / "src")
+            written = stubs.generate(Path(self.root) / "src")
+            build_data["dependencies"].extend(stubs.requirements(written))

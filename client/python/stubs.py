@@ -7,6 +7,7 @@ python stubs.py --check  exit with 1 if what is there differs from what proto/ g
 from __future__ import annotations
 
 import filecmp
+import re
 import sys
 import tempfile
 from importlib import resources
@@ -45,6 +46,13 @@ def generate(target: Path) -> list[Path]:
     folder = target / "tensorhold" / "v1"
     (folder / "__init__.py").write_text('"""The protocol\'s messages, generated from proto/."""\n')
     return sorted(folder.iterdir())
+
+
+def requirements(written: list[Path]) -> set[str]:
+    """What generated classes depend on: they refuse a protobuf older than their generator's."""
+    texts = (path.read_text() for path in written if path.suffix == ".py")
+    found = (re.search(r"^# Protobuf Python Version: (\S+)", text, re.MULTILINE) for text in texts)
+    return {f"protobuf>={one[1]}" for one in found if one}
 
 
 def differing(written: Path) -> list[str]:

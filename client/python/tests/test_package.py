@@ -36,6 +36,9 @@ def test_the_wheel_has_all_it_needs(tmp_path):
     assert (installed / "tensorhold" / "py.typed").is_file()
     generated = {path.stem for path in (installed / "tensorhold" / "v1").glob("*_pb2.py")}
     assert generated == {path.stem + "_pb2" for path in stubs.proto_root().rglob("*.proto")}
+    classes = (installed / "tensorhold" / "v1" / "types_pb2.py").read_text()
+    least = classes.split("Protobuf Python Version: ")[1].split()[0]
+    assert f"Requires-Dist: protobuf>={least}\n" in next(installed.glob("*/METADATA")).read_text()
     imported = subprocess.run(
         [sys.executable, "-c", "import tensorhold.torch; print(tensorhold.__file__)"],
         env={"PYTHONPATH": str(installed)},
