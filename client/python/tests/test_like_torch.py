@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 
+import numpy as np
 import pytest
 import torch
 
@@ -119,3 +120,52 @@ def test_adamw_stays_decoupled_when_a_state_of_adam_is_loaded(client, name):
         remote.load_state_dict(state)
         plain.load_state_dict(state)
         assert remote.state_dict()["param_groups"] == plain.state_dict()["param_groups"]
+
+
+def test_defaults_are_the_optimizers_and_not_its_first_groups(client, name):
+    net = torch.nn.Linear(2, 1)
+    first = {"params": [net.weight], "lr": 0.5, "betas": (0.5, 0.6), "scale": np.float32(0.25)}
+    plain = torch.optim.Adam([first, {"params": [net.bias]}], 0.01)
+    create_from_module(client, name, net, optimizer=plain, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        assert remote.defaults == plain.defaults
+        assert remote.state_dict()["param_groups"] == plain.state_dict()["param_groups"]
+        remote.add_param_group({"params": []})  # as that of embeddings, whose rows it stands for
+        assert remote.param_groups[-1]["lr"] == 0.5
+
+
+def test_coupled_decay_in_a_group_of_adamw_is_told(client, name):
+    net = torch.nn.Linear(2, 1)
+    create_from_module(client, name, net, optimizer=torch.optim.AdamW(net.parameters()), **ALONE)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        remote.param_groups[0]["decoupled_weight_decay"] = False
+        with pytest.warns(UserWarning, match="decoupled_weight_decay=False"):
+            step(net, remote, torch.ones(2))
+
+
+@pytest.mark.parametrize(
+    "values", [torch.ones(2, requires_grad=True), torch.ones(2).bfloat16(), [[1], [1, 2]]]
+)
+def test_values_that_numpy_cannot_convert_are_named(client, name, values):
+    model = client.create_model(name, {"w": np.zeros(2, np.float32)})
+    with pytest.raises(InvalidError, match=r"values of w .* allowed=a NumPy array"):
+        client.push(model, {"w": values})
+
+
+def test_a_tensor_as_out_is_told_from_an_array(client, name):
+    model = client.create_model(name, {"w": np.zeros(2, np.float32)})
+    with pytest.raises(InvalidError, match="value=Tensor allowed=a NumPy array"):
+        client.pull(model, out={"w": torch.zeros(2)})
+
+
+@pytest.mark.filterwarnings("ignore:the matrix subclass")
+def test_a_matrix_is_pulled_into(client, name):
+    values = np.arange(6, dtype=np.float32).reshape(2, 3)
+    model = client.create_model(name, {"w": values})
+    out = np.matrix(np.zeros_like(values))
+    client.pull(model, out={"w": out})
+    np.testing.assert_array_equal(out, values)
+    client.push_pull(model, {"w": values}, "add", out={"w": out})
+    np.testing.assert_array_equal(out, 2 * values)

@@ -25,9 +25,14 @@ NATIVE: dict[np.dtype[Any], Codec] = {
 """Dtypes of arrays that hold a codec's elements as they are sent; uint16 has the bits of bf16."""
 
 
+def flattened(array: Array) -> Array:
+    """A contiguous array in one dimension; `reshape` leaves two to a `numpy.matrix`."""
+    return np.asarray(array).reshape(-1)
+
+
 def memory(array: Any) -> memoryview:
     """The bytes of a contiguous array, writable if it is."""
-    return memoryview(array.reshape(-1).view(np.uint8)) if array.size else memoryview(b"")
+    return flattened(array).view(np.uint8).data if array.size else memoryview(b"")
 
 
 def fill_aliases(model: Model, arrays: Mapping[str, Array]) -> None:
@@ -51,6 +56,12 @@ def _check_shape(what: str, array: Array, shape: Sequence[int]) -> None:
 
 def check_out(parameter: Parameter, out: Array, shape: Sequence[int]) -> None:
     """Raises InvalidError for an array that the parameter can't be pulled into."""
+    if not isinstance(out, np.ndarray):
+        raise error(
+            "DTYPE_INVALID",
+            f"out of {parameter.name}: value={type(out).__name__} allowed=a NumPy array, such as "
+            f"tensor.detach().numpy()",
+        )
     allowed = list(NATIVE) if parameter.computable else [parameter.numpy_dtype]
     if out.dtype not in allowed:
         raise error(
@@ -81,7 +92,7 @@ def pull_targets(
     A block that is taken whole is received into `out` itself if that holds the codec's elements. Of
     others the runs are copied.
     """
-    flat = out.reshape(-1)
+    flat = flattened(out)
     direct = codec is Codec.RAW or NATIVE.get(out.dtype) is codec
     targets = {}
     for block, taken in runs(parameter.shape, bounds, parameter.block_elements).items():
@@ -152,7 +163,15 @@ def checked(parameter: Parameter, values: Any, shape: Sequence[int]) -> tuple[Ar
     """Values to push as a contiguous array, and the codec that its dtype stands for."""
     if not isinstance(values, np.ndarray):
         given = values
-        values = np.asarray(given, np.float32 if parameter.computable else parameter.numpy_dtype)
+        dtype = np.float32 if parameter.computable else parameter.numpy_dtype
+        try:
+            values = np.asarray(given, dtype)
+        except (TypeError, ValueError, RuntimeError) as failure:
+            raise error(
+                "DTYPE_INVALID",
+                f"values of {parameter.name} ({parameter.dtype}): value={type(given).__name__} "
+                f"allowed=a NumPy array, or what NumPy can convert: {failure}",
+            ) from None
         if values.dtype.kind in "biu" and not np.array_equal(values, np.asarray(given)):
             raise error(
                 "DTYPE_INVALID",

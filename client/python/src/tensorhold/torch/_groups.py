@@ -8,13 +8,14 @@ import warnings
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import numpy as np
 import torch
 
 from tensorhold._successor import ADDED
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
 from tensorhold.tables import Table
-from tensorhold.torch._creation import KINDS, parameters_of
+from tensorhold.torch._creation import KINDS, LOCAL, parameters_of
 from tensorhold.torch._identity import Group, module_of
 from tensorhold.torch.embedding import _Rows
 
@@ -121,6 +122,13 @@ def step_hyper(
         for option, kinds in _OTHER_RULES.items():
             if group.get(option) and model.spec.optimizer.kind not in kinds:
                 raise error("OPTIMIZER_INVALID", f"{option}: value={group[option]} allowed=False")
+        coupled = group.get("weight_decay") and not group.get("decoupled_weight_decay", True)
+        if coupled and model.spec.optimizer.kind == "adamw":
+            warnings.warn(
+                f'a group has decoupled_weight_decay=False, and model "{model.name}" steps with '
+                f"adamw, whose decay is decoupled: create the model with adam",
+                stacklevel=1,
+            )
         shared = changed(group, model.hyper)
         for tensor in group["params"]:
             if (name := names.get(tensor)) is not None:
@@ -188,6 +196,8 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
 
 LAYOUT = "tensorhold.param_groups"
 """Metadata of a model that was created with an optimizer of torch.optim: its groups, as JSON."""
+DEFAULTS = "tensorhold.defaults"
+"""Beside it: the optimizer's defaults that its first group, and so the model, has otherwise."""
 
 
 def layout(optimizer: torch.optim.Optimizer, module: torch.nn.Module) -> dict[str, str]:
@@ -209,7 +219,27 @@ def layout(optimizer: torch.optim.Optimizer, module: torch.nn.Module) -> dict[st
         for group in optimizer.param_groups
     ]
     whole = [{"params": [*names.values()]}]
-    return {} if groups == whole else {LAYOUT: json.dumps(groups)}
+    metadata = {} if groups == whole else {LAYOUT: json.dumps(groups)}
+    defaults, first = _plain_options(optimizer.defaults), _plain_options(optimizer.param_groups[0])
+    other = {key: one for key, one in defaults.items() if first.get(key, one) != one}
+    return metadata | ({DEFAULTS: json.dumps(other)} if other else {})
+
+
+def _plain_options(group: Group) -> Group:
+    """The options that decide the result of a step, as JSON can have them."""
+    return {
+        key: [*map(_plain, one)] if key == "betas" else _plain(one)
+        for key, one in group.items()
+        if key not in LOCAL
+    }
+
+
+def defaults_of(model: Model) -> Group:
+    """`defaults` of the optimizer that the model was created with, or else the model's options."""
+    other = json.loads(model.metadata.get(DEFAULTS, "{}"))
+    return torch_options(model.spec.optimizer.kind, model.hyper) | {
+        key: tuple(one) if key == "betas" else one for key, one in other.items()
+    }
 
 
 def warn_of_layout(model: Model, asked: Mapping[str, str]) -> None:
@@ -228,6 +258,8 @@ def _plain(option: object) -> object:
     """An option of a group as JSON can have it; None if it can't."""
     if isinstance(option, torch.Tensor) and option.numel() == 1:
         return option.item()
+    if isinstance(option, np.generic):
+        option = option.item()
     return option if isinstance(option, (str, int, float)) else None
 
 

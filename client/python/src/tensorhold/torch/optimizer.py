@@ -18,6 +18,7 @@ from tensorhold.torch._creation import LOCAL
 from tensorhold.torch._exchange import Exchange
 from tensorhold.torch._groups import (
     aligned,
+    defaults_of,
     laid_out,
     rates_of,
     split,
@@ -181,8 +182,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """The first tensor, if any, of a group that began with the model's own options."""
         self._made = False
         """Whether the constructor has passed the base class's."""
-        kind, hyper = worker.model.spec.optimizer.kind, worker.model.hyper
-        self._first_defaults = torch_options(kind, hyper)
+        self._first_defaults = defaults_of(worker.model)
         super().__init__(groups, {**self._first_defaults})
         self._first_rates = rates_of(self.param_groups)
         if said := names_given(named_parameters, given, members):
@@ -230,6 +230,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         for group in split(options, given, model):
             if self.param_groups and "param_names" in self.param_groups[0]:  # of a loaded state
                 group.setdefault("param_names", [called[one] for one in group["params"]])
+            group |= {key: one for key, one in shared.items() if key not in group}
             super().add_param_group(group)
             if not self._plain and {**group, **shared} == group:
                 self._plain = group["params"][:1]
