@@ -91,9 +91,6 @@ final class PayloadLog implements AutoCloseable {
   /** Incomplete writes by log index: a leader sends payloads before they are on its disk. */
   private final ConcurrentSkipListMap<Long, Write> unfinished = new ConcurrentSkipListMap<>();
 
-  /** Records of the current batch, which are not in the index yet. */
-  private final List<PayloadIndex.Location> batched = new ArrayList<>();
-
   private final Thread thread;
 
   /** The last logged reason why spare files could not be deleted. */
@@ -263,7 +260,6 @@ final class PayloadLog implements AutoCloseable {
       logger.error("{} can't be written; the log refuses all writes now", files.payloads(), e);
     }
     IOException cause = failure;
-    batched.clear();
     batch.forEach(this::finish);
     batch.forEach(write -> write.done.completeExceptionally(cause));
   }
@@ -285,8 +281,6 @@ final class PayloadLog implements AutoCloseable {
     if (due) {
       force();
     }
-    batched.forEach(index::add);
-    batched.clear();
     batch.forEach(this::finish);
   }
 
@@ -303,7 +297,9 @@ final class PayloadLog implements AutoCloseable {
         new PayloadRecord(
             epoch, write.term, write.index, write.reference, completeIndex(write.index));
     last = write.index;
-    batched.add(new PayloadIndex.Location(files.payloadSegment(epoch), segment.position(), head));
+    // At once, or a later roll of this batch would take the segment for empty, and reuse it. Until
+    // the write is finished, readers get the payload from memory.
+    index.add(new PayloadIndex.Location(files.payloadSegment(epoch), segment.position(), head));
     segment.append(head, write.payload);
   }
 

@@ -120,6 +120,31 @@ class PayloadLogTest {
   }
 
   @Test
+  void writesThatQueuedUpBehindASlowDiskAreKeptHoweverManySegmentsTheyFill() throws IOException {
+    CompletableFuture<Void> forcing = new CompletableFuture<>();
+    CompletableFuture<Void> go = new CompletableFuture<>();
+    Forcer slow =
+        channel -> {
+          forcing.complete(null);
+          go.join();
+        };
+    ByteString payload = payload(1, 7 << 20);
+    int count = 3 * (PayloadLog.SEGMENT_BYTES / payload.size()) + 1;
+    try (PayloadLog log = open(FsyncPolicy.ALWAYS, LONG, slow)) {
+      CompletableFuture<Void> last = write(log, 1, 1, payload);
+      forcing.join();
+      for (int index = 2; index <= count; index++) {
+        last = write(log, 1, index, payload);
+      }
+      go.complete(null);
+      last.join();
+      for (int index = 1; index <= count; index++) {
+        assertThat(read(log, 1, index, payload)).isEqualTo(payload);
+      }
+    }
+  }
+
+  @Test
   void anFsyncThatFailsFailsItsWriteAndAllLaterOnes() throws IOException {
     Forcer broken =
         channel -> {
