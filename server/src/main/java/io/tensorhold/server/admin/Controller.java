@@ -6,7 +6,6 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ClusterNode;
-import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.ShardStatus;
 import java.io.IOException;
 import java.time.Duration;
@@ -59,6 +58,7 @@ public final class Controller implements AutoCloseable {
   private final FullDisk disk;
   private final FormatUpgrade upgrade;
   private final ReplicaPlacer placer;
+  private final CleanupJobs jobs;
 
   /** What the last round could not do, and how many rounds in a row could not. */
   private Map<String, Integer> lastProblems = new HashMap<>();
@@ -93,6 +93,7 @@ public final class Controller implements AutoCloseable {
     this.disk = disk;
     this.upgrade = new FormatUpgrade(node.catalog(), survey, secret);
     this.placer = new ReplicaPlacer(node.catalog(), survey, GONE);
+    this.jobs = new CleanupJobs(node, disk);
   }
 
   /** Starts the loop. */
@@ -101,7 +102,7 @@ public final class Controller implements AutoCloseable {
   }
 
   /** A part of a round; its failure does not keep the others from running. */
-  private interface Action {
+  interface Action {
     void run() throws IOException;
   }
 
@@ -143,7 +144,7 @@ public final class Controller implements AutoCloseable {
     led = now;
   }
 
-  private static void attempt(Action action, List<String> problems) {
+  static void attempt(Action action, List<String> problems) {
     try {
       action.run();
     } catch (IOException | Refusal | CompletionException e) {
@@ -199,28 +200,9 @@ public final class Controller implements AutoCloseable {
    */
   private void cleanUp(List<String> problems) {
     List<CleanupTask> tasks = CleanupTask.due(node.catalog().state());
-    if (tasks.isEmpty()) {
-      return;
-    }
-    List<String> failures = new ArrayList<>();
-    for (boolean flattens : List.of(false, true)) {
-      List<CleanupTask> some =
-          tasks.stream().filter(task -> (task instanceof FlattenTask) == flattens).toList();
-      for (ShardStatus held : node.held()) {
-        attempt(() -> work(node.shard(held.shard()), some), failures);
-      }
-    }
-    failures.stream().distinct().forEach(problems::add);
-    if (node.catalog().leadership().leads()) {
+    problems.addAll(jobs.run(tasks));
+    if (!tasks.isEmpty() && node.catalog().leadership().leads()) {
       completeTasks(tasks);
-    }
-  }
-
-  private void work(ShardLog shard, List<CleanupTask> tasks) {
-    for (CleanupTask task : tasks) {
-      if (shard.leadership().leads() && !task.done(shard.state())) {
-        task.work(shard, bytes -> disk.requireSpace(shard.shard(), bytes));
-      }
     }
   }
 
@@ -269,6 +251,7 @@ public final class Controller implements AutoCloseable {
 
   @Override
   public void close() {
+    jobs.close();
     loop.shutdownNow();
     try {
       if (!loop.awaitTermination(5, TimeUnit.SECONDS)) {

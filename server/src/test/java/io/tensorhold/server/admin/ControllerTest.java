@@ -10,15 +10,64 @@ import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.SingleServerNode;
 import java.io.IOException;
 import java.nio.file.Path;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.LongSupplier;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 class ControllerTest {
+  private final ClusterSecret secret = new ClusterSecret(false);
+
   private static void delete(ClusterNode node, String name) {
     CatalogCommand.Builder delete = CatalogCommand.newBuilder();
     delete.getDeleteBuilder().setName(name).setFlatten(true);
     node.catalog().append(delete.build()).join();
+  }
+
+  private ClusterSurvey survey(ClusterNode node) {
+    secret.follow(node.catalog().state());
+    return new ClusterSurvey(
+        node,
+        nobody -> {
+          throw new IOException("there is no other server");
+        },
+        secret,
+        () -> false);
+  }
+
+  private Controller controller(ClusterNode node, ClusterSurvey survey, LongSupplier space) {
+    return new Controller(node, survey, new FullDisk(node, survey, space), secret);
+  }
+
+  @Test
+  void modelsAreFreedWhileAForkIsFlattened(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      CatalogState catalog = node.catalog().state();
+      Model base = RowEvictorTest.create(node, "base", 0, 0);
+      var _ = RowEvictorTest.create(node, "fork", base.getId(), RowEvictorTest.seal(node, base));
+      Model other = RowEvictorTest.create(node, "other", 0, 0);
+      delete(node, "base");
+      CompletableFuture<Void> flattening = new CompletableFuture<>();
+      CompletableFuture<Long> space = new CompletableFuture<>();
+      LongSupplier slow =
+          () -> {
+            flattening.complete(null);
+            return space.join();
+          };
+      try (Controller controller = controller(node, survey(node), slow)) {
+        controller.start();
+        flattening.join();
+
+        delete(node, "other");
+
+        SingleServerNode.until(
+            "the other model to be freed", () -> catalog.byId(other.getId()) == null);
+        space.complete(1L << 30);
+        SingleServerNode.until("the base to be freed", () -> catalog.byId(base.getId()) == null);
+      }
+    }
   }
 
   @Test
@@ -32,18 +81,8 @@ class ControllerTest {
       delete(node, "base");
       delete(node, "other");
       AtomicLong space = new AtomicLong(-1);
-      ClusterSecret secret = new ClusterSecret(false);
-      secret.follow(catalog);
-      ClusterSurvey survey =
-          new ClusterSurvey(
-              node,
-              nobody -> {
-                throw new IOException("there is no other server");
-              },
-              secret,
-              () -> false);
-      try (Controller controller =
-          new Controller(node, survey, new FullDisk(node, survey, space::get), secret)) {
+      ClusterSurvey survey = survey(node);
+      try (Controller controller = controller(node, survey, space::get)) {
         controller.start();
         SingleServerNode.until(
             "the other model to be freed", () -> catalog.byId(other.getId()) == null);

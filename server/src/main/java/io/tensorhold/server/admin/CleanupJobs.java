@@ -1,0 +1,101 @@
+package io.tensorhold.server.admin;
+
+import io.tensorhold.server.raft.ClusterNode;
+import io.tensorhold.server.raft.ShardLog;
+import io.tensorhold.server.raft.ShardStatus;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentSkipListMap;
+import java.util.concurrent.TimeUnit;
+
+/**
+ * Runs {@link CleanupTask}s on the shards that this server leads, in the background: a flatten may
+ * copy for hours, and a shard whose flushes fail may not apply an entry at all.
+ *
+ * <p>Each shard has its own job for deletions. One job flattens all forks, in order, so that each
+ * check of the disk space counts what was copied before. Called by the controller's thread.
+ */
+final class CleanupJobs implements AutoCloseable {
+  /** How long a round waits for the jobs that it has started: most end sooner. */
+  private static final long WAIT_MILLIS = 500;
+
+  private static final int FLATTENS = -1;
+
+  private final ClusterNode node;
+  private final FullDisk disk;
+
+  /** The last job of each shard, and of {@link #FLATTENS}. */
+  private final Map<Integer, CompletableFuture<Void>> jobs = new HashMap<>();
+
+  /** Failures of the last job that has ended, by the same keys. */
+  private final Map<Integer, List<String>> failures = new ConcurrentSkipListMap<>();
+
+  private volatile boolean closed;
+
+  CleanupJobs(ClusterNode node, FullDisk disk) {
+    this.node = node;
+    this.disk = disk;
+  }
+
+  /** Starts the jobs that are not running; returns the failures of the last ones. */
+  List<String> run(List<CleanupTask> tasks) {
+    if (tasks.isEmpty()) {
+      failures.clear();
+      return List.of();
+    }
+    List<CleanupTask> flattens = tasks.stream().filter(FlattenTask.class::isInstance).toList();
+    List<CleanupTask> deletions =
+        tasks.stream().filter(task -> !(task instanceof FlattenTask)).toList();
+    List<Integer> led =
+        node.held().stream().filter(ShardStatus::leads).map(ShardStatus::shard).toList();
+    failures.keySet().removeIf(key -> key != FLATTENS && !led.contains(key));
+    List<CompletableFuture<Void>> started = new ArrayList<>();
+    led.forEach(shard -> start(shard, List.of(shard), deletions, started));
+    start(FLATTENS, led, flattens, started);
+    CompletableFuture.allOf(started.toArray(CompletableFuture<?>[]::new))
+        .completeOnTimeout(null, WAIT_MILLIS, TimeUnit.MILLISECONDS)
+        .join();
+    return failures.values().stream().flatMap(List::stream).distinct().toList();
+  }
+
+  private void start(
+      int key,
+      List<Integer> shards,
+      List<CleanupTask> tasks,
+      List<CompletableFuture<Void>> started) {
+    CompletableFuture<Void> last = jobs.get(key);
+    if (last == null || last.isDone()) {
+      CompletableFuture<Void> next =
+          CompletableFuture.runAsync(
+              () -> failures.put(key, work(shards, tasks)),
+              Thread.ofVirtual().name("cleanup")::start);
+      jobs.put(key, next);
+      started.add(next);
+    }
+  }
+
+  private List<String> work(List<Integer> shards, List<CleanupTask> tasks) {
+    List<String> failed = new ArrayList<>();
+    for (int shard : shards) {
+      Controller.attempt(() -> work(node.shard(shard), tasks), failed);
+    }
+    return failed;
+  }
+
+  private void work(ShardLog shard, List<CleanupTask> tasks) {
+    for (CleanupTask task : tasks) {
+      if (!closed && shard.leadership().leads() && !task.done(shard.state())) {
+        task.work(shard, bytes -> disk.requireSpace(shard.shard(), bytes));
+      }
+    }
+  }
+
+  /** Starts no further tasks. Those that are running fail when their shards close. */
+  @Override
+  public void close() {
+    closed = true;
+  }
+}
