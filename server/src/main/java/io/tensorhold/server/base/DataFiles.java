@@ -218,6 +218,9 @@ public record DataFiles(Path directory) {
     /** Name of the {@link #members}. */
     public static final String MEMBERS = "raft-meta.conf";
 
+    /** Name under which other servers ask for the first of Ratis's segments. */
+    public static final String FIRST_SEGMENT = "first-segment";
+
     /** Names of Ratis's segments, with their first and, if they are closed, last index. */
     public static final Pattern SEGMENT = Pattern.compile("log_(?:inprogress_)?(\\d+)(?:-(\\d+))?");
 
@@ -252,6 +255,11 @@ public record DataFiles(Path directory) {
     /** There if the server or its operator has deleted all segments on purpose. */
     public Path emptied() {
       return directory.resolve("EMPTIED");
+    }
+
+    /** There if the log is quarantined because its database could not be opened. */
+    public Path unopened() {
+      return directory.resolve("UNOPENED");
     }
 
     public Path payloads() {

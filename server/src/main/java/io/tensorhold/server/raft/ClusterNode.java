@@ -152,7 +152,9 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     this.repair = new ReplicaRepair(raft, logs, shards, fetcher, catalog, diskFull);
     this.checker =
         new ConsistencyChecker(me.getId(), shards, peers, catalog, settings.compareInterval());
-    this.replicas = new LocalReplicas(raft, catalog, reopener, shards, logs, checker);
+    this.replicas =
+        new LocalReplicas(
+            raft, catalog, reopener, shards, logs, checker, new CommitRecovery(raft, fetcher));
     this.reconciler = new MembershipReconciler(raft, me, catalog, shards);
   }
 

@@ -8,6 +8,7 @@ import io.tensorhold.server.raft.snapshot.LeasedSnapshots;
 import io.tensorhold.server.raft.snapshot.ReplicaSnapshot;
 import io.tensorhold.server.raft.snapshot.SnapshotFileReader;
 import java.io.IOException;
+import java.nio.file.Path;
 import java.util.List;
 import java.util.OptionalLong;
 import java.util.concurrent.Future;
@@ -23,6 +24,7 @@ public final class LocalReplicas {
   private final List<ShardReplica> shards;
   private final GroupLogs logs;
   private final ConsistencyChecker checker;
+  private final CommitRecovery commits;
   private final DamageScans scans = new DamageScans();
 
   LocalReplicas(
@@ -31,13 +33,15 @@ public final class LocalReplicas {
       CatalogReopener catalogReplica,
       List<ShardReplica> shards,
       GroupLogs logs,
-      ConsistencyChecker checker) {
+      ConsistencyChecker checker,
+      CommitRecovery commits) {
     this.raft = raft;
     this.catalog = catalog;
     this.catalogReplica = catalogReplica;
     this.shards = shards;
     this.logs = logs;
     this.checker = checker;
+    this.commits = commits;
   }
 
   /**
@@ -47,12 +51,15 @@ public final class LocalReplicas {
    * @throws Refusal if this server holds no such replica, or can't make a snapshot now
    */
   public ReplicaSnapshot openCopy(int shard, long minIndex, String begun) throws IOException {
+    if (shard != ReplicaSnapshot.CATALOG) {
+      commits.advance(require(shard), minIndex);
+    }
     return snapshotsOf(shard).open(minIndex, begun);
   }
 
   /**
-   * Opens a file of a snapshot, or the members of a shard's group, which are in the log, if the
-   * snapshot is "". A shard's replica is scanned while its table files are sent, and the snapshot
+   * Opens a file of a snapshot, or, if the snapshot is "", the members or the first segment of a
+   * shard's log. A shard's replica is scanned while its table files are sent, and the snapshot
    * can't be completed unless the scan finds no damage.
    */
   public SnapshotFileReader readCopy(int shard, String snapshot, String file, long offset)
@@ -60,12 +67,25 @@ public final class LocalReplicas {
     if (snapshot.isEmpty() && file.equals(GroupLog.MEMBERS)) {
       return new SnapshotFileReader(logs.of(require(shard).group()).members(), offset, () -> {});
     }
+    if (snapshot.isEmpty() && file.equals(GroupLog.FIRST_SEGMENT)) {
+      return new SnapshotFileReader(firstSegment(shard), offset, () -> {});
+    }
     if (shard == ReplicaSnapshot.CATALOG || !isRepairable(require(shard))) {
       return snapshotsOf(shard).read(snapshot, file, offset);
     }
     Future<?> scan = scans.of(require(shard));
     SnapshotFileReader reader = snapshotsOf(shard).read(snapshot, file, offset);
     return file.equals(AFTER_TABLES) ? reader.after(scan) : reader;
+  }
+
+  /** Also of a replica that is stopped for a repair. */
+  private Path firstSegment(int shard) throws IOException {
+    Path first =
+        shard < 0 || shard >= shards.size() ? null : logs.firstSegment(shards.get(shard).group());
+    if (first == null) {
+      throw new Refusal(Reason.UNAVAILABLE, "this server has no log of shard %d".formatted(shard));
+    }
+    return first;
   }
 
   /** A shard's only replica is not, even while it moves: it takes its damage along. */

@@ -8,6 +8,7 @@ import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
+import java.nio.file.Files;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Comparator;
@@ -165,20 +166,38 @@ final class ReplicaRepair implements AutoCloseable {
       }
     } else if (!mayOpenAgain(shard)) {
       machine.markDamaged("an earlier process of this server found it damaged");
-    } else if (open(machine, shard)) {
-      logs.release(shard.group());
+    } else {
+      openAgain(machine, shard);
     }
   }
 
   /**
-   * Whether a quarantined replica is the only one, and its log tells where the database has to end.
-   * Nobody can repair it, and its files may be back, as on a disk that was not mounted.
+   * Whether a quarantined replica could not be opened or is the only one, and its log tells where
+   * the database has to end. Its files may be back, as on a disk that was not mounted, and there
+   * may be nobody to repair it.
    */
   private boolean mayOpenAgain(ShardReplica shard) throws IOException {
-    MembershipFile members = MembershipFile.last(logs.of(shard.group()));
-    return members != null
-        && members.hasOnly(raft.self().toString())
+    return (Files.exists(logs.of(shard.group()).unopened()) || isOnlyReplica(shard))
         && logs.hasSegments(shard.group());
+  }
+
+  private boolean isOnlyReplica(ShardReplica shard) throws IOException {
+    MembershipFile members = MembershipFile.last(logs.of(shard.group()));
+    return members != null && members.hasOnly(raft.self().toString());
+  }
+
+  /** Releases a quarantined replica that can be opened. One with others can wait for its repair. */
+  private void openAgain(ShardStateMachine machine, ShardReplica shard) throws IOException {
+    try {
+      if (open(machine, shard)) {
+        logs.release(shard.group());
+      }
+    } catch (IOException e) {
+      if (isOnlyReplica(shard)) {
+        throw e;
+      }
+      machine.markDamaged("it still can't be opened (%s)".formatted(e.getMessage()));
+    }
   }
 
   /** Opens a database, and makes the log fit it; false if it is damaged. */
@@ -194,7 +213,7 @@ final class ReplicaRepair implements AutoCloseable {
       }
       machine.markDamaged(String.valueOf(e.getMessage()));
       if (!logs.isQuarantined(shard.group())) {
-        logs.quarantine(shard.group());
+        logs.quarantineUnopened(shard.group());
       }
       return false;
     }

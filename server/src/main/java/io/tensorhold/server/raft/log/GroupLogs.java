@@ -4,6 +4,7 @@ import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.FileUtil;
 import java.io.IOException;
+import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
@@ -13,6 +14,7 @@ import java.util.Objects;
 import java.util.stream.Stream;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.protocol.TermIndex;
+import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -46,8 +48,20 @@ public record GroupLogs(DataFiles files) {
         files.log(group.getUuid()).directory(), files.quarantinedLog(group.getUuid()).directory());
   }
 
+  /** The same for a database that can't be opened, which the next start tries again. */
+  public void quarantineUnopened(RaftGroupId group) throws IOException {
+    quarantine(group);
+    try {
+      Files.write(of(group).unopened(), new byte[0]);
+    } catch (IOException e) {
+      logger.warn(
+          "{} waits for a repair, also after a restart: {}", of(group).directory(), e.toString());
+    }
+  }
+
   /** Shows a quarantined log to Ratis again. */
   public void release(RaftGroupId group) throws IOException {
+    Files.deleteIfExists(of(group).unopened());
     FileUtil.move(
         files.quarantinedLog(group.getUuid()).directory(), files.log(group.getUuid()).directory());
   }
@@ -76,6 +90,17 @@ public record GroupLogs(DataFiles files) {
   /** First index in a group's log, quarantined or not; 0 if there is no log. */
   public long firstIndex(RaftGroupId group) throws IOException {
     return firstIndex(of(group));
+  }
+
+  /** The segment that a group's log begins with, quarantined or not; null without one. */
+  public @Nullable Path firstSegment(RaftGroupId group) throws IOException {
+    List<RatisSegment> segments = RatisSegment.list(of(group));
+    return segments.isEmpty() ? null : segments.get(purged(segments)).file();
+  }
+
+  /** The first entry in the bytes of a segment; null without one. */
+  public static @Nullable TermIndex firstEntry(byte[] segment) throws IOException {
+    return RatisSegment.firstEntry(ByteBuffer.wrap(segment));
   }
 
   static long firstIndex(GroupLog log) throws IOException {

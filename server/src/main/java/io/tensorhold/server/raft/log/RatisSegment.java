@@ -16,6 +16,7 @@ import java.util.regex.Matcher;
 import java.util.stream.IntStream;
 import java.util.zip.CRC32C;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
+import org.apache.ratis.server.protocol.TermIndex;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -101,6 +102,12 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
                   : null));
     }
     return entries;
+  }
+
+  /** The first entry in the bytes of a segment; null unless it is whole. */
+  static @Nullable TermIndex firstEntry(ByteBuffer bytes) throws IOException {
+    List<Span> spans = spans(bytes);
+    return spans.isEmpty() ? null : TermIndex.valueOf(spans.getFirst().entry(bytes));
   }
 
   /** The members of the group as of the last entry that names them; null without one. */

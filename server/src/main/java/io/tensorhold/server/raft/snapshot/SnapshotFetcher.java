@@ -3,6 +3,7 @@ package io.tensorhold.server.raft.snapshot;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.raft.log.MembershipFile;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
@@ -428,6 +429,15 @@ public final class SnapshotFetcher implements AutoCloseable {
 
   /** The members of a shard's group as another member has them. */
   public MembershipFile members(int shard, String serverId) throws IOException {
+    return new MembershipFile(logFile(shard, serverId, DataFiles.GroupLog.MEMBERS));
+  }
+
+  /** The entry that another member's log of a shard begins with; null without one. */
+  public @Nullable TermIndex firstEntry(int shard, String serverId) throws IOException {
+    return GroupLogs.firstEntry(logFile(shard, serverId, DataFiles.GroupLog.FIRST_SEGMENT));
+  }
+
+  private byte[] logFile(int shard, String serverId, String name) throws IOException {
     ByteArrayOutputStream out = new ByteArrayOutputStream();
     try (StallTimeout stall = new StallTimeout(stallTimeout)) {
       int _ =
@@ -435,7 +445,7 @@ public final class SnapshotFetcher implements AutoCloseable {
               address(serverId, ""),
               shard,
               "",
-              DataFiles.GroupLog.MEMBERS,
+              name,
               0,
               bytes -> {
                 stall.progress();
@@ -444,7 +454,7 @@ public final class SnapshotFetcher implements AutoCloseable {
                 out.write(chunk);
               });
     }
-    return new MembershipFile(out.toByteArray());
+    return out.toByteArray();
   }
 
   private String address(String serverId, String fallback) throws IOException {
