@@ -97,16 +97,16 @@ public final class CatalogState {
    * @throws Refusal MODEL_UNKNOWN
    */
   public Model find(String name, boolean loading) {
-    return find(name, loading, 0);
+    return require(name, loading, 0).decode();
   }
 
-  /** The same of the edition that has an id, if the model has that. */
-  public Model find(String name, boolean loading, long edition) {
-    StoredModel model;
-    synchronized (this) {
-      model = commands.require(name, loading, edition);
-    }
-    return model.decode();
+  /** The same as {@link StoredModel#encoded}, of the edition that has an id if there is that. */
+  public Model describe(String name, boolean loading, long edition) {
+    return require(name, loading, edition).encoded();
+  }
+
+  private synchronized StoredModel require(String name, boolean loading, long edition) {
+    return commands.require(name, loading, edition);
   }
 
   /** The model of an id in any state; null if there is none. Does not take the lock. */

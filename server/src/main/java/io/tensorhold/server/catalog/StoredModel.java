@@ -2,6 +2,7 @@ package io.tensorhold.server.catalog;
 
 import com.google.protobuf.ByteString;
 import com.google.protobuf.InvalidProtocolBufferException;
+import com.google.protobuf.UnknownFieldSet;
 import io.tensorhold.proto.v1.Base;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.HyperGroup;
@@ -33,6 +34,9 @@ public final class StoredModel {
   private static final int PARAMETER_BYTES = 128;
 
   private static final int PARENT_BYTES = 192;
+
+  /** Held to decode a specification for a client, so that many clients take the heap of one. */
+  private static final Object DESCRIBING = new Object();
 
   private final CatalogModel model;
   private final Summary summary;
@@ -123,10 +127,13 @@ public final class StoredModel {
 
   /** The whole model, as clients see it. */
   public static Model decode(CatalogModel model) {
+    return withoutSpec(model).setSpec(present(model)).build();
+  }
+
+  private static Model.Builder withoutSpec(CatalogModel model) {
     Model.Builder whole =
         Model.newBuilder()
             .setId(model.getId())
-            .setSpec(present(model))
             .setState(model.getState())
             .setCatalogIndex(model.getCatalogIndex())
             .setEvictionPaused(model.getEvictionPaused())
@@ -134,12 +141,31 @@ public final class StoredModel {
             .setEditions(model.getEditions())
             .setFirstEdition(model.getFirstEdition())
             .setNonce(model.getNonce());
-    return (model.hasBase() ? whole.setBase(model.getBase()) : whole).build();
+    return model.hasBase() ? whole.setBase(model.getBase()) : whole;
   }
 
   /** The whole model, as clients see it. */
   public Model decode() {
     return decode(model);
+  }
+
+  /**
+   * The whole model, only to be sent: its specification stays encoded, as an unknown field with the
+   * number of {@code spec}. A client parses it to the same as {@link #decode()}.
+   */
+  Model encoded() {
+    ByteString spec = model.getSpec();
+    if (model.getHyperCount() > 0) {
+      synchronized (DESCRIBING) {
+        spec = present(model).toByteString();
+      }
+    }
+    UnknownFieldSet.Field field =
+        UnknownFieldSet.Field.newBuilder().addLengthDelimited(spec).build();
+    return withoutSpec(model)
+        .setUnknownFields(
+            UnknownFieldSet.newBuilder().addField(Model.SPEC_FIELD_NUMBER, field).build())
+        .build();
   }
 
   /** The whole model with the hyper-parameters that it was created with, which its shards know. */

@@ -183,7 +183,7 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
   private Model find(DescribeModelRequest request) {
     String name = request.getName();
     try {
-      return catalog.state().find(name, request.getLoading(), request.getEdition());
+      return catalog.state().describe(name, request.getLoading(), request.getEdition());
     } catch (Refusal unknown) {
       if (loaders.isLoading(name)) {
         throw unknown.with("loader", "alive");
