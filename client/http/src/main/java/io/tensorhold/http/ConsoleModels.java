@@ -108,7 +108,7 @@ final class ConsoleModels {
 
   Map<String, Object> model(TensorholdClient client, Exchange exchange) {
     ModelHandle model = handles.model(client, exchange.value("model"));
-    Model summary = handles.summary(client, model);
+    Model summary = Handles.summary(client, model);
     String filter = exchange.value("filter");
     List<Map<String, Object>> parameters =
         Stream.concat(model.parameters().stream(), model.attachments().values().stream())

@@ -65,6 +65,12 @@ final class Exchange {
   /** Its turn to look something up; null: it has none. */
   private @Nullable Taken turn;
 
+  /** Null outside of {@link #lookUp}. */
+  private @Nullable Lookup lookup;
+
+  /** Null until {@link #wholeBody} has read it. */
+  private byte @Nullable [] wholeBody;
+
   private boolean answered;
 
   /**
@@ -120,6 +126,31 @@ final class Exchange {
     work();
   }
 
+  /**
+   * Runs what answers the request, as a {@link Lookup} until it calls {@link #rest}. Up to there it
+   * may be run several times.
+   */
+  void lookUp(Lookup.Work answer) throws IOException {
+    Map<String, String> before = Map.copyOf(headers);
+    Lookup present =
+        paced == null
+            ? new Lookup(limits.lookupBytes, client)
+            : new Lookup(limits.pacedLookupBytes, paced);
+    lookup = present;
+    try {
+      while (!present.attempt(answer)) {
+        headers.clear();
+        headers.putAll(before);
+        endTurn();
+        present.awaitShare();
+        work();
+      }
+    } finally {
+      present.end();
+      lookup = null;
+    }
+  }
+
   /** Waits until the request may read a piece of a file, in place of {@link #work}. */
   Taken reading() {
     rest();
@@ -140,6 +171,14 @@ final class Exchange {
 
   /** Lets other requests look something up. An answer that begins does so, too. */
   void rest() {
+    if (lookup != null) {
+      lookup.requireComplete();
+      lookup.end();
+    }
+    endTurn();
+  }
+
+  private void endTurn() {
     if (turn != null) {
       turn.close();
       turn = null;
@@ -168,7 +207,18 @@ final class Exchange {
 
   /** The body, which can be read once; reads fail beyond a number of bytes. */
   InputStream body(long maxBytes) {
+    if (lookup != null) {
+      lookup.unrepeatable();
+    }
     return body.open(maxBytes);
+  }
+
+  /** A short body, which is kept for a lookup that starts again. */
+  byte[] wholeBody(int maxBytes) throws IOException {
+    if (wholeBody == null) {
+      wholeBody = body.open(maxBytes).readAllBytes();
+    }
+    return wholeBody;
   }
 
   /** The URL of a path of this server, as the client reaches it, perhaps through a proxy. */

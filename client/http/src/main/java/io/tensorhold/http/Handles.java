@@ -2,9 +2,8 @@ package io.tensorhold.http;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdClient;
-import io.tensorhold.proto.v1.ListModelsResponse.Entry;
 import io.tensorhold.proto.v1.Model;
-import java.lang.ref.SoftReference;
+import java.lang.ref.WeakReference;
 import java.util.LinkedHashMap;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
@@ -22,74 +21,36 @@ final class Handles {
 
   private static final int KEPT = 64;
 
-  private static final class Slot {
-    /** Whether the model that last had the name had few tensors: then nobody waits. */
-    private volatile boolean small;
+  /** Heap of a tensor in a description. */
+  private static final long TENSOR_BYTES = 400;
 
-    private volatile SoftReference<@Nullable ModelHandle> shared = new SoftReference<>(null);
+  private final Recent recent = new Recent();
 
-    /** The description of a model; null if it is not here. */
-    @Nullable ModelHandle shared(Entry model) {
-      ModelHandle known = shared.get();
-      return known != null && known.id() == model.getId() ? known : null;
-    }
-  }
-
-  /** Large descriptions are decoded one at a time, also those of different models. */
-  private final Object decoding = new Object();
-
-  /** The same for summaries, which downloads need not wait for. */
-  private final Object summarizing = new Object();
-
-  private final Map<String, Slot> slots = new LinkedHashMap<>(16, 0.75f, true);
+  private final Map<String, WeakReference<ModelHandle>> shared =
+      new LinkedHashMap<>(16, 0.75f, true);
 
   /** The model of a name, as {@link TensorholdClient#model} has it. */
   ModelHandle model(TensorholdClient client, String name) {
-    Slot slot = slot(name);
-    if (slot.small) {
-      ModelHandle model = client.model(name);
-      slot.small = !isLarge(model);
-      return model;
-    }
-    // Asked outside of the locks: the caller may have to wait for its rate.
-    Entry listed =
-        client.list(name, false).stream()
-            .filter(one -> one.getName().equals(name))
-            .findAny()
-            .orElse(null);
-    if (listed == null) {
-      return client.model(name); // says why not
-    }
-    ModelHandle known = slot.shared(listed);
-    if (known != null) {
+    ModelHandle known = shared(name);
+    if (known != null
+        && client.list(name, false).stream()
+            .anyMatch(one -> one.getName().equals(name) && one.getId() == known.id())) {
+      Lookup.count(known);
+      share(name, known);
       return known;
     }
-    synchronized (listed.getParameters() >= MANY_TENSORS ? decoding : slot) {
-      ModelHandle model = slot.shared(listed);
-      if (model == null) {
-        model = client.model(name);
-        slot.small = !isLarge(model);
-        slot.shared = new SoftReference<>(isLarge(model) ? model : null);
-      }
-      return model;
-    }
+    ModelHandle model = client.model(name);
+    share(name, model);
+    return model;
   }
 
   /**
    * A model without its parameters, aliases and metadata. Unlike a shared description, it has the
    * present hyper-parameters and base.
    */
-  Model summary(TensorholdClient client, ModelHandle model) {
-    if (!isLarge(model)) {
-      return summary(model);
-    }
-    synchronized (summarizing) {
-      return summary(client.model(model.name()));
-    }
-  }
-
-  private static Model summary(ModelHandle model) {
-    Model.Builder summary = model.model().toBuilder();
+  static Model summary(TensorholdClient client, ModelHandle model) {
+    ModelHandle present = isLarge(model) ? client.model(model.name()) : model;
+    Model.Builder summary = present.model().toBuilder();
     summary.getSpecBuilder().clearParameters().clearAliases().clearMetadata();
     return summary.build();
   }
@@ -98,11 +59,24 @@ final class Handles {
     return model.model().getSpec().getParametersCount() >= MANY_TENSORS;
   }
 
-  private synchronized Slot slot(String name) {
-    Slot slot = slots.computeIfAbsent(name, _ -> new Slot());
-    if (slots.size() > KEPT) {
-      slots.remove(slots.keySet().iterator().next());
+  private synchronized @Nullable ModelHandle shared(String name) {
+    WeakReference<ModelHandle> known = shared.get(name);
+    return known == null ? null : known.get();
+  }
+
+  private synchronized void share(String name, ModelHandle model) {
+    if (!isLarge(model)) {
+      shared.remove(name);
+      return;
     }
-    return slot;
+    WeakReference<ModelHandle> cached = shared.get(name);
+    if (cached == null || !cached.refersTo(model)) {
+      cached = new WeakReference<>(model);
+      shared.put(name, cached);
+    }
+    recent.keep(cached, TENSOR_BYTES * model.model().getSpec().getParametersCount());
+    if (shared.size() > KEPT) {
+      shared.remove(shared.keySet().iterator().next());
+    }
   }
 }

@@ -195,14 +195,14 @@ public final class HttpEndpoint implements HttpListener {
             HubUploads.Change change = uploads.route(exchange);
             if (change != null) {
               Callers.requireKnown(caller);
-              change.answer(caller.client);
+              exchange.lookUp(() -> change.answer(caller.client));
               return true;
             }
             if (exchange.is(HttpMethod.POST) && hasForm(exchange.path())) {
               Callers.requireKnown(caller);
               exchange.readForm();
             }
-            answer(caller.client, exchange);
+            exchange.lookUp(() -> answer(caller.client, exchange));
           } finally {
             callers.end(caller);
           }

@@ -218,7 +218,7 @@ final class HubUploads {
   /** The repository that a body names. */
   private static String named(TensorholdClient client, Exchange exchange) throws IOException {
     requireJson(exchange);
-    JsonNode body = JSON.readTree(exchange.body(NAMED_BYTES));
+    JsonNode body = JSON.readTree(exchange.wholeBody(NAMED_BYTES));
     String type = body.path("type").asText("model");
     if (!type.equals("model") || body.path("name").asText("").isEmpty()) {
       throw new TensorholdException(

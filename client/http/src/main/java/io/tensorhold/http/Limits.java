@@ -5,6 +5,10 @@ final class Limits {
   /** Of one answer that is in memory as a whole: the share of a client that is alone. */
   static final int ANSWER_BYTES = 16 << 20;
 
+  /** Of {@link #lookupBytes}: at least one full share, and smaller ones beside it. */
+  private static final long LOOKUP_BYTES =
+      Math.max(5L * Lookup.FULL_BYTES / 2, Runtime.getRuntime().maxMemory() / 128);
+
   /** Connections: an idle one takes some 10 KB. */
   final Shares connections = new Shares(1024);
 
@@ -16,6 +20,12 @@ final class Limits {
 
   /** The same for their pieces of files. */
   final Shares pacedReads = new Shares(16);
+
+  /** Large answers of the cluster that a {@link Lookup} holds. */
+  final Shares lookupBytes = new Shares(LOOKUP_BYTES);
+
+  /** The same for identities with a rate, by identity. */
+  final Shares pacedLookupBytes = new Shares(LOOKUP_BYTES);
 
   /** Of the revisions whose files are being sent or hashed. */
   final HeldDescriptions descriptions = new HeldDescriptions(Runtime.getRuntime().maxMemory() / 3);

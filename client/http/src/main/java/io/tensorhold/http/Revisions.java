@@ -11,7 +11,7 @@ import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.io.OutputStream;
-import java.lang.ref.SoftReference;
+import java.lang.ref.WeakReference;
 import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.Comparator;
@@ -91,15 +91,16 @@ final class Revisions {
         }
       };
 
-  /** Descriptions that may be large are decoded one at a time. */
+  /** Large snapshots are made one at a time: uploads make them outside of a {@link Lookup}. */
   private final Object decoding = new Object();
 
+  private final Recent recent = new Recent();
   private final Handles handles;
   private @Nullable String cluster;
 
   private static final class State {
-    /** Soft: those of models with many tensors don't all fit into the heap. */
-    private SoftReference<@Nullable Snapshot> snapshot = new SoftReference<>(null);
+    /** Weak: those of models with many tensors don't all fit into the heap. */
+    private WeakReference<@Nullable Snapshot> snapshot = new WeakReference<>(null);
 
     private String commit = "";
     private long lookedAt;
@@ -142,6 +143,9 @@ final class Revisions {
   /** A version of a model. */
   Revision of(TensorholdClient client, ModelHandle model, Version version) {
     Snapshot snapshot = sealed(client, model, version);
+    if (snapshot.model().id() != model.id()) {
+      Lookup.count(snapshot.model());
+    }
     Reader reader = client.versions(snapshot.model()).reader(version.getName());
     return new Revision(commit(client, version), snapshot, reader, version);
   }
@@ -208,6 +212,7 @@ final class Revisions {
       if (known == null || (!fresh && !name.equals(present.commit))) {
         known = look(client, model, reader, present);
       }
+      recent.keep(present.snapshot, known.heapBytes());
       if (name.equals(MAIN) || name.equals(present.commit)) {
         return new Revision(present.commit, known, reader, null);
       }
@@ -235,8 +240,9 @@ final class Revisions {
           Reader reader = client.versions(edition).reader(version.getName());
           known = new Snapshot(edition, version.getId(), reader);
         }
-        state.snapshot = new SoftReference<>(known);
+        state.snapshot = new WeakReference<>(known);
       }
+      recent.keep(state.snapshot, known.heapBytes());
       return known;
     }
   }
@@ -245,7 +251,7 @@ final class Revisions {
     Snapshot now = unsealed(model, reader);
     Hash hash = new Hash().add(cluster(client)).add(model.id());
     now.files().forEach((path, file) -> hash.add(path).add(now.etag(reader, file)));
-    present.snapshot = new SoftReference<>(now);
+    present.snapshot = new WeakReference<>(now);
     present.commit = hash.hex(40);
     present.lookedAt = System.nanoTime();
     return now;

@@ -5,6 +5,7 @@ import io.grpc.ManagedChannel;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import io.grpc.stub.AbstractStub;
+import io.tensorhold.client.internal.AnswerGate;
 import io.tensorhold.client.internal.ServerConnection;
 import io.tensorhold.proto.v1.AccessGrpc;
 import io.tensorhold.proto.v1.CatalogGrpc;
@@ -250,7 +251,11 @@ final class ClusterConnection implements AutoCloseable {
     Map<K, T> results = new LinkedHashMap<>();
     try {
       keys.forEach(
-          key -> calls.put(key, CompletableFuture.supplyAsync(() -> call.apply(key), executor)));
+          key ->
+              calls.put(
+                  key,
+                  CompletableFuture.supplyAsync(
+                      AnswerGate.inherited(() -> call.apply(key)), executor)));
     } catch (RejectedExecutionException closing) {
       return results;
     }

@@ -57,7 +57,7 @@ public final class ServerConnection implements AutoCloseable {
     this.token = new TokenHeader(token);
     this.tcp =
         ChannelSettings.client(host, port, tls, sockets)
-            .intercept(this.token)
+            .intercept(this.token, AnswerGate.INTERCEPTOR)
             .disableRetry() // gRPC would buffer messages, whose memory may change before a retry
             .build();
   }
@@ -108,7 +108,7 @@ public final class ServerConnection implements AutoCloseable {
     }
     ManagedChannel channel =
         ChannelSettings.local(Path.of(answer.getLocalSocket()), sockets)
-            .intercept(token)
+            .intercept(token, AnswerGate.INTERCEPTOR)
             .disableRetry() // see the constructor
             .build();
     boolean same = false;
