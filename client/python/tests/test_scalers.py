@@ -1,4 +1,4 @@
-"""Embeddings under a GradScaler."""
+"""Embeddings and optimizers under a GradScaler."""
 
 from __future__ import annotations
 
@@ -98,3 +98,67 @@ def test_a_step_that_a_scaler_leaves_out_takes_its_rows_along(client, name, kind
             scaler.step(optimizer)
             scaler.update()
     assert list(client.pull_written_rows(table, [1, 2])[1]) == [False, True]
+
+
+@pytest.mark.parametrize("unscaled", ["", "inner", "outer"])
+def test_an_overflow_keeps_the_outer_steps_of_ranks_at_the_same_batches(client, name, unscaled):
+    net, scaler = torch.nn.ParameterList([torch.zeros(1)]), torch.amp.GradScaler("cpu")
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    with client.join(name, 0, 2) as worker:
+        client.join(name, 1, 2).close()
+        inner = torch.optim.SGD(net.parameters(), 1.0)
+        outer = DiLoCo(net, inner, worker, 2)
+        for factor in 1.0, torch.inf, torch.inf, 2.0:
+            outer.zero_grad()
+            scaler.scale(net[0].sum() * factor).backward()
+            if unscaled:
+                scaler.unscale_(inner if unscaled == "inner" else outer)
+            scaler.step(outer)
+            scaler.update()
+        assert outer.outer_steps == 2
+    assert client.pull(name)["0"].item() == -3
+    assert scaler.get_scale() == 2**14
+
+
+@pytest.mark.filterwarnings("ignore")  # those of the library
+@pytest.mark.parametrize("factor", [8.0, torch.inf])
+def test_lightning_unscales_before_it_clips_with_several_ranks(client, name, factor):
+    fabric = pytest.importorskip("lightning.fabric.plugins")
+    net = torch.nn.ParameterList([torch.zeros(1)])
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    precision = fabric.MixedPrecision("16-mixed", "cpu", torch.amp.GradScaler("cpu"))
+    with client.join(name, 0, 2) as worker:
+        client.join(name, 1, 2).close()
+        optimizer = RemoteOptimizer(net, worker)
+        precision.backward(net[0].sum() * factor, None)
+        precision.unscale_gradients(optimizer)
+        torch.nn.utils.clip_grad_value_(net.parameters(), 2.0)
+        precision.optimizer_step(optimizer)
+        assert worker.last_step == 1
+    assert net[0].item() == (-2 if factor == 8 else 0)
+
+
+@pytest.mark.parametrize("change", ["scaler", "data"])
+def test_a_gradient_that_changes_unseen_by_autograd_after_it_has_left_is_told(client, name, change):
+    net = torch.nn.ParameterList([torch.zeros(1)])
+    scaler = torch.amp.GradScaler("cpu", enabled=change == "scaler")
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, overlap=True, keep_gradients=True)
+        scaler.scale(net[0].sum()).backward()
+        if change == "data":
+            net[0].grad.data.clamp_(max=0.5)
+        with pytest.warns(UserWarning, match="the step is made without that change"):
+            scaler.step(optimizer)
+
+
+def test_gradients_that_an_overflow_has_dropped_can_be_zeros_again(client, name):
+    net, scaler = torch.nn.ParameterList([torch.zeros(1)]), torch.amp.GradScaler("cpu")
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    with client.join(name, 0, 2) as worker:
+        client.join(name, 1, 2).close()
+        optimizer = RemoteOptimizer(net, worker)
+        scaler.scale(net[0].sum() * torch.inf).backward()
+        scaler.step(optimizer)
+        optimizer.zero_grad(set_to_none=False)
+    assert net[0].grad == 0

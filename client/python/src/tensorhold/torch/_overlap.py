@@ -69,6 +69,8 @@ class Overlap:
         self._sent = 0
         self._left: dict[str, tuple[torch.Tensor, int]] = {}
         """What stands in `.grad` since a gradient was sent, and its version."""
+        self._kept: dict[str, Any] = {}
+        """A sample of each gradient that was sent and stays in `.grad`."""
         self._refused: TensorholdError | None = None
 
     def watch(self, name: str) -> None:
@@ -141,7 +143,9 @@ class Overlap:
         for name in exchange.buckets[bucket]:
             tensor = exchange.tensors[name]
             if tensor.grad is not None:
-                if not self._keep:
+                if self._keep:
+                    self._kept[name] = sample(tensor.grad)
+                else:
                     tensor.grad = SentGradient(tensor)
                 self._left[name] = tensor.grad, tensor.grad._version
 
@@ -154,6 +158,7 @@ class Overlap:
             if self._refused is not None:
                 raise self._refused
             self._check()
+            self._warn_of_gradients()
             self._warn_of_edits()
             rest = range(self._sent, len(exchange.buckets))
             exchange.worker.complete(step, {one: exchange.gradients(one) for one in rest})
@@ -173,6 +178,17 @@ class Overlap:
             now = self._exchange.tensors[name].grad
             if now is not left or now._version != version:
                 raise error("REQUEST_INVALID", f"{name}: somebody has changed a gradient {_LEFT}")
+
+    def _warn_of_gradients(self) -> None:
+        """Tells of changes that leave a gradient's version as it is."""
+        for name, before in self._kept.items():
+            if sample(self._left[name][0]) != before:
+                warnings.warn(
+                    f"the gradient of {name} was changed after it was sent, as by a GradScaler or "
+                    f"through .data, and the step is made without that change: use overlap=False",
+                    stacklevel=1,
+                )
+                return
 
     def _warn_of_edits(self) -> None:
         tensors = self._exchange.tensors

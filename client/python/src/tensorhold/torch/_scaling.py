@@ -62,14 +62,22 @@ def drop_rows_on_overflow(scaler: torch.amp.GradScaler, optimizer: Any, worker: 
         worker.core.forget_rows()
 
 
+def has_waiting_ranks(worker: Worker) -> bool:
+    """Whether other ranks would wait for a step that this one leaves out."""
+    return worker.model.consistency == "bsp" and worker.model.spec.workers > 1
+
+
 def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler | None, worker: Worker) -> bool:
     """Whether a RemoteOptimizer's `step` is to be called whatever the scaler finds.
 
     Other ranks of a BSP model would wait for a step that is left out. And a scaler refuses to
     decide about an optimizer without gradients in its groups, as that of embeddings alone is.
+
+    Lightning reads the same property to decide whether to unscale before its hooks and clipping.
+    It is told to, as for torch.optim; its scaler asks again.
     """
-    if worker.model.consistency == "bsp" and worker.model.spec.workers > 1:
-        return True
+    if has_waiting_ranks(worker):
+        return sys._getframe(2).f_code.co_name != "_optimizer_handles_unscaling"
     if scaler is None:
         return False
     drop_rows_on_overflow(scaler, optimizer, worker)

@@ -19,7 +19,12 @@ from tensorhold.torch._edits import Edits
 from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.torch._identity import groups_of, module_of, named, tensors_of, whole_module
 from tensorhold.torch._memory import require_own_memory
-from tensorhold.torch._scaling import drop_rows_on_overflow, stepping_scaler, take_tables
+from tensorhold.torch._scaling import (
+    drop_rows_on_overflow,
+    has_waiting_ranks,
+    stepping_scaler,
+    take_tables,
+)
 from tensorhold.worker import Worker
 
 
@@ -174,18 +179,32 @@ class DiLoCo:
 
     @property
     def _step_supports_amp_scaling(self) -> bool:
-        """False; a GradScaler that asks is told if it has unscaled the inner optimizer's gradients.
+        """Whether a GradScaler calls `step` after an overflow, too.
 
-        A scaler records that by the `id` of an optimizer, and would unscale them again. It reads
-        this attribute in `step` before it decides.
+        Ranks of a BSP model must reach their outer steps at the same batches: otherwise one waits
+        there for another that waits in a barrier or an all-reduce.
+
+        A scaler that asks is also told if it has unscaled the inner optimizer's gradients. It
+        records that by the `id` of an optimizer, and would unscale them again.
         """
-        if (scaler := stepping_scaler(self._worker)) is not None:
-            states = scaler._per_optimizer_states
-            inner = states.get(id(self._optimizer))
-            if inner is not None and inner["stage"] is OptState.UNSCALED:
-                states[id(self)].update(inner)
-            drop_rows_on_overflow(scaler, self, self._worker)
-        return False
+        if (scaler := stepping_scaler(self._worker)) is None:
+            return False
+        states = scaler._per_optimizer_states
+        inner = states.get(id(self._optimizer))
+        if inner is not None and inner["stage"] is OptState.UNSCALED:
+            states[id(self)].update(inner)
+        always = has_waiting_ranks(self._worker)
+        if always and states[id(self)]["stage"] is OptState.READY:
+            scaler.unscale_(self)  # type: ignore[arg-type]
+        drop_rows_on_overflow(scaler, self, self._worker)
+        return always
+
+    def _take_overflow(self) -> bool:
+        """Whether the GradScaler that calls `step` has found one; it counts for this step alone."""
+        found = getattr(self, "found_inf", None)
+        if found is not None:  # the scaler deletes the attribute, but only if the step returns
+            vars(self)["found_inf"] = None
+        return bool(found)
 
     @property
     def outer_steps(self) -> int:
@@ -201,6 +220,7 @@ class DiLoCo:
         Raises:
             TensorholdError: why an outer step failed; the inner one is made. `sync` tries again.
         """
+        overflow = self._take_overflow()
         if samples < 1:
             raise error("REQUEST_INVALID", f"samples: value={samples} allowed=from 1")
         counted = operator.index(samples)
@@ -208,7 +228,7 @@ class DiLoCo:
             self._take_turn()
         self._add_thawed()
         require_own_memory(self._tensors)
-        loss = self._optimizer.step(closure)
+        loss = None if overflow else self._optimizer.step(closure)
         take_tables(self._worker)
         self._worker.core._kept.accept()
         self.inner_steps += 1

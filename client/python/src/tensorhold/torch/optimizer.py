@@ -370,8 +370,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if self.worker.unfinished is None:  # else that step is retried, which has its gradients
             self._begin_attempt()
         take_tables(self.worker)
-        self._unscale()
         had = [one for one in self._exchange.tensors.values() if one.grad is not None]
+        self._unscale()
         made: Exchange | None = self._exchange
         try:
             if self.worker.unfinished is not None:
