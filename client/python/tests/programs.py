@@ -159,6 +159,8 @@ class Program:
                     if slot is not None and slot.dim():
                         slot.mul_(0.5)
                 continue
+            if action == "scaler" and not any(each.requires_grad for each in trained):
+                continue  # a scaler refuses an optimizer without gradients
             optimizer.zero_grad(self.set_to_none)
             if action in ("closure", "scaler"):
                 stepped = stepped or any(each.requires_grad for each in trained)
