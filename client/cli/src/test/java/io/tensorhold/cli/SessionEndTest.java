@@ -24,6 +24,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.Timeout;
@@ -151,6 +152,23 @@ class SessionEndTest {
       second.step(1, Map.of(w, full(3))).join();
     }
     assertThat(client.pullFloats(w)).containsOnly(-2);
+  }
+
+  /** The servers hold the step for a second, in case the rank that has finished comes back. */
+  @Test
+  void workerHasFinishedThatIsClosedWhileItsStepWaitsForOneThatHasJustFinished() throws Exception {
+    Parameter w = create("uneven", Consistency.BSP, 3).parameter("w");
+    try (Worker longest = client.joinModel("uneven", new JoinOptions(0, 3))) {
+      Worker middle = client.joinModel("uneven", new JoinOptions(1, 3));
+      Worker shortest = client.joinModel("uneven", new JoinOptions(2, 3));
+      var _ = longest.step(1, Map.of(w, full(1)));
+      CompletableFuture<PushResult> last = middle.step(1, Map.of(w, full(3)));
+      shortest.close();
+      middle.close();
+      longest.step(2, Map.of(w, full(1))).get(30, TimeUnit.SECONDS);
+      assertThat(last).isCompleted();
+    }
+    assertThat(client.pullFloats(w)).containsOnly(-3);
   }
 
   @Test

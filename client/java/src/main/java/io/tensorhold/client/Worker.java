@@ -56,6 +56,12 @@ public final class Worker implements AutoCloseable {
   private static final int REPORTED_NAME_BYTES = 64;
   private static final long CLOSING_POLL_NANOS = 250_000_000;
 
+  /**
+   * How long steps of a closing worker wait for absent ranks before they are left behind. Servers
+   * go on without a rank that has finished after a second, and then this one can finish, too.
+   */
+  private static final Duration ABSENCE = Duration.ofSeconds(3);
+
   private final ClusterConnection cluster;
   private final ModelHandle model;
   private final JoinModelResponse joined;
@@ -357,9 +363,9 @@ public final class Worker implements AutoCloseable {
   /**
    * Waits for the steps in flight as {@link Session#close} does, and leaves the model: the other
    * ranks make their next steps without this one, unless one of its steps has failed. A worker that
-   * is to come back is left with {@link #abandon}. A step that the servers hold for ranks without a
-   * live session is left behind: it is applied if they arrive before this worker's lease has run
-   * out.
+   * is to come back is left with {@link #abandon}. A step that the servers hold for 3 s for ranks
+   * without a live session is left behind: it is applied if they arrive before this worker's lease
+   * has run out.
    *
    * @throws TensorholdException the first failure of a step or push that nobody has seen
    */
@@ -388,10 +394,17 @@ public final class Worker implements AutoCloseable {
   }
 
   private void leaveStepBehind() {
+    long patience = Math.min(ABSENCE.toNanos(), cluster.options().deadline().toNanos() / 2);
+    long since = System.nanoTime();
+    int before = session.inFlight();
     while (!closed && !cluster.closed()) {
       try {
         TrainingView view = TrainingView.ask(cluster, cluster.map(), model.id());
-        if (view.waitsForAbsent(model.id(), rank(), session.inFlight())) {
+        int inFlight = session.inFlight();
+        if (inFlight != before || !view.waitsForAbsent(model.id(), rank(), inFlight)) {
+          before = inFlight;
+          since = System.nanoTime();
+        } else if (System.nanoTime() - since >= patience) {
           leftStep = true;
           session.leaveBehind();
           return;
