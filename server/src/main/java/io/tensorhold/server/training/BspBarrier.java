@@ -559,6 +559,9 @@ final class BspBarrier {
         step.progressed(nanos.getAsLong());
       } else {
         boolean ofOneRank = failure == null || PushRefusals.ofOneRank(failure);
+        if (!ofOneRank) {
+          memory.applied(batch); // the log may have it all the same
+        }
         // The rank that is to blame has sent more: nothing of it goes on before it is looked at.
         (ofOneRank ? step.arrivals : batch.arrivals()).forEach(arrival -> arrival.refused = true);
       }

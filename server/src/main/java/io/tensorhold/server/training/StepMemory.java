@@ -45,7 +45,7 @@ final class StepMemory {
     }
   }
 
-  /** Notes what is applied. */
+  /** Notes what is applied, or may be. */
   void applied(StepBatch batch) {
     Content content = contents.get(batch.step().key);
     if (content != null) {

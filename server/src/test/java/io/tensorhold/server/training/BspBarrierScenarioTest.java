@@ -573,4 +573,16 @@ class BspBarrierScenarioTest {
     assertThat(refused(last)).isEqualTo(Reason.UNAVAILABLE);
     assertThat(OffHeap.allocated()).isEqualTo(allocated);
   }
+
+  @Test
+  void retryIsADuplicateIfItsEntryWasAppliedThoughTheLogReportedAFailure() {
+    join(1, 0, 10);
+    join(1, 1, 11);
+    CompletableFuture<PushAck> first = push(1, 0, 10, 1);
+    var _ = push(1, 1, 11, 1);
+    shard.commit(false);
+    assertThat(first).isCompletedExceptionally();
+    assertThat(push(1, 0, 10, 1)).isCompletedWithValueMatching(PushAck::duplicate);
+    assertThat(madeOf).containsExactly(2);
+  }
 }
