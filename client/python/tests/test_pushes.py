@@ -270,3 +270,13 @@ def test_messages_fit_the_window(server, name, monkeypatch, window, largest):
         client.create_model(name, {"w": values})
         np.testing.assert_array_equal(client.pull(name)["w"], values)
     assert max(sent) == largest
+
+
+@pytest.mark.parametrize(
+    "out", [np.zeros(3, np.float32), np.frombuffer(bytes(16), np.float32)], ids=["small", "const"]
+)
+def test_nothing_is_pushed_if_its_result_can_not_be_received(client, name, out):
+    client.create_model(name, {"w": [4]})
+    with pytest.raises(tensorhold.InvalidError, match="out of w"):
+        client.push_pull(name, {"w": np.ones(4, np.float32)}, out={"w": out})
+    assert (client.pull(name)["w"] == 0).all()

@@ -77,4 +77,11 @@ def updated_arrays(
         into[name] = new_array(model[name], model[name].shape) if array is None else array
         if into[name].dtype != np.float32 or not into[name].flags.c_contiguous:
             raise error("DTYPE_INVALID", f"out of {name} must be contiguous float32")
+        if into[name].size < model[name].elements or not into[name].flags.writeable:
+            access = "writable" if into[name].flags.writeable else "read-only"
+            raise error(
+                "SHAPE_INVALID",
+                f"out of {name}: value={access} {list(into[name].shape)} "
+                f"allowed=writable {list(model[name].shape)}",
+            )
     return into
