@@ -117,3 +117,23 @@ def test_a_step_whose_gradients_have_left_with_overlap_warns(client, name, net):
             optimizer.step()
         with pytest.raises(UserWarning, match="run forward and backward again"):
             optimizer.step()
+
+
+def test_a_join_with_an_unknown_codec_takes_no_rank(client, name, net):
+    with client.join(name, 0):
+        with pytest.raises(tensorhold.InvalidError, match="q8"):
+            client.join(name, gradients="q8")
+        with client.join(name) as other:
+            assert other.rank == 1
+
+
+def test_rows_of_two_tables_may_be_added_to_a_step_one_after_another(client, name):
+    tables = {table: TableSpec(4, initializer="zeros") for table in "ab"}
+    model = client.create_model(name, tables, optimizer=PLAIN["optimizer"])
+    with client.join(model) as worker:
+        step = worker.begin(worker.plan([[]]))
+        for table in tables:
+            step.add_rows({table: ([7], torch.ones(1, 4).numpy())})
+        worker.finish(step)
+    for table in tables:
+        assert (client.pull_rows(model.table(table), [7]) == -1).all()

@@ -178,10 +178,9 @@ class StepCore:
     def add_rows(self, rows: Mapping[str, tuple[Any, Any]]) -> None:
         """Adds (keys, gradients) of rows to the step, by the name of their table.
 
-        Call it once. For BSP and SSP models, with all tables that have optimizers; before the first
-        bucket is sent, they can have more rows. For ASP models, with any tables, and before that.
+        Give each table once. For BSP and SSP models, all that have optimizers; before the first
+        bucket is sent, they can have more rows. For ASP models, any tables, and before that.
         """
-        parts = dict(self._plan.parts)
         for name, (keys, values) in rows.items():
             table = self._model.table(name)
             require_optimizer(table)
@@ -195,9 +194,15 @@ class StepCore:
                 header.open_step = self._header.open_step
                 header.catalog_index = self._header.catalog_index
                 header.hyper.extend(self._header.hyper)
-                header.part = parts[header.shard]
-                parts[header.shard] += 1
             self._rows += made
+        parts = dict(self._plan.parts)
+        numbers: dict[tuple[int, int, int], int] = {}
+        for header, _ in self._rows:
+            piece = header.shard, header.table_id, header.pieces.first
+            if piece not in numbers:  # under a new number, shards would skip a repetition silently
+                numbers[piece] = parts[header.shard]
+                parts[header.shard] += 1
+            header.part = numbers[piece]
         self._parts = parts
         for header, _ in self._rows:
             header.parts = parts[header.shard]

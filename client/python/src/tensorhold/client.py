@@ -474,10 +474,12 @@ class Client(Closing):
                 again; otherwise it is refused (RANK_TAKEN).
             gradients: how they are sent; f32 at first.
         """
+        # Before it joins: nobody could close the worker after a refusal.
+        codec = GradientCodec(gradients) if isinstance(gradients, str) else gradients
         core = self._loop.run(
             self.core.join(model, rank, workers, label=label, lease=lease, take_over=take_over)
         )
         worker = Worker(self._loop, core)
-        if gradients is not None:
-            worker.encode_gradients(gradients)
+        if codec is not None:
+            worker.encode_gradients(codec)
         return worker
