@@ -27,6 +27,8 @@ final class Lookup extends AnswerGate {
   /** The largest share. */
   static final int FULL_BYTES = 1 << 20;
 
+  private static final int HEAP_PER_BYTE = 20;
+
   /** Longer than for other turns: large lookups of one address may run one after the other. */
   private static final int PATIENCE_SECONDS = 300;
 
@@ -54,7 +56,16 @@ final class Lookup extends AnswerGate {
 
   /** Counts a description that came from a cache against this thread's lookup, if it has one. */
   static void count(ModelHandle cached) {
-    if (PRESENT.isBound() && !PRESENT.get().admitsAnswer(cached.model().getSerializedSize())) {
+    count(cached.model().getSerializedSize());
+  }
+
+  /** Counts bytes of the heap as an answer whose objects would take as much. */
+  static void countHeap(long bytes) {
+    count((int) Math.min(FULL_BYTES, bytes / HEAP_PER_BYTE));
+  }
+
+  private static void count(int bytes) {
+    if (PRESENT.isBound() && !PRESENT.get().admitsAnswer(bytes)) {
       throw busy();
     }
   }

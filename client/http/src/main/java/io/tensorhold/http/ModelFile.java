@@ -22,6 +22,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
+import java.util.function.LongConsumer;
 
 /**
  * A file that is made of a model's tensors when it is read: some bytes of its own, and tensors one
@@ -82,8 +83,13 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     }
   }
 
-  /** All files of a model: its weights, and those that it was loaded with. */
-  static Map<String, ModelFile> of(ModelHandle model, Reader reader) throws IOException {
+  /**
+   * All files of a model: its weights, and those that it was loaded with.
+   *
+   * @param heap is told the bytes of each header, and throws if they are too many
+   */
+  static Map<String, ModelFile> of(ModelHandle model, Reader reader, LongConsumer heap)
+      throws IOException {
     Map<String, ModelFile> files = new TreeMap<>();
     Map<String, Parameter> tensors = new LinkedHashMap<>();
     model.tensors().forEach(tensor -> tensors.put(tensor.name(), tensor));
@@ -91,6 +97,7 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     for (Map.Entry<String, Parameter> file : model.attachments().entrySet()) {
       Part content = new Part(file.getKey(), file.getValue(), Codec.RAW, 0);
       if (file.getKey().equals(GGUF_ENTRIES)) {
+        heap.accept(content.bytes());
         files.put(GGUF, gguf(model, reader, content, tensors));
       } else if (FileNames.isInside(file.getKey())) { // earlier releases took any name
         files.put(
@@ -103,7 +110,7 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     if (uploaded.isEmpty()
         && !tensors.isEmpty()
         && !model.attachments().containsKey(GGUF_ENTRIES)) {
-      addSafetensors(model, tensors, files);
+      addSafetensors(model, tensors, files, heap);
     }
     return files;
   }
@@ -121,7 +128,10 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
   }
 
   private static void addSafetensors(
-      ModelHandle model, Map<String, Parameter> tensors, Map<String, ModelFile> files)
+      ModelHandle model,
+      Map<String, Parameter> tensors,
+      Map<String, ModelFile> files,
+      LongConsumer heap)
       throws IOException {
     List<TensorSpec> specs = new ArrayList<>();
     tensors.forEach((name, t) -> specs.add(new TensorSpec(name, t.dtype(), t.shape())));
@@ -135,6 +145,7 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
       SafetensorsLayout tensorsAt = SafetensorsLayout.of(place, file.getValue(), metadata);
       List<Part> parts = new ArrayList<>();
       long end = tensorsAt.header().limit();
+      heap.accept(end); // each file repeats the metadata
       for (SafetensorsLayout.Extent extent : tensorsAt.extents()) {
         Parameter tensor = tensors.get(extent.spec().name());
         parts.add(

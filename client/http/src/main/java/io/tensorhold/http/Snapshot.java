@@ -39,6 +39,15 @@ final class Snapshot {
   /** How old a replica may be that answers for a version, which does not change. */
   private static final int STALE_MS = 60_000;
 
+  /**
+   * Limit of {@link #declaredBytes}. A model costs nothing to declare, whatever its size, and an
+   * OutOfMemoryError ends the server.
+   */
+  private static final long MAX_DECLARED_BYTES = Runtime.getRuntime().maxMemory() / 8;
+
+  /** Checksums per pull: the client keeps objects for each block until it has arrived. */
+  private static final int BATCH_BLOCKS = 16_384;
+
   private static final ByteBuffer ZEROS = ByteBuffer.allocateDirect(4096);
 
   private final ModelHandle model;
@@ -48,6 +57,9 @@ final class Snapshot {
 
   /** CRC-32C of each block of a tensor. */
   private final Map<Encoded, int[]> sums = new ConcurrentHashMap<>();
+
+  /** Heap for checksums and file headers, which the size of the description does not bound. */
+  private long declaredBytes;
 
   private record Encoded(long tensor, Codec codec) {
     static Encoded of(Part part) {
@@ -64,11 +76,24 @@ final class Snapshot {
     this.model = model;
     this.version = version;
     model.model().getSpec().getFilesList().forEach(file -> uploaded.put(file.getName(), file));
+    reserve(Integer.BYTES * EditionWriter.all(model).stream().mapToLong(Parameter::blocks).sum());
     try {
-      this.files = ModelFile.of(model, reader);
+      this.files = ModelFile.of(model, reader, this::reserve);
     } catch (IOException e) {
       throw new TensorholdException("REQUEST_INVALID", e.getMessage());
     }
+  }
+
+  private void reserve(long bytes) {
+    if (bytes > MAX_DECLARED_BYTES - declaredBytes) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          ("bytes of the block checksums and file headers of model \"%s\": value=%d or more,"
+                  + " limit=%d; use tensorhold export, or raise TENSORHOLD_HEAP of the server")
+              .formatted(model.name(), Math.max(bytes, declaredBytes + bytes), MAX_DECLARED_BYTES));
+    }
+    declaredBytes += bytes;
+    Lookup.countHeap(bytes);
   }
 
   ModelHandle model() {
@@ -78,7 +103,7 @@ final class Snapshot {
   /** Estimated bytes of the heap that this and its model's description take. */
   long heapBytes() {
     var spec = model.model().getSpec();
-    return 1024L * (1 + spec.getParametersCount()) + 2L * spec.getSerializedSize();
+    return 1024L * (1 + spec.getParametersCount()) + 2L * spec.getSerializedSize() + declaredBytes;
   }
 
   Map<String, ModelFile> files() {
@@ -97,8 +122,13 @@ final class Snapshot {
     file.own().forEach(own -> hash.add(own.bytes()));
     for (Part part : file.parts()) {
       hash.add(part.tensor().firstElement()).add(part.tensor().elements());
-      for (int sum : sums.get(Encoded.of(part))) {
-        hash.add(sum);
+      // Of a view, only its own blocks: a tensor may have thousands of views.
+      if (part.bytes() > 0) {
+        int[] ofTensor = sums.get(Encoded.of(part));
+        BlockRange covered = part.blocks(part.begin(), part.end());
+        for (int i = 0; i < covered.getCount(); i++) {
+          hash.add(ofTensor[covered.getFirst() + i]);
+        }
       }
     }
     return hash.hex(64);
@@ -112,29 +142,40 @@ final class Snapshot {
       Parameter one = part.tensor();
       if (!sums.containsKey(Encoded.of(part)) && asked.add(Encoded.of(part))) {
         sums.put(Encoded.of(part), new int[one.blocks()]);
-        if (one.blocks() > 0) {
+        for (int first = 0; first < one.blocks(); first += BATCH_BLOCKS) {
           missing
               .computeIfAbsent(part.codec(), codec -> new ArrayList<>())
-              .add(TensorholdClient.range(one, 0, one.blocks()));
+              .add(
+                  TensorholdClient.range(one, first, Math.min(BATCH_BLOCKS, one.blocks() - first)));
         }
       }
     }
     boolean whole = false;
     try {
-      missing.forEach(
-          (codec, blocks) ->
-              reader.pullChecksums(
-                  model,
-                  blocks,
-                  codec,
-                  (header, nothing) ->
-                      sums.get(new Encoded(header.getParameterId(), codec))[header.getBlock()] =
-                          header.getCrc32C()));
+      missing.forEach((codec, ranges) -> pullSums(reader, codec, ranges));
       whole = true;
     } finally {
       if (!whole) {
         sums.keySet().removeAll(asked);
       }
+    }
+  }
+
+  /** Pulls the checksums of ranges, fewer than twice {@link #BATCH_BLOCKS} at a time. */
+  private void pullSums(Reader reader, Codec codec, List<BlockRange> ranges) {
+    int next = 0;
+    while (next < ranges.size()) {
+      int first = next;
+      for (int blocks = 0; next < ranges.size() && blocks < BATCH_BLOCKS; next++) {
+        blocks += ranges.get(next).getCount();
+      }
+      reader.pullChecksums(
+          model,
+          ranges.subList(first, next),
+          codec,
+          (header, nothing) ->
+              sums.get(new Encoded(header.getParameterId(), codec))[header.getBlock()] =
+                  header.getCrc32C());
     }
   }
 

@@ -1,0 +1,102 @@
+package io.tensorhold.cli;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.client.BlockPayload;
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Session;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.proto.v1.AliasSpec;
+import io.tensorhold.proto.v1.DType;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.ParameterSpec;
+import java.lang.foreign.MemorySegment;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+/** Models that are small in the catalog, and declare sizes that are expensive to serve as files. */
+@ExtendWith(SharedServer.class)
+class HubHeapTest {
+  private static final TensorholdClient client = SharedServer.client();
+
+  private final HubClient hub = new HubClient(SharedServer.http(), "");
+
+  private static ParameterSpec.Builder bytes(String name, long count) {
+    return ParameterSpec.newBuilder().setName(name).setDtype(DType.U8).addDims(count);
+  }
+
+  private static ModelSpec.Builder model(String name, ParameterSpec.Builder parameter) {
+    return ModelSpec.newBuilder().setName(name).addParameters(parameter);
+  }
+
+  private void assertRefused(ModelSpec.Builder spec) throws Exception {
+    client.create(spec.build());
+    assertThat(hub.get("/api/models/" + spec.getName()).said())
+        .startsWith("400")
+        .contains("TENSORHOLD_HEAP");
+    assertThat(hub.get("/api/models?filter=gguf&search=" + spec.getName()).json()).isEmpty();
+  }
+
+  @Test
+  void ggufEntriesBeyondTheHeapAreRefused() throws Exception {
+    assertRefused(model("long-entries", bytes("entries.gguf", 2_000_000_000).setAttachment(true)));
+  }
+
+  @Test
+  void checksumsBeyondTheHeapAreRefused() throws Exception {
+    assertRefused(model("many-blocks", bytes("w", 500_000_000_000L).setBlockElements(256)));
+  }
+
+  @Test
+  void metadataCountsForEachFileThatRepeatsIt() throws Exception {
+    ModelSpec.Builder spec =
+        ModelSpec.newBuilder().setName("many-headers").putMetadata("k", "x".repeat(1_000_000));
+    for (int i = 0; i < 2000; i++) {
+      spec.addParameters(bytes("w" + i, 2_600_000_000L).setBlockElements(524_288));
+    }
+    assertRefused(spec);
+  }
+
+  @Test
+  void checksumsOfSeveralBatchesReachTheirBlocks() throws Exception {
+    int blocks = 17_000;
+    ModelHandle model =
+        client.create(model("batches", bytes("w", 256L * blocks).setBlockElements(256)).build());
+    byte[] last = fill(model, blocks - 1);
+    assertThat(hub.get("/batches/resolve/main/model.safetensors").bytes()).endsWith(last);
+  }
+
+  @Test
+  void etagOfAViewCoversOnlyItsBlocks() throws Exception {
+    AliasSpec.Builder view = AliasSpec.newBuilder().setName("v").setOf("w").addDims(8);
+    ModelSpec.Builder spec = model("views", bytes("w", 768).setBlockElements(256));
+    spec.addParameters(bytes("between", 5_000_000_000L)); // gives the view a file of its own
+    ModelHandle model = client.create(spec.addAliases(view).build());
+    List<String> etags = new ArrayList<>();
+    for (int block : new int[] {1, 2, 0}) {
+      var _ = fill(model, block);
+      String version = client.versions(model).seal("after-" + block).getName();
+      String path = "/views/resolve/" + version + "/model-00003-of-00003.safetensors";
+      etags.add(hub.get(path).response().headers().firstValue("ETag").orElseThrow());
+    }
+    assertThat(etags.get(1)).isEqualTo(etags.get(0)).isNotEqualTo(etags.get(2));
+  }
+
+  /** Assigns ones to a block of the tensor w, and returns them. */
+  private static byte[] fill(ModelHandle model, int block) {
+    Parameter tensor = model.parameter("w");
+    byte[] ones = new byte[tensor.elementsIn(block)];
+    Arrays.fill(ones, (byte) 1);
+    BlockPayload payload =
+        new BlockPayload(tensor, block, tensor.codec(), MemorySegment.ofArray(ones));
+    try (Session session = client.openSession("hub")) {
+      var _ = session.pushBlocks(model, Operation.ASSIGN, List.of(payload)).join();
+    }
+    return ones;
+  }
+}
