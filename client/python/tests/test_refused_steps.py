@@ -97,6 +97,21 @@ def test_the_outer_step_after_a_refused_one_has_the_rows_of_both_rounds(client, 
     assert client.pull_rows(model.table("rows"), [7, 8])[:, 0].tolist() == [-1, -2]
 
 
+def test_rows_of_a_refused_step_that_another_step_has_taken_along_count_once(client, name):
+    net = torch.nn.ParameterDict({"w": torch.zeros(4)})
+    model = create_from_module(client, name, net, consistency="bsp", workers=1, **PLAIN)
+    with client.join(name, 0) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        words = RemoteEmbedding(client, model.table("rows"), worker=worker)
+        (words([7]).sum() + torch.nan * net["w"].sum()).backward()
+        with pytest.raises(tensorhold.TensorholdError, match="NONFINITE"):
+            optimizer.step()
+        worker.step({})
+        net["w"].grad.nan_to_num_(1)
+        optimizer.step()
+    assert (client.pull_rows(model.table("rows"), [7]) == -1).all()
+
+
 def test_rows_that_were_refused_themselves_hold_up_no_later_step(client, name):
     net = torch.nn.ParameterDict({"w": torch.zeros(4)})
     model = create_from_module(client, name, net, consistency="bsp", workers=1, **PLAIN)

@@ -55,6 +55,12 @@ class KeptRows:
         self._new.clear()
         self._accepted.clear()
 
+    def made(self, step: int) -> None:
+        """Drops those of a step that is made, so that no repetition of another has them."""
+        if step == self._step:
+            self._tried.clear()
+            self._tried_accepted.clear()
+
     def refused(self) -> None:
         """Keeps the tried ones from the step's repetition: they are what is wrong with it."""
         self._step = None

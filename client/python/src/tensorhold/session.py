@@ -331,6 +331,7 @@ class WorkerCore:
     def made(self, step: StepCore) -> None:
         """Records that every shard has made a step."""
         self.last_step = max(self.last_step, step.number)
+        self._kept.made(step.number)
         self._begun = self.unfinished = None
         self.failed = False
         self.encoder.made()
