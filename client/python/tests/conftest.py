@@ -79,16 +79,16 @@ class Server:
         self._environment |= {"LAB_DISK": str(self._data), "LAB_SYNCED": str(self._synced)}
 
     def start(self) -> Server:
-        log = (self.folder / "log").open("ab")
-        self._process = subprocess.Popen(
-            ["bash", "-c", LAUNCH.format(root=ROOT), "tensorhold", "server",
-             "--data-dir", str(self._data), "--listen", self.address,
-             "--raft.listen", self.raft_address, "--http.listen", self.http_address,
-             "--disk.reserve", "1MiB",
-             "--memory.budget", "512MiB",
-             *(() if "--join" in self._flags else ("--shards", "4")), *self._flags],
-            stdout=log, stderr=log, env=self._environment,
-        )  # fmt: skip
+        with (self.folder / "log").open("ab") as log:
+            self._process = subprocess.Popen(
+                ["bash", "-c", LAUNCH.format(root=ROOT), "tensorhold", "server",
+                 "--data-dir", str(self._data), "--listen", self.address,
+                 "--raft.listen", self.raft_address, "--http.listen", self.http_address,
+                 "--disk.reserve", "1MiB",
+                 "--memory.budget", "512MiB",
+                 *(() if "--join" in self._flags else ("--shards", "4")), *self._flags],
+                stdout=log, stderr=log, env=self._environment,
+            )  # fmt: skip
         ends = time.monotonic() + 180
         while time.monotonic() < ends:
             if self._process.poll() is not None:

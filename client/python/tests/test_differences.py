@@ -66,7 +66,8 @@ def test_a_rate_that_another_client_gives_the_model_is_told(server, client, name
         optimizer = RemoteOptimizer(net, worker)
         other.set_optimizer(name, {"": {"lr": 0.25}})
         with warnings.catch_warnings(record=True) as told:
-            warnings.simplefilter("always")
+            warnings.simplefilter("ignore")  # such as those of the garbage collector
+            warnings.simplefilter("always", UserWarning)
             while not told and worker.last_step < 200:
                 step(net, optimizer)
         assert "steps with lr=0.25" in str(told[0].message)

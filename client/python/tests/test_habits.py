@@ -211,7 +211,7 @@ def test_a_state_that_is_loaded_after_its_weights_were_overwritten_is_told(clien
             remote.load_state_dict(local.state_dict())
         net.load_state_dict(saved.state_dict())
         remote.load_state_dict(local.state_dict())
-    assert not recwarn
+    assert not [told for told in recwarn if issubclass(told.category, UserWarning)]
     assert_stored(client, name, saved)
 
 
