@@ -64,6 +64,26 @@ def test_a_follower_gets_the_extra_state_of_each_version(client, name):
         assert net.seen == seen
 
 
+@pytest.mark.parametrize(
+    "move",
+    [nn.Module.double, lambda net: net.half().float(), nn.Module.share_memory],
+    ids=["converted", "there and back", "shared"],
+)
+def test_a_follower_that_is_moved_gets_later_versions(client, name, move):
+    stored, net = (nn.Sequential(Counting(), nn.BatchNorm1d(1)) for _ in range(2))
+    versions = follow(client, name, net)
+    for number in range(3):
+        nn.init.normal_(stored[0].weight)  # the bias stays, and must get its digits back
+        stored(torch.randn(4, 2))
+        push_state_dict(client, name, stored.state_dict())
+        client.versions(name).seal(f"v{number}")
+        next(versions)
+        torch.testing.assert_close(
+            net.state_dict(), stored.state_dict(), rtol=0, atol=0, check_dtype=False
+        )
+        move(net)
+
+
 @pytest.mark.parametrize("outer", [False, True])
 def test_a_worker_that_joins_again_goes_on_with_the_extra_state(client, name, outer):
     stored, net = nn.Sequential(Counting(5)), nn.Sequential(Counting())

@@ -66,12 +66,13 @@ def tell_pulled(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor])
 
     They are known by their memory, since a module's `state_dict()` has other objects for it.
     """
-    places = {_place(one) for one in tensors}
+    places = {place_of(one) for one in tensors}
     for holder in holders_of_model(cluster, model) if places else ():
-        holder.pulled(lambda one: _place(one) in places, model)
+        holder.pulled(lambda one: place_of(one) in places, model)
 
 
-def _place(tensor: torch.Tensor) -> object:
+def place_of(tensor: torch.Tensor) -> object:
+    """Where a tensor's elements are; equal for two objects with the same elements."""
     return tensor.device, tensor.data_ptr(), tensor.dtype, tensor.shape, tensor.stride()
 
 

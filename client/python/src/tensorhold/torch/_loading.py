@@ -22,8 +22,7 @@ def load_copies(
         state: its `state_dict(keep_vars=True)`.
         filled: names of the entries that have new values.
     """
-    own = {_memory(one) for one in itertools.chain(module.parameters(), module.buffers())}
-    copies = {name for name, one in state.items() if _memory(one) not in own}
+    copies = copies_in(module, state)
     if not any(name in filled for name in copies):
         return
     loaded = copy.copy(state)  # with its `_metadata`, the versions of the layers
@@ -31,6 +30,12 @@ def load_copies(
         if name not in filled:  # it may have fewer digits than the module has
             del loaded[name]
     module.load_state_dict(loaded, strict=False)
+
+
+def copies_in(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> set[str]:
+    """Names of the entries of a module's state dict that are not in its parameters or buffers."""
+    own = {_memory(one) for one in itertools.chain(module.parameters(), module.buffers())}
+    return {name for name, one in state.items() if _memory(one) not in own}
 
 
 def _memory(entry: object) -> object:

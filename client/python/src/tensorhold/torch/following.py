@@ -8,6 +8,8 @@ import torch
 
 from tensorhold.client import Client
 from tensorhold.model import Model
+from tensorhold.torch._holders import place_of
+from tensorhold.torch._loading import copies_in
 from tensorhold.torch.state import _Destination
 from tensorhold.versions import Version
 
@@ -23,7 +25,8 @@ def follow(
     """Gives a module the latest version of a model, and each that is sealed from then on.
 
     Yields a version when the module has its values. Only elements that have changed travel. The
-    module's parameters and buffers must not be changed by others.
+    module's parameters and buffers must not be changed by others. They may be moved or converted,
+    as by `to(device)`: the next version comes whole then.
 
     Args:
         into: a module, or a state dict, as of `pull_state_dict`.
@@ -35,14 +38,28 @@ def follow(
             print(version.name, evaluate(net.eval()))
     """
     known = client.model(model) if isinstance(model, str) else model
-    values = _Destination(known, into, strict, None)
+    _Destination(known, into, strict, None)  # what does not fit is refused before the wait
     versions = client.versions(known)
     version = next(versions.watch(tag=tag, latest=True))
     new = versions.watch(version, tag)
-    copy = versions.copy(version, values.arrays)
-    changed = set(copy)
+    places = None
     while True:
-        values.fill(changed)
+        # The copy writes to the memory that the tensors had; `share_memory()` even frees that.
+        before, places = places, _places(known, into)
+        if places != before:
+            values = _Destination(known, into, strict, None)
+            copy = versions.copy(version, values.arrays)
+            values.fill(copy)
+        else:
+            values.fill(copy.update(version))
         yield version
         version = next(new)
-        changed = copy.update(version)
+
+
+def _places(model: Model, into: torch.nn.Module | Mapping[str, torch.Tensor]) -> dict[str, object]:
+    """Where the tensors are that take a model's values, but for copies, which are new each time."""
+    if isinstance(into, torch.nn.Module):
+        state = into.state_dict(keep_vars=True)
+        copies = copies_in(into, state)
+        into = {name: one for name, one in state.items() if name not in copies}
+    return {name: place_of(one) for name, one in into.items() if name in model}
