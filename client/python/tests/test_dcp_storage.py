@@ -24,11 +24,12 @@ from torch.distributed._shard.sharding_spec import (
     ShardMetadata,
 )
 from torch.distributed.checkpoint.default_planner import DefaultLoadPlanner, DefaultSavePlanner
+from torch.distributed.checkpoint.state_dict_loader import _load_state_dict_from_keys
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.tensor import Replicate, Shard, distribute_tensor, zeros
 
 import tensorhold
-from tensorhold.torch import StoreReader, StoreWriter
+from tensorhold.torch import StoreReader, StoreWriter, push_state_dict
 
 pytestmark = pytest.mark.long
 
@@ -233,3 +234,41 @@ def fail_together(rank: int, ranks: int, address: str, name: str) -> None:
 
 def test_a_rank_that_fails_fails_the_save_on_all(server, name, tmp_path):
     run(fail_together, 2, tmp_path / "two", server.address, name)
+
+
+def test_a_rank_that_saves_alone_warns_if_it_overwrites_another(client, name, recwarn):
+    def save(rank: int) -> None:
+        class OfRank(StoreWriter):
+            def set_up_storage_writer(self, is_coordinator, **kwargs):
+                super().set_up_storage_writer(is_coordinator, **kwargs | {"rank": rank})
+
+        writer = OfRank(client, name, overwrite=True)
+        dcp.save({f"of {rank}": torch.ones(())}, storage_writer=writer, use_collectives=False)
+
+    save(0)
+    save(0)
+    assert not any("deletes what" in str(one.message) for one in recwarn)
+    with pytest.warns(UserWarning, match="rank 1 deletes what rank 0 saved"):
+        save(1)
+
+
+def test_a_cached_plan_is_refused_before_the_old_checkpoint_is_deleted(client, name):
+    class Caching(DefaultSavePlanner):
+        """Its name is the key of a cache that lasts as long as the process."""
+
+    def save() -> None:
+        writer, planner = (
+            StoreWriter(client, name, overwrite=True),
+            Caching(enable_plan_caching=True),
+        )
+        dcp.save({"w": torch.ones(())}, storage_writer=writer, planner=planner)
+
+    save()
+    with pytest.raises(dcp.api.CheckpointException, match="enable_plan_caching"):
+        save()
+    assert client.pull(name)["w"] == 1
+
+
+def test_single_keys_of_any_model_are_loaded(client, name):
+    push_state_dict(client, name, {"a": torch.ones(()), "b": torch.zeros(())})
+    assert _load_state_dict_from_keys("a", storage_reader=StoreReader(client, name)) == {"a": 1}

@@ -17,6 +17,7 @@ import dataclasses
 import io
 import json
 import os
+import warnings
 from collections.abc import Sequence
 from typing import Any
 
@@ -51,6 +52,8 @@ from tensorhold.torch.state import DTYPES, to_numpy, torch_dtype
 
 OBJECTS = ".objects"
 _TEXT = "json"
+_RANK = "tensorhold.checkpoint_rank"
+"""Metadata of a checkpoint that was saved with `use_collectives=False`: whose part it is."""
 
 
 def delete_checkpoint(client: Client, name: str) -> None:
@@ -87,6 +90,7 @@ class StoreWriter(StorageWriter):
         self._overwrite = overwrite
         self._codec = codec
         self._allow_nonfinite = allow_nonfinite
+        self._metadata: dict[str, str] = {}
         self._model: Model | None = None
 
     def reset(self, checkpoint_id: str | os.PathLike[str] | None = None) -> None:
@@ -95,24 +99,50 @@ class StoreWriter(StorageWriter):
         self._model = None
 
     def set_up_storage_writer(self, is_coordinator: bool, *args: Any, **kwargs: Any) -> None:
-        pass
+        alone = not kwargs.get("use_collectives", True)
+        self._metadata = {_RANK: str(kwargs.get("rank", 0))} if alone else {}
 
     def prepare_local_plan(self, plan: SavePlan) -> SavePlan:
         return plan
 
     def prepare_global_plan(self, plans: list[SavePlan]) -> list[SavePlan]:
+        if not all(getattr(plan, "usable", True) for plan in plans):
+            raise error(
+                "REQUEST_INVALID",
+                "enable_plan_caching of the planner: value=True allowed=False, since each "
+                "checkpoint is a new model, and a cached plan names none of its tensors",
+            )
         tensors: dict[str, Tensor] = {}
         for item in (item for plan in plans for item in plan.items):
             if item.type is not WriteItemType.BYTE_IO:
                 tensors[item.index.fqn] = self._tensor(item)
         if self._overwrite:
+            if self._metadata:
+                self._warn_of_other_rank()
             delete_checkpoint(self._client, self._name)
         # A model has a parameter at least; a checkpoint may have objects only.
         tensors = with_codecs(self._codec, tensors) or {"no tensors": Tensor((0,))}
         self._model = self._client.create_model(
-            self._name, tensors, loading=True, allow_nonfinite=self._allow_nonfinite
+            self._name,
+            tensors,
+            loading=True,
+            allow_nonfinite=self._allow_nonfinite,
+            metadata=self._metadata,
         )
         return [dataclasses.replace(plan, storage_data=self._model.id) for plan in plans]
+
+    def _warn_of_other_rank(self) -> None:
+        """Warns of another rank's part. That is no error, since it may be an earlier job's."""
+        try:
+            rank = self._client.model(self._name, loading=True).metadata.get(_RANK)
+        except LookupError:
+            return
+        if rank not in (None, self._metadata[_RANK]):
+            warnings.warn(
+                f'rank {self._metadata[_RANK]} deletes what rank {rank} saved as "{self._name}": '
+                f"with use_collectives=False, give each rank a name of its own",
+                stacklevel=1,
+            )
 
     def _tensor(self, item: WriteItem) -> Tensor:
         data = item.tensor_data
@@ -207,7 +237,7 @@ class StoreReader(StorageReader):
             for one in model.values()
         }
         tensors |= {alias: tensors[model[alias].name] for alias in model.aliases}
-        paths = {}
+        paths = {key: (key,) for key in tensors}
         try:
             stored = self._client.pull(self._name + OBJECTS)[_TEXT].tobytes()
         except LookupError:
