@@ -133,3 +133,10 @@ def test_a_tied_module_takes_the_values_of_its_last_name(client, name, order):
     net, plain = layers(tied=True), layers(tied=True)
     plain.load_state_dict(state)
     torch.testing.assert_close(pull_state_dict(client, name, net), dict(plain.state_dict()))
+
+
+def test_other_names_are_pushed_whatever_they_are_tied_to_in_the_state_dict(client, name):
+    first, second, ones = torch.zeros(()), torch.zeros(()), torch.ones(())
+    push_state_dict(client, name, {"a": first, "a2": first, "a3": first, "b": second, "b2": second})
+    push_state_dict(client, name, dict.fromkeys(["other", "a2", "a3", "b2"], ones), strict=False)
+    assert set(map(float, pull_state_dict(client, name).values())) == {1}

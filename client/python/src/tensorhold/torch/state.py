@@ -300,20 +300,18 @@ def push_state_dict(
             )  # fmt: skip
     rows = _table_rows.rows_of(model, state)
     state = {key: one for key, one in state.items() if key not in rows}
-    own = set(model)  # a model may have two parameters that are tied in the module
-    tied = {key: first for key, first in tied_names(state).items() if key not in own}
-    stored = {key: one for key, one in state.items() if key not in tied}
-    _compare(model, set(stored) | set(tied), strict, set(tied))
-    arrays = {key: _to_pushed(model[key], one) for key, one in stored.items() if key in model}
-    for alias, first in model.aliases.items():
-        if alias in arrays and first in arrays:
-            if not stored[alias].equal(stored[first]):
-                raise error(
-                    "ALIAS_INVALID",
-                    f'"{alias}" is another name of "{first}" in model "{model.name}", and has '
-                    f"other values in the state dict",
-                )
-            del arrays[alias]
+    tied = tied_names(state)
+    _compare(model, set(state), strict, set(tied))
+    names: dict[str, str] = {}  # by parameter, the first of its names in the state dict
+    for key in filter(model.__contains__, state):
+        first = names.setdefault(model[key].name, key)
+        if tied.get(key, key) != tied.get(first, first) and not state[key].equal(state[first]):
+            raise error(
+                "ALIAS_INVALID",
+                f'"{key}" is another name of "{first}" in model "{model.name}", and has '
+                f"other values in the state dict",
+            )
+    arrays = {key: _to_pushed(model[key], state[key]) for key in names.values()}
     send_before_restoring(client, model)
     for some in in_portions(arrays, f"to {model.name}", progress):
         client.push(model, {key: arrays[key] for key in some})
