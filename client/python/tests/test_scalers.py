@@ -152,6 +152,17 @@ def test_a_gradient_that_changes_unseen_by_autograd_after_it_has_left_is_told(cl
             scaler.step(optimizer)
 
 
+def test_the_data_of_a_gradient_that_has_left_cannot_be_replaced(client, name):
+    net = torch.nn.ParameterList([torch.zeros(1)])
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, overlap=True)
+        net[0].sum().backward()
+        with pytest.raises(InvalidError, match="use overlap=False"):
+            net[0].grad.data = torch.zeros(1)
+        optimizer.step()
+
+
 def test_gradients_that_an_overflow_has_dropped_can_be_zeros_again(client, name):
     net, scaler = torch.nn.ParameterList([torch.zeros(1)]), torch.amp.GradScaler("cpu")
     create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)

@@ -35,6 +35,11 @@ class SentGradient(torch.Tensor):
     def __torch_dispatch__(cls, func: Any, *_: Any, **__: Any) -> Any:  # type: ignore[override]
         raise error("REQUEST_INVALID", f"{func.__name__} of a gradient {_LEFT}")
 
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name == "data":  # which is not dispatched
+            raise error("REQUEST_INVALID", f"assignment to the data of a gradient {_LEFT}")
+        super().__setattr__(name, value)
+
     def __repr__(self, **_: Any) -> str:  # type: ignore[override]
         return "<a gradient that left during backward>"
 

@@ -496,6 +496,10 @@ class RemoteEmbeddingBag(_Rows):
     ) -> torch.Tensor:
         """One row for each bag: of ids of two dimensions, or of one that offsets cut into bags."""
         if offsets is not None:
+            given = torch.as_tensor(offsets)
+            if given.is_floating_point():
+                for fraction in given[given.frac() != 0][:1].tolist():
+                    raise error("DTYPE_INVALID", f"offsets: value={fraction} allowed=integers")
             offsets = torch.as_tensor(offsets, dtype=torch.int64)
             self._check_offsets(offsets, len(ids))
         values, places, padding = self._rows(ids)
