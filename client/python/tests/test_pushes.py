@@ -87,10 +87,10 @@ def test_a_call_that_has_ended_uses_no_memory_of_its_caller():
 
     reading, read = threading.Event(), threading.Event()
 
-    def request(message: Any) -> None:
+    def request(send: Any) -> None:
         reading.set()
         try:
-            message([bytes(8 << 20)])
+            send([[bytes(8 << 20)]])
         finally:
             read.set()
 

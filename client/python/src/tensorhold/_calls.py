@@ -18,6 +18,7 @@ from typing import Any, Generic, TypeVar
 import google_crc32c
 import grpc
 import numpy as np
+from numpy.typing import NDArray
 
 from tensorhold._http2 import Connection
 from tensorhold._pool import Pool
@@ -35,9 +36,11 @@ Fill = Callable[[memoryview], None]
 Receive = Callable[[Any, Fill], None]
 """Receives the payload of an answer, given its header. All of the payload has to be taken."""
 
-Request = Callable[[Callable[[Sequence[Piece]], None]], None]
-"""Encodes a message when it is its turn, in any thread, and passes its pieces to the function that
-it is given, which has read them when it returns. A request that was withdrawn passes none."""
+Send = Callable[[Sequence[Sequence[Piece]]], None]
+"""Sends messages, each given in pieces, and has read these when it returns."""
+
+Request = Callable[[Send], None]
+"""Encodes messages when it is their turn, in any thread, and sends those that are not withdrawn."""
 
 
 def crc32c(data: Any, before: int = 0) -> int:
@@ -65,6 +68,12 @@ def frame_prefix(header: Any, payload_bytes: int) -> bytes:
     encoded = header.SerializeToString()
     prefix = b"\x0a" + _varint(len(encoded)) + encoded
     return prefix + b"\x7a" + _varint(payload_bytes) if payload_bytes else prefix
+
+
+def put_keys(message: Any, keys: NDArray[np.int64]) -> None:
+    """Adds to the `keys` of a message, without a Python integer for each."""
+    tag = _varint(message.KEYS_FIELD_NUMBER << 3 | 2)
+    message.MergeFromString(tag + _varint(keys.nbytes) + keys.astype("<i8", copy=False).tobytes())
 
 
 def _varint(value: int) -> bytes:
@@ -164,7 +173,7 @@ class GrpcCall(Generic[H]):
     async def write(self, request: Request) -> None:
         encoded: list[bytes] = []
         try:
-            request(lambda pieces: encoded.append(b"".join(pieces)))
+            request(lambda messages: encoded.extend(map(b"".join, messages)))
         except Exception as failure:
             self._fault = as_error(failure)
             self.cancel()
@@ -388,7 +397,7 @@ class SocketCall(Generic[H]):
             return
         try:
             while (request := self._requests.get()) is not None:
-                request(connection.message)
+                request(connection.messages)
         except TensorholdError:
             pass  # the receiving thread reports how the call ended
         except Exception as failure:

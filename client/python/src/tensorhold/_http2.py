@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import base64
 import binascii
+import collections
 import contextlib
 import socket
 import struct
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from urllib.parse import unquote
 
 import hpack
@@ -106,11 +107,18 @@ class Connection:
             send(self.socket, pieces)
 
     def message(self, pieces: Sequence[Piece]) -> None:
-        """Sends a message, in frames as large as the server takes; waits for its windows."""
-        views = [memoryview(piece).cast("B") for piece in pieces if memoryview(piece).nbytes]
-        left = sum(view.nbytes for view in views)
-        views.insert(0, memoryview(b"\0" + struct.pack(">I", left)))
-        left += 5
+        """Sends a message."""
+        self.messages([pieces])
+
+    def messages(self, messages: Iterable[Sequence[Piece]]) -> None:
+        """Sends messages, in frames as large as the server takes; waits for its windows."""
+        views: collections.deque[memoryview] = collections.deque()
+        left = 0
+        for pieces in messages:
+            own = [memoryview(piece).cast("B") for piece in pieces if memoryview(piece).nbytes]
+            size = sum(view.nbytes for view in own)
+            views += memoryview(struct.pack(">BI", 0, size)), *own
+            left += 5 + size
         while left:
             with self._windows:
                 while self._connection_window <= 0 or self._stream_window <= 0:
@@ -131,7 +139,7 @@ class Connection:
                     out.append(take)
                     frame -= take.nbytes
                     if take.nbytes == views[0].nbytes:
-                        views.pop(0)
+                        views.popleft()
                     else:
                         views[0] = views[0][take.nbytes :]
             self._send(*out)

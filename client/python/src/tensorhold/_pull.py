@@ -37,7 +37,7 @@ async def pull_missing(
     """
     while missing := requests():
         try:
-            await all_ended(*missing)
+            await (all_ended(*missing) if len(missing) > 1 else missing[0])
         except TensorholdError as failure:
             await attempts.after(failure)
 

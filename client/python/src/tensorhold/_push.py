@@ -11,7 +11,7 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any
 
-from tensorhold._calls import Fill, GrpcCall, SocketCall, as_error, fill_block, frame_prefix
+from tensorhold._calls import Fill, GrpcCall, Send, SocketCall, as_error, fill_block, frame_prefix
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._loop import uninterrupted
 from tensorhold._shared import SharedSlots, Slot
@@ -33,6 +33,10 @@ SEND_AGAIN = "send-again"
 SLOT_SECONDS = 0.05
 """How long a push waits for shared memory that the answer of an earlier one frees. That costs less
 than the socket. Answers of steps that wait for other ranks may take any time."""
+
+SMALL_BYTES, SMALL_PUSHES = 64 << 10, 32
+"""So many pushes with at most such a payload share a write to the socket, and take no shared
+memory. A step has one for each table and shard, and a write costs more than their bytes."""
 
 
 class Push:
@@ -77,36 +81,25 @@ class Push:
         """Its pieces. Completes the header: checksums are computed right before they are sent."""
         raise NotImplementedError
 
-    def send(
-        self,
-        slots: SharedSlots | None,
-        held: dict[int, Slot],
-        message: Callable[[Sequence[Piece]], None],
-    ) -> None:
-        """Encodes and sends it, unless it was withdrawn.
+    def encoded(self, slots: SharedSlots | None, held: dict[int, Slot]) -> Sequence[Piece]:
+        """The pieces of its message, for a thread that has registered with `use`.
 
         Args:
             slots: of memory shared with the server.
             held: slots of pushes that are not answered, by their numbers.
         """
-        if not self.use():
-            return
-        try:
-            payload = self.payload()
-            slot = None
-            if slots is not None:
-                patience = SLOT_SECONDS if held and self.waits is None else 0
-                slot = slots.take(self.nbytes, another=bool(held), patience=patience)
-            if slot is None:
-                self.header.ClearField("room")
-                message([frame_prefix(self.header, self.nbytes), *payload])
-            else:
-                held[self.header.seq] = slot
-                slot.write(payload)
-                self.header.room.CopyFrom(slot.room(self.nbytes))
-                message([frame_prefix(self.header, 0)])
-        finally:
-            self.release()
+        payload = self.payload()
+        slot = None
+        if slots is not None and self.nbytes > SMALL_BYTES:
+            patience = SLOT_SECONDS if held and self.waits is None else 0
+            slot = slots.take(self.nbytes, another=bool(held), patience=patience)
+        if slot is None:
+            self.header.ClearField("room")
+            return [frame_prefix(self.header, self.nbytes), *payload]
+        held[self.header.seq] = slot
+        slot.write(payload)
+        self.header.room.CopyFrom(slot.room(self.nbytes))
+        return [frame_prefix(self.header, 0)]
 
     def use(self) -> bool:
         """Registers a thread that accesses its memory; False if it was withdrawn."""
@@ -128,6 +121,18 @@ class Push:
     def end(self, answer: Answer) -> None:
         self.answer = answer
         self.done(self)
+
+
+def _send(
+    pushes: Sequence[Push], slots: SharedSlots | None, held: dict[int, Slot], send: Send
+) -> None:
+    """Encodes and sends pushes at once, but for those that were withdrawn."""
+    used = [push for push in pushes if push.use()]
+    try:
+        send([push.encoded(slots, held) for push in used])
+    finally:
+        for push in used:
+            push.release()
 
 
 class SequenceNumbers:
@@ -288,17 +293,24 @@ class PushStream:
         self._unsent = collections.deque(self._unacked)
         while True:
             self._wake.clear()
-            while self._unsent:
-                push = self._unacked.get(self._unsent[0])
-                if push is not None:
-                    if not self._numbers.may_send(push):
-                        break
-                    push.header.acked_below = self._numbers.acked_below(self._shard)
-                    push.written = True
-                self._unsent.popleft()
-                if push is not None:
-                    await call.write(partial(push.send, slots, held))
+            while pushes := self._next():
+                await call.write(partial(_send, pushes, slots, held))
             await self._wake.wait()
+
+    def _next(self) -> list[Push]:
+        """Takes what may be sent now in one write: a large push, or several small ones."""
+        pushes: list[Push] = []
+        below = self._numbers.acked_below(self._shard) if self._unsent else 0
+        while self._unsent and len(pushes) < SMALL_PUSHES:
+            push = self._unacked.get(self._unsent[0])
+            if push is not None:
+                alone = pushes and max(pushes[0].nbytes, push.nbytes) > SMALL_BYTES
+                if alone or not self._numbers.may_send(push):
+                    break
+                push.header.acked_below, push.written = below, True
+                pushes.append(push)
+            self._unsent.popleft()
+        return pushes
 
     def _receive(self, header: data_pb2.PushPullHeader, fill: Fill) -> None:
         """Receives the blocks of an answer, in a thread of the call."""

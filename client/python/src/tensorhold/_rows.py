@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from tensorhold._arrays import memory
-from tensorhold._calls import Fill, GrpcCall, SocketCall, crc32c
+from tensorhold._calls import Fill, GrpcCall, SocketCall, crc32c, put_keys
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._layout import shards_of_rows
 from tensorhold._model import Table
@@ -92,15 +93,18 @@ class RowBatch:
     """
 
     def __init__(self, table: Table, asked: Keys, shards: int, pieces: int = 1) -> None:
-        distinct, inverse = np.unique(asked.reshape(-1), return_inverse=True)
+        distinct, inverse = asked.reshape(-1), None
+        if not (distinct[1:] > distinct[:-1]).all():  # those of embeddings rise
+            distinct, inverse = np.unique(distinct, return_inverse=True)
         shard = shards_of_rows(table.placed_as, table.shards, distinct, shards, pieces)
-        order = np.argsort(shard, kind="stable")
+        # NumPy sorts integers of up to 16 bits by counting.
+        order = shard.astype(np.min_scalar_type(shards * pieces)).argsort(kind="stable")
         rank = np.empty_like(order)
         rank[order] = np.arange(len(order))
         self.keys: Keys = distinct[order]
-        self.places = rank[inverse.reshape(-1)]
+        self.places = rank if inverse is None else rank[inverse]
         """Index in `keys` of each of the caller's keys."""
-        self.starts = np.searchsorted(shard[order], np.arange(shards * pieces + 1)).tolist()
+        self.starts = [0, *accumulate(np.bincount(shard, minlength=shards * pieces).tolist())]
         """Index of each shard's first key, and the end."""
 
 
@@ -143,7 +147,7 @@ class RowStream:
         one = _Request(rows, slot, [some.shard for some in request.shards], loop.create_future())
         self._requests[request.id] = one
         encoded = request.SerializeToString()
-        await self._call.write(lambda message: message([encoded]))
+        await self._call.write(lambda send: send([[encoded]]))
         return (await one.done).missing
 
     async def _read(self, call: SocketCall[Any] | GrpcCall[Any]) -> None:
@@ -233,13 +237,13 @@ async def pull_rows(
                 model_id=table.model.id,
                 table_id=table.id,
                 shards=shards,
-                keys=batch.keys[first:end].tolist(),
                 codec=Codec.F32,  # type: ignore[arg-type]
                 unseen=rows_pb2.UNSEEN_OMITTED if omitted else rows_pb2.UNSEEN_INITIAL,
                 catalog_index=table.model.catalog_index,
                 loading=table.model.loading,
                 version=version,
             )
+            put_keys(request, batch.keys[first:end])
             part = rows[first:end]
             lacking = list(await asyncio.wait_for(stream.pull(request, part), attempts.left()))
         except asyncio.TimeoutError:
@@ -255,7 +259,7 @@ async def pull_rows(
             written[first:end] = there
 
     await pull_missing(attempts, requests)
-    return rows[batch.places], written[batch.places]
+    return rows.take(batch.places, axis=0), written[batch.places]
 
 
 def _by_leader(
@@ -354,6 +358,7 @@ def row_of(table: Table, default: Any) -> Values:
 def row_messages(
     table: Table, keys: object, values: Any, operation: int, shards: int,
     every_shard: bool = False, ranks: int = 0, begun: bool = False,
+    common: rows_pb2.PushRowsHeader | None = None,
 ) -> list[RowMessage]:  # fmt: skip
     """The messages of a push of rows. Repeated keys are summed; of an assignment the last counts.
 
@@ -362,6 +367,7 @@ def row_messages(
         ranks: of a BSP or SSP step, in which a shard gets one message unless the rows are too
             many; 0: of none.
         begun: other messages of that step have said that a shard gets one.
+        common: further fields of all headers.
 
     Raises:
         InvalidError: as of `checked_rows`.
@@ -381,23 +387,28 @@ def row_messages(
         rows[batch.places] = flat
     else:
         np.add.at(rows, batch.places, flat)
+    like = rows_pb2.PushRowsHeader(
+        model_id=table.model.id,
+        table_id=table.id,
+        operation=operation,  # type: ignore[arg-type]
+        codec=Codec.F32,  # type: ignore[arg-type]
+        catalog_index=table.model.catalog_index,
+        loading=table.model.loading,
+    )
+    if every_shard:
+        like.pieces.of, like.pieces.count = pieces, pieces // cut
+    if common is not None:
+        like.MergeFrom(common)
     made = []
     for piece in range(shards * cut):
         start, stop = batch.starts[piece], batch.starts[piece + 1]
         for first in range(start, max(stop, start + every_shard), most):
             end = min(stop, first + most)
-            header = rows_pb2.PushRowsHeader(
-                model_id=table.model.id,
-                table_id=table.id,
-                shard=piece // cut,
-                operation=operation,  # type: ignore[arg-type]
-                codec=Codec.F32,  # type: ignore[arg-type]
-                keys=batch.keys[first:end].tolist(),
-                catalog_index=table.model.catalog_index,
-                loading=table.model.loading,
-            )
+            header = rows_pb2.PushRowsHeader()
+            header.CopyFrom(like)
+            header.shard = piece // cut
+            put_keys(header, batch.keys[first:end])
             if every_shard:
-                header.pieces.of, header.pieces.count = pieces, pieces // cut
-                header.pieces.first = piece % cut * header.pieces.count
+                header.pieces.first = piece % cut * (pieces // cut)
             made.append((header, rows[first:end]))
     return made

@@ -28,7 +28,7 @@ from tensorhold._waits import StepWaits
 from tensorhold.codecs import Codec
 from tensorhold.errors import error
 from tensorhold.gradients import Encoder, GradientCodec, StepPlan
-from tensorhold.v1 import data_pb2, training_pb2, types_pb2
+from tensorhold.v1 import data_pb2, rows_pb2, training_pb2, types_pb2
 
 QUICK_TOPK, QUICK_ENCODED, QUICK_F32 = 1 << 14, 1 << 18, 1 << 22
 """Elements that are encoded in about a millisecond as topk, or otherwise; and that are checked, or
@@ -181,19 +181,21 @@ class StepCore:
         Give each table once. For BSP and SSP models, all that have optimizers; before the first
         bucket is sent, they can have more rows. For ASP models, any tables, and before that.
         """
+        common = rows_pb2.PushRowsHeader(
+            step=self.number,
+            rank=self._header.rank,
+            open_step=self._header.open_step,
+            catalog_index=self._header.catalog_index,
+            hyper=self._header.hyper,
+        )
         for name, (keys, values) in rows.items():
             table = self._model.table(name)
             require_optimizer(table)
             made = row_messages(
                 table, keys, values, types_pb2.GRADIENT, self._model.shard_count, True, self._ranks,
-                begun=bool(self._encodes or self._buckets),
+                begun=bool(self._encodes or self._buckets), common=common,
             )  # fmt: skip
             check_rows(table, made)
-            for header, _ in made:
-                header.step, header.rank = self.number, self._header.rank
-                header.open_step = self._header.open_step
-                header.catalog_index = self._header.catalog_index
-                header.hyper.extend(self._header.hyper)
             self._rows += made
         parts = dict(self._plan.parts)
         numbers: dict[tuple[int, int, int], int] = {}
