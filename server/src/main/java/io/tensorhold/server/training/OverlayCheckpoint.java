@@ -2,7 +2,6 @@ package io.tensorhold.server.training;
 
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Limits;
-import io.tensorhold.server.shard.Overlay;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.Command.PutRows;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -11,7 +10,8 @@ import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.training.WritePath.Checkpointed;
 import java.lang.foreign.MemorySegment;
-import java.util.Iterator;
+import java.util.ArrayDeque;
+import java.util.Deque;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableMap;
@@ -19,7 +19,6 @@ import java.util.Objects;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
-import org.jspecify.annotations.Nullable;
 
 /**
  * A checkpoint of a CHECKPOINTED model on one shard: the blocks and rows that changed since the
@@ -31,20 +30,16 @@ import org.jspecify.annotations.Nullable;
  * One at a time on a shard.
  */
 final class OverlayCheckpoint {
+  /** Bytes of blocks that are queued at once: an entry on its way, and the next one. */
+  private static final long QUEUED_BYTES = 2 * PushQueue.JOINED_BYTES;
+
   private final ShardState state;
   private final PushQueue queue;
   private final long term;
   private final Map<Long, ParameterRecord> parameters;
   private final NavigableMap<BlockKey, BlockBuffer> blocks;
   private final List<byte[]> pushes;
-
-  /** Tables whose rows are still to be logged, and the sealed keys of the one that is. */
-  private final Iterator<ParameterRecord> tables;
-
-  private @Nullable ParameterRecord table;
-  private long[] keys = new long[0];
-  private int next;
-
+  private final List<ParameterRecord> tables;
   private long lastIndex;
   private long bytes;
 
@@ -61,8 +56,7 @@ final class OverlayCheckpoint {
     this.queue = queue;
     this.term = term;
     this.parameters = parameters;
-    this.tables =
-        new TreeMap<>(parameters).values().stream().filter(one -> one.isTable()).iterator();
+    this.tables = new TreeMap<>(parameters).values().stream().filter(one -> one.isTable()).toList();
     synchronized (state) {
       state.overlay().freezeRows(term, first, last);
       blocks = state.overlay().blocks(term, first, last);
@@ -70,130 +64,67 @@ final class OverlayCheckpoint {
     }
   }
 
-  /** Logs it. */
+  /** Logs it, on a thread of its own. */
   CompletableFuture<Checkpointed> log() {
-    CompletableFuture<PushAck> before = new BlockLog().log().thenCompose(done -> logRows());
-    for (byte[] entry : pushes) {
-      before = before.thenCompose(done -> queue.command(entry, Set.of(), 0));
+    return CompletableFuture.supplyAsync(
+        this::logAll, Thread.ofVirtual().name("checkpoint")::start);
+  }
+
+  private Checkpointed logAll() {
+    try {
+      logBlocks();
+      tables.forEach(this::logRows);
+      pushes.forEach(entry -> await(queue.command(entry, Set.of(), 0)));
+      state.overlay().blocksLogged(blocks);
+      return new Checkpointed(lastIndex, blocks.size(), bytes);
+    } finally {
+      blocks.values().forEach(BlockBuffer::release);
     }
-    return before
-        .thenApply(
-            done -> {
-              state.overlay().blocksLogged(blocks);
-              return new Checkpointed(Math.max(lastIndex, done.logIndex()), blocks.size(), bytes);
-            })
-        .whenComplete((done, failure) -> blocks.values().forEach(BlockBuffer::release));
   }
 
   /**
    * Logs the blocks. Each is copied for the log when there is a place for it in the queue: copies
    * of a whole model would not fit in the server's memory.
    */
-  private final class BlockLog {
-    /** What is queued at once: an entry on its way, and the next one. */
-    private static final long QUEUED_BYTES = 2 * PushQueue.JOINED_BYTES;
-
-    private final CompletableFuture<Void> done = new CompletableFuture<>();
-    private final Iterator<Map.Entry<BlockKey, BlockBuffer>> rest = blocks.entrySet().iterator();
-    private long queued;
-    private boolean sending;
-    private @Nullable Throwable failed;
-
-    CompletableFuture<Void> log() {
-      send();
-      return done;
-    }
-
-    /** Queues what has a place, by one thread at a time. */
-    private void send() {
-      synchronized (this) {
-        if (sending) {
-          return;
+  private void logBlocks() {
+    record Queued(long bytesBefore, CompletableFuture<PushAck> ack) {}
+    Deque<Queued> queued = new ArrayDeque<>();
+    try {
+      for (Map.Entry<BlockKey, BlockBuffer> block : blocks.entrySet()) {
+        while (!queued.isEmpty()
+            && (queued.peek().ack.isDone() || bytes - queued.peek().bytesBefore >= QUEUED_BYTES)) {
+          await(queued.remove().ack);
         }
-        sending = true;
+        queued.add(new Queued(bytes, put(block.getKey(), block.getValue().sealed())));
+        bytes += block.getValue().bytes();
       }
-      for (Map.Entry<BlockKey, BlockBuffer> block = next(); block != null; block = next()) {
-        long size = block.getValue().bytes();
-        var _ =
-            command(block.getKey(), block.getValue().sealed())
-                .whenComplete((ack, failure) -> ended(size, ack, failure));
-      }
-    }
-
-    private CompletableFuture<PushAck> command(BlockKey key, MemorySegment block) {
-      ParameterRecord parameter = Objects.requireNonNull(parameters.get(key.parameter()));
-      long touched = Math.min(block.byteSize(), Limits.TOUCHED_BYTES);
-      try {
-        return queue.command(LogEntry.put(key, block), Set.of(parameter), touched);
-      } catch (RuntimeException | OutOfMemoryError e) { // or the checkpoint would never end
-        return CompletableFuture.failedFuture(e);
-      }
-    }
-
-    /** The next block that has a place; null if there is none now. */
-    private Map.@Nullable Entry<BlockKey, BlockBuffer> next() {
-      Throwable why;
-      synchronized (this) {
-        if (failed == null && rest.hasNext() && queued < QUEUED_BYTES) {
-          Map.Entry<BlockKey, BlockBuffer> block = rest.next();
-          queued += block.getValue().bytes();
-          return block;
-        }
-        sending = false;
-        if (queued > 0) {
-          return null;
-        }
-        why = failed;
-      }
-      if (why == null) {
-        done.complete(null);
-      } else {
-        done.completeExceptionally(why);
-      }
-      return null;
-    }
-
-    private void ended(long size, @Nullable PushAck ack, @Nullable Throwable failure) {
-      synchronized (this) {
-        queued -= size;
-        if (ack == null) {
-          failed = failure;
-        } else {
-          bytes += size;
-          lastIndex = Math.max(lastIndex, ack.logIndex());
-        }
-      }
-      send();
+      queued.forEach(one -> await(one.ack));
+    } finally { // also after a failure, the next checkpoint begins behind all of this one
+      queued.forEach(one -> one.ack.exceptionally(failure -> null).join());
     }
   }
 
-  /** Logs the sealed rows, one command after another; ends with the answer to the last. */
-  private CompletableFuture<PushAck> logRows() {
-    Overlay rows = state.overlay();
-    while (next == keys.length) {
-      if (table != null) {
-        rows.rowsLogged(term, table.id());
-      }
-      if (!tables.hasNext()) {
-        return CompletableFuture.completedFuture(new PushAck(lastIndex, term, false));
-      }
-      table = tables.next();
-      keys = rows.frozenKeys(term, table.id());
-      next = 0;
+  private CompletableFuture<PushAck> put(BlockKey key, MemorySegment block) {
+    ParameterRecord parameter = Objects.requireNonNull(parameters.get(key.parameter()));
+    long touched = Math.min(block.byteSize(), Limits.TOUCHED_BYTES);
+    return queue.command(LogEntry.put(key, block), Set.of(parameter), touched);
+  }
+
+  /** Logs the frozen rows of a table, one command after another. */
+  private void logRows(ParameterRecord table) {
+    long[] keys = state.overlay().frozenKeys(term, table.id());
+    int count = Math.max(1, Limits.ENTRY_TARGET_BYTES / (table.rowBytes() + Long.BYTES));
+    for (int first = 0; first < keys.length; first += count) {
+      int end = Math.min(keys.length, first + count);
+      PutRows put = state.overlay().frozenRows(term, table.id(), keys, first, end);
+      bytes += put.rows().byteSize();
+      long touched = (long) put.keys().length * table.rowBytes();
+      await(queue.command(EntryFormat.putRows(put), Set.of(table), touched));
     }
-    ParameterRecord of = Objects.requireNonNull(table);
-    int rowBytes = of.rowBytes();
-    int count = Math.max(1, Limits.ENTRY_TARGET_BYTES / (rowBytes + Long.BYTES));
-    int end = Math.min(keys.length, next + count);
-    PutRows put = rows.frozenRows(term, of.id(), keys, next, end);
-    next = end;
-    bytes += put.rows().byteSize();
-    return queue
-        .command(EntryFormat.putRows(put), Set.of(of), (long) put.keys().length * rowBytes)
-        .thenCompose(
-            done -> {
-              lastIndex = done.logIndex();
-              return logRows();
-            });
+    state.overlay().rowsLogged(term, table.id());
+  }
+
+  private void await(CompletableFuture<PushAck> ack) {
+    lastIndex = Math.max(lastIndex, ack.join().logIndex());
   }
 }

@@ -338,8 +338,7 @@ final class OverlayWriter implements PushSink {
         new OverlayCheckpoint(queue, term, parameters, version.first(), version.last());
     return inTurn(
         () ->
-            CompletableFuture.completedFuture(now)
-                .thenComposeAsync(OverlayCheckpoint::log, task -> Thread.ofVirtual().start(task))
+            now.log()
                 .thenCompose(logged -> queue.command(EntryFormat.version(version), Set.of(), 0)));
   }
 

@@ -15,6 +15,7 @@ import io.tensorhold.server.raft.AppendResult;
 import io.tensorhold.server.raft.ConsistencyStatus;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;
+import io.tensorhold.server.raft.SingleServerNode;
 import io.tensorhold.server.raft.statemachine.ReplicaChecksum;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.BlockPush;
@@ -31,12 +32,13 @@ import io.tensorhold.wire.RowRange;
 import java.lang.foreign.MemorySegment;
 import java.nio.file.Path;
 import java.time.Duration;
-import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.Deque;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentLinkedDeque;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
@@ -67,8 +69,8 @@ class PushQueueTest {
                   .addParameters(ParameterSpec.newBuilder().setId(TENSOR.id())))
           .build();
 
-  private final ArrayDeque<CompletableFuture<AppendResult>> entries = new ArrayDeque<>();
-  private final ArrayDeque<LogEntry> commands = new ArrayDeque<>();
+  private final Deque<CompletableFuture<AppendResult>> entries = new ConcurrentLinkedDeque<>();
+  private final Deque<LogEntry> commands = new ConcurrentLinkedDeque<>();
   private SimulatedShard shard;
   private PushQueue queue;
   private boolean memoryIsShort;
@@ -268,23 +270,30 @@ class PushQueueTest {
       shard.state.overlay().push(1, 1, push, null, parameters);
     }
     var checkpoint = new OverlayCheckpoint(queue, 1, parameters, 1, 1).log();
-    for (int index = 1; !checkpoint.isDone(); index++) {
+    SingleServerNode.until("the checkpoint waits", () -> queue.length() > 5);
+    while (applyNext(checkpoint)) {
       assertThat(queue.length()).isLessThan(10);
-      byte[] reply = shard.state.apply(1, index, commands.element().pieces());
-      commands.remove().release();
-      entries.remove().complete(new AppendResult(index, reply));
     }
     assertThat(checkpoint.join().blocks()).isEqualTo(blocks);
     assertThat(shard.state.dirtyBytes()).isGreaterThan((long) blocks * elements * Float.BYTES);
   }
 
-  /** Applies and answers what the log was given, until it is given no more. */
-  private void applyAll() {
-    while (!commands.isEmpty()) {
-      long index = shard.state.appliedIndex() + 1;
-      byte[] reply = shard.state.apply(1, index, commands.element().pieces());
-      commands.remove().release();
-      entries.remove().complete(new AppendResult(index, reply));
+  /** Applies and answers the next entry that the log is given; false: a checkpoint ended first. */
+  private boolean applyNext(CompletableFuture<?> checkpoint) {
+    SingleServerNode.until("an entry", () -> checkpoint.isDone() || !commands.isEmpty());
+    if (checkpoint.isDone()) {
+      return false;
+    }
+    long index = shard.state.appliedIndex() + 1;
+    byte[] reply = shard.state.apply(1, index, commands.element().pieces());
+    commands.remove().release();
+    entries.remove().complete(new AppendResult(index, reply));
+    return true;
+  }
+
+  private void applyAll(CompletableFuture<?> checkpoint) {
+    while (applyNext(checkpoint)) {
+      // The next entry.
     }
   }
 
@@ -309,7 +318,7 @@ class PushQueueTest {
     MemorySegment one = MemorySegment.ofArray(new float[] {1});
     add(new BlockPush(List.of(), Push.Operation.ADD, List.of(block), one));
     var next = overlay.checkpoint(MODEL, 1, RECORDS);
-    applyAll();
+    applyAll(next);
     assertThat(next).isCompleted();
     shard.state.dropOverlay(2); // what is left is in the log
     List<Long> rows = new ArrayList<>();
@@ -329,7 +338,7 @@ class PushQueueTest {
     assertThat(overlay.hold(RECORDS, 1, VersionChange.seal(1, 1, 2), true)).isEqualTo(1);
     CompletableFuture<PushAck> sealed = overlay.seal(1, 1, false);
     var checkpoint = overlay.checkpoint(MODEL, 1, RECORDS);
-    applyAll();
+    applyAll(checkpoint);
     assertThat(checkpoint).isCompleted();
     assertThat(sealed).isNotDone();
   }
