@@ -126,6 +126,7 @@ final class CommitPlan {
       TiedWeights.addTo(
           spec, whole, weights.contains(whole) ? null : spooled(whole + ".index.json").path());
     }
+    Lookup.count(spec.build().getSerializedSize());
   }
 
   /**
@@ -287,7 +288,12 @@ final class CommitPlan {
       return Set.of();
     }
     Set<String> tensors = new HashSet<>();
+    long heads = 0;
     for (String part : parts) {
+      if (!staysAs(part, true)) {
+        // Twice the limit: they may be parts of two uploads, which become attachments.
+        heads += requireSmallHead(part, heads, 2 * HEAD_BYTES);
+      }
       if (!tensorsOf(part).stream().allMatch(tensors::add)) {
         return Set.of();
       }
@@ -402,7 +408,8 @@ final class CommitPlan {
 
   private SafetensorsLayout layout(String path, Map<String, String> metadata) throws IOException {
     Spool.File file = spooled(path);
-    requireSmallHead(path, file);
+    long others = spec.getFilesList().stream().mapToLong(one -> one.getHead().size()).sum();
+    Lookup.count(requireSmallHead(path, others, HEAD_BYTES));
     try {
       return SafetensorsLayout.read(file.path(), metadata);
     } catch (CheckpointException e) {
@@ -418,21 +425,28 @@ final class CommitPlan {
     return sent.getOrDefault(path, copies.get(path));
   }
 
-  /** Heads are parsed on the heap, and kept in the catalog. */
-  private void requireSmallHead(String path, Spool.File file) throws IOException {
+  /**
+   * The bytes of a file's head, if it fits a limit together with others: heads are parsed on the
+   * heap, and kept in the catalog.
+   */
+  private int requireSmallHead(String path, long others, int limit) throws IOException {
+    Spool.File file = spooled(path);
     long bytes = file.headBytes();
-    long others = spec.getFilesList().stream().mapToLong(one -> one.getHead().size()).sum();
-    if (bytes > HEAD_BYTES - others && bytes < file.bytes()) { // else it is damaged
+    if (bytes < 0 || bytes >= file.bytes()) {
+      return 0; // it is damaged, and refused when it is parsed
+    }
+    if (bytes > limit - others) {
       throw new TensorholdException(
           "LIMIT",
           "bytes of the headers of safetensors files, up to %s: value=%d limit=%d; tensorhold load takes more"
               .formatted(path, others + bytes, HEAD_BYTES));
     }
+    return (int) bytes;
   }
 
   /** Takes a stored file as if it had been sent, since it gets another name or form. */
   private Spool.File copy(Revision from, ModelFile file) throws IOException {
     spool.requireSpace(file.bytes());
-    return request.keep(spool.write(out -> from.writeTo(file, out)));
+    return request.keepCopy(spool.write(out -> from.writeTo(file, out)));
   }
 }

@@ -26,9 +26,6 @@ import org.jspecify.annotations.Nullable;
 final class CommitRequest implements AutoCloseable {
   private static final int MAX_CHANGES = 10_000;
 
-  /** What a tensor usually takes of a safetensors header. */
-  private static final int TENSOR_BYTES = 100;
-
   private static final int MAX_PATH_BYTES = io.tensorhold.server.base.Limits.NAME_BYTES;
   private static final Set<String> FIELDS =
       Set.of("summary", "description", "parentCommit", "path", "encoding", "oid", "size");
@@ -57,6 +54,7 @@ final class CommitRequest implements AutoCloseable {
   private final String repository;
   private final List<Change> changes = new ArrayList<>();
   private final List<Spool.File> files = new ArrayList<>();
+  private final List<Spool.File> copies = new ArrayList<>();
   private Commit commit = Commit.getDefaultInstance();
   private String parent = "";
 
@@ -78,17 +76,6 @@ final class CommitRequest implements AutoCloseable {
     return parent;
   }
 
-  /** Whether the headers of its safetensors files are long enough for very many tensors. */
-  boolean hasManyTensors() throws IOException {
-    long bytes = 0;
-    for (Change change : changes) {
-      if (change instanceof Sent(String path, Spool.File file) && path.endsWith(".safetensors")) {
-        bytes += Math.clamp(file.headBytes(), 0, file.bytes());
-      }
-    }
-    return bytes >= (long) Handles.MANY_TENSORS * TENSOR_BYTES;
-  }
-
   /** Reads the whole body. */
   void read(InputStream body) throws IOException {
     try (JsonParser json = JSON.createParser(body)) {
@@ -103,10 +90,14 @@ final class CommitRequest implements AutoCloseable {
     }
   }
 
-  private void line(JsonParser json) throws IOException {
+  private void requireBelowLimit() {
     if (changes.size() >= MAX_CHANGES || files.size() >= MAX_CHANGES) {
       throw invalid("changes: limit=%d; make several commits".formatted(MAX_CHANGES));
     }
+  }
+
+  private void line(JsonParser json) throws IOException {
+    requireBelowLimit();
     String kind = "";
     Map<String, String> value = new HashMap<>();
     Spool.File content = null;
@@ -155,6 +146,7 @@ final class CommitRequest implements AutoCloseable {
       String field = json.currentName();
       JsonToken token = json.nextToken();
       if (field.equals("content") && token == JsonToken.VALUE_STRING && content == null) {
+        requireBelowLimit(); // a line can repeat its value
         content = keep(spool.write(json::readBinaryValue));
       } else if (FIELDS.contains(field) && token.isScalarValue() && token != JsonToken.VALUE_NULL) {
         fields.put(field, json.getText());
@@ -172,9 +164,21 @@ final class CommitRequest implements AutoCloseable {
   }
 
   /** Closes a file when this is closed. */
-  Spool.File keep(Spool.File file) {
+  private Spool.File keep(Spool.File file) {
     files.add(file);
     return file;
+  }
+
+  /** The same for the copy of a stored file, which only one attempt at the commit needs. */
+  Spool.File keepCopy(Spool.File copy) {
+    copies.add(copy);
+    return copy;
+  }
+
+  /** Closes the copies of earlier attempts. */
+  void dropCopies() {
+    copies.forEach(Spool.File::close);
+    copies.clear();
   }
 
   private static String path(Map<String, String> value) {
@@ -212,6 +216,7 @@ final class CommitRequest implements AutoCloseable {
 
   @Override
   public void close() {
+    dropCopies();
     files.forEach(Spool.File::close);
   }
 }

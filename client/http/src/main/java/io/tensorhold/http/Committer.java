@@ -16,8 +16,7 @@ import java.time.Duration;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
-import java.util.concurrent.locks.Lock;
-import java.util.concurrent.locks.ReentrantLock;
+import java.util.concurrent.Semaphore;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
@@ -46,7 +45,7 @@ final class Committer {
   private final Set<String> committing = new HashSet<>();
 
   /** A commit has several descriptions of its model on the heap: large ones take turns. */
-  private final Lock large = new ReentrantLock(true);
+  private final Semaphore large = new Semaphore(1, true);
 
   Committer(Revisions revisions, Spool spool) {
     this.revisions = revisions;
@@ -85,7 +84,7 @@ final class Committer {
       long end = System.nanoTime() + PATIENCE.toNanos();
       while (true) {
         try {
-          return attemptInTurn(client, name, request);
+          return CommitGate.run(large, () -> attempt(client, model(client, name), request));
         } catch (TensorholdException e) {
           boolean overtaken = e.is(Reason.MODEL_EXISTS) || e.is(Reason.VERSION_EXISTS);
           if (!overtaken || System.nanoTime() - end > 0) {
@@ -102,22 +101,15 @@ final class Committer {
     }
   }
 
-  private Version attemptInTurn(TensorholdClient client, String name, CommitRequest request)
-      throws IOException, InterruptedException {
-    if (!Handles.isLarge(revisions.model(client, name)) && !request.hasManyTensors()) {
-      return attempt(client, client.model(name), request);
-    }
-    large.lockInterruptibly();
-    try {
-      ModelHandle shared = revisions.model(client, name);
-      return attempt(client, takesPushes(shared) ? client.model(name) : shared, request);
-    } finally {
-      large.unlock();
-    }
+  /** The model; a shared description may be out of date as to whether it takes pushes. */
+  private ModelHandle model(TensorholdClient client, String name) {
+    ModelHandle model = revisions.model(client, name);
+    return Handles.isLarge(model) && takesPushes(model) ? client.model(name) : model;
   }
 
   private Version attempt(TensorholdClient client, ModelHandle model, CommitRequest request)
       throws IOException {
+    request.dropCopies();
     requireFiles(model);
     ModelVersions versions = client.versions(model);
     Version main = versions.tags().get(Revisions.MAIN);
@@ -151,6 +143,7 @@ final class Committer {
   private CommitPlan plan(
       TensorholdClient client, ModelHandle model, Revision before, CommitRequest request)
       throws IOException {
+    Lookup.countHeap(before.snapshot().heapBytes()); // it may have come from the cache
     CommitPlan.History history =
         sha256 ->
             client.versions(model).list().reversed().stream()

@@ -125,8 +125,10 @@ final class HubUploads {
     }
     if (ofModel && KINDS.contains(path.get(n - 2))) {
       String id = String.join("/", path.subList(2, n - 2));
-      return writing(
-          exchange, id, (client, model) -> change(client, exchange, model, path.get(n - 2)));
+      String kind = path.get(n - 2);
+      return kind.equals("commit")
+          ? client -> commit(client, exchange, committable(client, exchange, id))
+          : writing(exchange, id, (client, model) -> change(client, exchange, model, kind));
     }
     if (post && n > 4 && path.subList(n - 4, n).equals(BATCH) && path.get(n - 5).endsWith(".git")) {
       String id = String.join("/", path.subList(0, n - 4)).replaceFirst("\\.git$", "");
@@ -154,18 +156,32 @@ final class HubUploads {
     void answer(TensorholdClient client, ModelHandle model) throws IOException;
   }
 
-  /** Only who may upload gets one of the few turns that uploads have. */
+  /**
+   * Answers a request with a short body. It holds no description while it waits for its turn or the
+   * body, and is then a {@link Lookup} of its own.
+   */
   private Change writing(Exchange exchange, String id, OfModel change) {
     return client -> {
-      ModelHandle model = revisions.model(client, id);
-      if (!Repositories.isWritable(client, model.name())) {
-        // What a commit begins with: the cluster refuses it, and its audit log says so.
-        var _ = client.create(ModelSpec.newBuilder().setName(model.name()).build());
-      }
-      try (var _ = exchange.take(limits.changes, "uploads are being prepared or committed")) {
-        change.answer(client, model);
+      String name = writable(client, id).name();
+      try (var _ = turn(exchange)) {
+        var _ = exchange.wholeBody(LIST_BYTES);
+        exchange.lookUp(() -> change.answer(client, revisions.model(client, name)));
       }
     };
+  }
+
+  /** Only who may upload gets one of the few turns that uploads have. */
+  private ModelHandle writable(TensorholdClient client, String id) {
+    ModelHandle model = revisions.model(client, id);
+    if (!Repositories.isWritable(client, model.name())) {
+      // What a commit begins with: the cluster refuses it, and its audit log says so.
+      var _ = client.create(ModelSpec.newBuilder().setName(model.name()).build());
+    }
+    return model;
+  }
+
+  private Exchange.Taken turn(Exchange exchange) {
+    return exchange.take(limits.changes, "uploads are being prepared or committed");
   }
 
   /** A check that the token of a request still allows uploads; it may outlive the request. */
@@ -198,7 +214,7 @@ final class HubUploads {
 
   private static JsonNode json(Exchange exchange) throws IOException {
     requireJson(exchange);
-    return JSON.readTree(exchange.body(LIST_BYTES));
+    return JSON.readTree(exchange.wholeBody(LIST_BYTES));
   }
 
   /** Clients that have hf_xet installed take no other way for large files, whatever they hear. */
@@ -260,12 +276,27 @@ final class HubUploads {
 
   private void change(TensorholdClient client, Exchange exchange, ModelHandle model, String kind)
       throws IOException {
-    String revision = exchange.path().getLast();
     if (kind.equals("tag")) {
-      tag(client, exchange, model, revision);
+      tag(client, exchange, model, exchange.path().getLast());
       return;
     }
-    if (!revision.equals(Revisions.MAIN)
+    requireMain(exchange, model);
+    if (kind.equals("preupload")) {
+      modes(client, exchange, model);
+    } else {
+      conflict(exchange, "the branch main exists");
+    }
+  }
+
+  /** The name of a model, if the request may commit to it. */
+  private String committable(TensorholdClient client, Exchange exchange, String id) {
+    ModelHandle model = writable(client, id);
+    requireMain(exchange, model);
+    return model.name();
+  }
+
+  private static void requireMain(Exchange exchange, ModelHandle model) {
+    if (!exchange.path().getLast().equals(Revisions.MAIN)
         || exchange.asks("create_pr")
         || !exchange.is(HttpMethod.POST)) {
       throw new TensorholdException(
@@ -274,11 +305,6 @@ final class HubUploads {
               + " or upload under another name");
     }
     Committer.requireFiles(model);
-    switch (kind) {
-      case "preupload" -> modes(client, exchange, model);
-      case "commit" -> commit(client, exchange, model);
-      default -> conflict(exchange, "the branch main exists");
-    }
   }
 
   private static void conflict(Exchange exchange, String message) throws IOException {
@@ -374,15 +400,15 @@ final class HubUploads {
     Answers.json(exchange, Map.of("transfer", "basic", "objects", objects));
   }
 
-  private void commit(TensorholdClient client, Exchange exchange, ModelHandle model)
-      throws IOException {
+  private void commit(TensorholdClient client, Exchange exchange, String name) throws IOException {
     requireJson(exchange);
-    try (CommitRequest request = new CommitRequest(spool, model.name())) {
-      Runnable check = stillWritable(exchange, model.name());
+    try (var _ = turn(exchange);
+        CommitRequest request = new CommitRequest(spool, name)) {
+      Runnable check = stillWritable(exchange, name);
       request.read(new PermittedBody(exchange.body(Long.MAX_VALUE), check, System::nanoTime));
-      String commit = revisions.commit(client, committer.commit(client, model.name(), request));
+      String commit = revisions.commit(client, committer.commit(client, name, request));
       request.committed();
-      String url = exchange.url("/" + Repositories.id(model.name()) + "/commit/" + commit);
+      String url = exchange.url("/" + Repositories.id(name) + "/commit/" + commit);
       Answers.json(exchange, Map.of("success", true, "commitOid", commit, "commitUrl", url));
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();

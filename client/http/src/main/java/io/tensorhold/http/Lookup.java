@@ -64,10 +64,16 @@ final class Lookup extends AnswerGate {
     count((int) Math.min(FULL_BYTES, bytes / HEAP_PER_BYTE));
   }
 
-  private static void count(int bytes) {
+  /** Counts bytes that become objects as an answer does, such as a file's header. */
+  static void count(int bytes) {
     if (PRESENT.isBound() && !PRESENT.get().admitsAnswer(bytes)) {
       throw busy();
     }
+  }
+
+  /** Whether a method changes nothing, by its name without the service. */
+  static boolean onlyReads(String method) {
+    return READS.matcher(method).matches();
   }
 
   /** Runs the work; false if it must run again after {@link #awaitShare}. */
@@ -111,7 +117,7 @@ final class Lookup extends AnswerGate {
 
   @Override
   public synchronized boolean admitsCall(String method) {
-    if (!refused && !READS.matcher(method).matches()) {
+    if (!refused && !onlyReads(method)) {
       unrepeatable();
     }
     return !refused;

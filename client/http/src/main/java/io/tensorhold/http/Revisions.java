@@ -91,7 +91,7 @@ final class Revisions {
         }
       };
 
-  /** Large snapshots are made one at a time: uploads make them outside of a {@link Lookup}. */
+  /** Large snapshots are made one at a time: lookups and commits have separate budgets. */
   private final Object decoding = new Object();
 
   private final Recent recent = new Recent();

@@ -1,0 +1,80 @@
+package io.tensorhold.cli;
+
+import static io.tensorhold.cli.UploadedFiles.assertSame;
+import static io.tensorhold.cli.UploadedFiles.index;
+import static io.tensorhold.cli.UploadedFiles.safetensors;
+import static io.tensorhold.cli.UploadedFiles.text;
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.cli.UploadedFiles.Tensor;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.stream.IntStream;
+import org.junit.jupiter.api.Test;
+
+/** Uploads that would take much of the server's heap. */
+class UploadHeapTest extends Uploading {
+  /** Weights with a header of about 500 bytes a tensor. */
+  private static byte[] weights(String prefix, int tensors) {
+    return safetensors(
+        IntStream.range(0, tensors)
+            .mapToObj(i -> new Tensor(prefix + i + "x".repeat(440), "U8", 1, i))
+            .toList());
+  }
+
+  @Test
+  void contentsInOneLineCountAsChanges() throws Exception {
+    String value = ", \"value\": {\"path\": \"a\", \"encoding\": \"base64\", \"content\": \"\"}";
+    String body =
+        "{\"key\": \"header\", \"value\": {\"summary\": \"s\"}}\n{\"key\": \"file\"%s}"
+            .formatted(value.repeat(10_001));
+    String path = "/api/models/" + created("team/one-line") + "/commit/main";
+    assertThat(hub.send("POST", path, "application/x-ndjson", text(body)).said())
+        .startsWith("400")
+        .contains("limit=10000");
+  }
+
+  @Test
+  void headersOfPartsAreLimitedBeforeAllAreRead() throws Exception {
+    List<String> parts = List.of("a.safetensors", "b.safetensors", "c.safetensors");
+    Map<String, byte[]> files = new HashMap<>();
+    parts.forEach(part -> files.put(part, weights(part, 5000)));
+    // Only a scan of all three headers finds that the index names tensors that are missing.
+    files.put(WEIGHTS + ".index.json", index(parts, part -> part));
+    assertThat(hub.commit(created("team/long-heads"), files).said())
+        .startsWith("400")
+        .contains("bytes of the headers");
+  }
+
+  @Test
+  void largeUploadsAtOnceAllCompleteOnce() throws Exception {
+    Map<String, byte[]> files = Map.of(WEIGHTS, weights("w", 700));
+    List<Callable<Void>> uploads = new ArrayList<>();
+    for (int i = 0; i < 4; i++) {
+      String name = created("team/at-once-" + i);
+      String api = "/api/models/" + name;
+      uploads.add(
+          () -> {
+            hub.commit(name, files).json();
+            hub.post(api + "/tag/main", Map.of("tag", "first")).json();
+            hub.post(api + "/preupload/main", Map.of("files", List.of())).json();
+            assertThat(hub.link(name, text("new"))).isNotEmpty();
+            hub.commit(name, Map.of("notes", text("notes"))).json();
+            assertSame(name, hub.download(name, "first"), files);
+            assertThat(client.versions(client.model(name)).list()).hasSize(2);
+            return null;
+          });
+    }
+    try (ExecutorService threads = Executors.newCachedThreadPool()) {
+      for (Future<Void> upload : threads.invokeAll(uploads)) {
+        upload.get();
+      }
+    }
+  }
+}
