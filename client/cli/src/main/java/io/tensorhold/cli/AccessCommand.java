@@ -4,14 +4,17 @@ import io.tensorhold.client.AccessControl;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.Grant;
 import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.proto.v1.Server;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.HexFormat;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.function.Consumer;
+import java.util.function.Function;
 import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 import picocli.CommandLine;
@@ -61,23 +64,47 @@ final class AccessCommand implements Callable<Integer> {
   }
 
   static int change(Globals globals, String done, Consumer<AccessControl> change) {
+    List<Server> unconfirmed = new ArrayList<>();
     try (TensorholdClient client = globals.connect()) {
-      change.accept(client.access());
+      change.accept(client.access().onUnconfirmed(unconfirmed::add));
     }
-    globals.output().print(Map.of("done", done), () -> Output.line("%s", done));
+    return done(globals, done, unconfirmed);
+  }
+
+  private static int done(Globals globals, String done, List<Server> unconfirmed) {
+    print(globals, Map.of("done", done), () -> Output.line("%s", done), unconfirmed);
     return 0;
   }
 
+  /** Prints the result of a change, and names the servers on which it may not be in force. */
+  private static void print(
+      Globals globals, Map<String, String> result, Runnable text, List<Server> unconfirmed) {
+    Map<String, Object> document = new LinkedHashMap<>(result);
+    document.put("unconfirmed", unconfirmed.stream().map(Server::getId).toList());
+    globals.output().print(document, text);
+    for (Server server : unconfirmed) {
+      Output.error(
+          ("server %s at %s has not confirmed the change, and may go by the former rules until it"
+                  + " reaches the catalog's leader: see `tensorhold status`")
+              .formatted(server.getId(), server.getAddress()));
+    }
+  }
+
   /** A new token is all of the standard output, so that scripts can store it. */
-  private static void show(Globals globals, String identity, String token, String hint) {
-    globals
-        .output()
-        .print(
-            Map.of("identity", identity, "token", token),
-            () -> {
-              System.out.println(token);
-              System.err.println(hint);
-            });
+  private static void show(
+      Globals globals, String identity, String hint, Function<AccessControl, String> create) {
+    List<Server> unconfirmed = new ArrayList<>();
+    try (TensorholdClient client = globals.connect()) {
+      String token = create.apply(client.access().onUnconfirmed(unconfirmed::add));
+      print(
+          globals,
+          Map.of("identity", identity, "token", token),
+          () -> {
+            System.out.println(token);
+            System.err.println(hint);
+          },
+          unconfirmed);
+    }
   }
 
   private static Grant grant(Permission permission, String models) {
@@ -126,14 +153,12 @@ final class AccessCommand implements Callable<Integer> {
 
     @Override
     public Integer call() {
-      try (TensorholdClient client = globals.connect()) {
-        show(
-            globals,
-            "operator",
-            client.access().init(open),
-            "Keep it: it is not shown again, and whoever has it may do everything. Commands take it"
-                + " from TENSORHOLD_TOKEN or --token-file.");
-      }
+      show(
+          globals,
+          "operator",
+          "Keep it: it is not shown again, and whoever has it may do everything. Commands take it"
+              + " from TENSORHOLD_TOKEN or --token-file.",
+          access -> access.init(open));
       return 0;
     }
   }
@@ -206,13 +231,11 @@ final class AccessCommand implements Callable<Integer> {
         grants.add(grant(Permission.OPERATE, ""));
       }
       @Nullable Instant expires = days == 0 ? null : Instant.now().plus(Duration.ofDays(days));
-      try (TensorholdClient client = globals.connect()) {
-        show(
-            globals,
-            name,
-            client.access().createToken(name, expires, grants),
-            "Keep it: it is not shown again.");
-      }
+      show(
+          globals,
+          name,
+          "Keep it: it is not shown again.",
+          access -> access.createToken(name, expires, grants));
       return 0;
     }
   }
@@ -258,8 +281,9 @@ final class AccessCommand implements Callable<Integer> {
     @Override
     public Integer call() {
       String left;
+      List<Server> unconfirmed = new ArrayList<>();
       try (TensorholdClient client = globals.connect()) {
-        client.access().withdraw(what.name, what.grants());
+        client.access().onUnconfirmed(unconfirmed::add).withdraw(what.name, what.grants());
         left =
             client.access().rules().getIdentitiesList().stream()
                 .filter(identity -> identity.getName().equals(what.name))
@@ -270,8 +294,7 @@ final class AccessCommand implements Callable<Integer> {
       String done =
           "%s has no such grant any more; it may %s"
               .formatted(what.name, left.isEmpty() ? "do nothing" : left);
-      globals.output().print(Map.of("done", done), () -> Output.line("%s", done));
-      return 0;
+      return done(globals, done, unconfirmed);
     }
   }
 

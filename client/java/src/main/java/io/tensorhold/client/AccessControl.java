@@ -1,39 +1,67 @@
 package io.tensorhold.client;
 
 import com.google.protobuf.ByteString;
+import io.grpc.StatusRuntimeException;
 import io.tensorhold.proto.v1.AccessGrpc;
 import io.tensorhold.proto.v1.AccessRules;
 import io.tensorhold.proto.v1.AccessToken;
 import io.tensorhold.proto.v1.ChangeAccessRequest;
+import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.GetAccessRequest;
 import io.tensorhold.proto.v1.Grant;
 import io.tensorhold.proto.v1.Identity;
 import io.tensorhold.proto.v1.IdentityLimits;
+import io.tensorhold.proto.v1.Server;
 import io.tensorhold.proto.v1.WhoAmIRequest;
 import io.tensorhold.proto.v1.WhoAmIResponse;
 import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.channel.TokenHeader;
 import java.time.Instant;
+import java.util.ArrayList;
 import java.util.Collection;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
 /**
  * Who may do what in a cluster: identities with their grants and tokens. All but {@link #whoAmI}
  * and the first {@link #init} takes a grant to operate.
  *
- * <p>A change returns when all servers that respond know it, or after two seconds.
+ * <p>A change returns when all servers that respond know it, or after two seconds. {@link
+ * #onUnconfirmed} names the others.
  */
 public final class AccessControl {
   private static final long SPREAD_NANOS = 2_000_000_000;
   private static final long PAUSE_NANOS = 20_000_000;
 
+  /** What a server answers when it is asked for its rules after a change. */
+  private enum Answer {
+    CHANGED,
+    OTHER_RULES,
+    REFUSAL
+  }
+
   private final ClusterConnection cluster;
+  private final Consumer<Server> unconfirmed;
 
   AccessControl(ClusterConnection cluster) {
+    this(cluster, _ -> {});
+  }
+
+  private AccessControl(ClusterConnection cluster, Consumer<Server> unconfirmed) {
     this.cluster = cluster;
+    this.unconfirmed = unconfirmed;
+  }
+
+  /**
+   * The same, with a listener that a change calls before it returns, for each server that has not
+   * confirmed it. Such a server may go by the former rules until it reaches the catalog's leader.
+   */
+  public AccessControl onUnconfirmed(Consumer<Server> listener) {
+    return new AccessControl(cluster, listener);
   }
 
   /**
@@ -47,7 +75,22 @@ public final class AccessControl {
     String token = BearerToken.random();
     ChangeAccessRequest.Builder request = ChangeAccessRequest.newBuilder();
     request.getInitBuilder().setToken(hash(token, null)).setOpen(open);
-    change(request, BearerToken.of(token));
+    BearerToken operator = BearerToken.of(token);
+    try {
+      change(request, operator);
+    } catch (TensorholdException e) {
+      if (!isRefusal(e)) {
+        throw e;
+      }
+      // If an answer was lost, the first attempt has closed the cluster to its own retry.
+      AccessRules rules;
+      try {
+        rules = cluster.access(stub -> fetch(stub, operator));
+      } catch (TensorholdException _) {
+        throw e;
+      }
+      awaitServers(rules, operator);
+    }
     return token;
   }
 
@@ -141,27 +184,57 @@ public final class AccessControl {
   }
 
   private void change(ChangeAccessRequest.Builder request, BearerToken token) {
-    AccessRules changed = cluster.access(stub -> stub.changeAccess(request.build()));
+    awaitServers(cluster.access(stub -> stub.changeAccess(request.build())), token);
+  }
+
+  /** Waits for the servers that answer with other rules, and reports those without the new ones. */
+  private void awaitServers(AccessRules changed, BearerToken token) {
     long ends = System.nanoTime() + SPREAD_NANOS;
-    while (!isEverywhere(changed, token) && System.nanoTime() < ends) {
+    ClusterMap map = cluster.map();
+    List<Server> left = new ArrayList<>(map.getServersList());
+    while (true) {
+      Map<Server, Answer> answers = cluster.callAll(left, server -> ask(server, changed, token));
+      left.removeIf(server -> answers.get(server) == Answer.CHANGED);
+      if (!answers.containsValue(Answer.OTHER_RULES) || System.nanoTime() - ends >= 0) {
+        // If no server shows the new rules, they shut the caller out, and a refusal confirms them.
+        // Otherwise a refusal may come of rules that are older than the caller's token.
+        if (left.size() == map.getServersCount()) {
+          left.removeIf(server -> answers.get(server) == Answer.REFUSAL);
+        }
+        left.removeIf(server -> !answers.containsKey(server) && !hasCatalog(map, server));
+        left.forEach(unconfirmed);
+        return;
+      }
       LockSupport.parkNanos(PAUSE_NANOS);
     }
   }
 
-  /** Servers that refuse to say what they know are not waited for: the caller may have lost it. */
-  private boolean isEverywhere(AccessRules changed, BearerToken token) {
-    List<String> addresses =
-        cluster.map().getServersList().stream().map(server -> server.getAddress()).toList();
-    return cluster
-        .callAll(
-            addresses,
-            address ->
-                AccessGrpc.newBlockingStub(cluster.server(address).channel())
-                    .withInterceptors(new TokenHeader(token))
-                    .withDeadlineAfter(SPREAD_NANOS, TimeUnit.NANOSECONDS)
-                    .getAccess(GetAccessRequest.getDefaultInstance()))
-        .values()
-        .stream()
-        .allMatch(changed::equals);
+  /** With fewer servers than replicas of a shard, only voters have it; the others serve nothing. */
+  private static boolean hasCatalog(ClusterMap map, Server server) {
+    return map.getServersCount() >= map.getReplication()
+        || map.getCatalogReplicasList().contains(server.getId());
+  }
+
+  private Answer ask(Server server, AccessRules changed, BearerToken token) {
+    AccessGrpc.AccessBlockingStub stub =
+        AccessGrpc.newBlockingStub(cluster.server(server.getAddress()).channel())
+            .withDeadlineAfter(SPREAD_NANOS, TimeUnit.NANOSECONDS);
+    try {
+      return fetch(stub, token).equals(changed) ? Answer.CHANGED : Answer.OTHER_RULES;
+    } catch (StatusRuntimeException e) {
+      if (isRefusal(TensorholdException.of(e))) {
+        return Answer.REFUSAL;
+      }
+      throw e;
+    }
+  }
+
+  private static AccessRules fetch(AccessGrpc.AccessBlockingStub stub, BearerToken token) {
+    return stub.withInterceptors(new TokenHeader(token))
+        .getAccess(GetAccessRequest.getDefaultInstance());
+  }
+
+  private static boolean isRefusal(TensorholdException e) {
+    return e.is(Reason.UNAUTHENTICATED) || e.is(Reason.PERMISSION_DENIED);
   }
 }
