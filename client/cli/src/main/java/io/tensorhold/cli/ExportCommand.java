@@ -6,7 +6,7 @@ import io.tensorhold.client.Reader;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.OnnxTemplate;
 import io.tensorhold.client.checkpoint.SelectedCheckpoint.Rename;
-import io.tensorhold.client.checkpoint.TensorSource;
+import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.server.base.ByteSize;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -141,7 +141,7 @@ final class ExportCommand implements Callable<Integer> {
       double seconds;
       try (Progress progress = new Progress("export " + name, ModelExporter.bytes(model))) {
         if (template != null) {
-          fill(template, model, new StoredTensors(reader, model), progress);
+          fill(template, model, reader, progress);
         } else {
           ModelExporter exporter = new ModelExporter(reader, model, progress::add, renames);
           exporter.write(file, most, "." + tables);
@@ -206,7 +206,7 @@ final class ExportCommand implements Callable<Integer> {
     return bytes;
   }
 
-  private void fill(Path graph, ModelHandle model, TensorSource stored, Progress progress)
+  private void fill(Path graph, ModelHandle model, Reader reader, Progress progress)
       throws IOException {
     Set<String> names =
         model.parameters().stream().map(Parameter::name).collect(Collectors.toSet());
@@ -215,7 +215,14 @@ final class ExportCommand implements Callable<Integer> {
       onnx.fill(
           (tensor, offset, target) -> {
             int count = target.remaining();
-            stored.read(tensor, offset, target);
+            StoredTensor stored = new StoredTensor(reader, model.parameter(tensor));
+            if (offset + count > stored.bytes()) {
+              throw new CliFailure(
+                  "%s has %d bytes: asked for %d to %d"
+                      .formatted(
+                          stored.parameter().name(), stored.bytes(), offset, offset + count));
+            }
+            stored.read(offset, target);
             progress.add(count);
           },
           file);

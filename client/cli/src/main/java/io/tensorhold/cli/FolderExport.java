@@ -9,7 +9,7 @@ import io.tensorhold.client.Reader;
 import io.tensorhold.client.checkpoint.FolderLayout;
 import io.tensorhold.client.checkpoint.SafetensorsFiles;
 import io.tensorhold.client.checkpoint.TensorSpec;
-import io.tensorhold.numerics.Codec;
+import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.FileNames;
 import java.io.Closeable;
@@ -43,7 +43,7 @@ final class FolderExport {
   /** The only hidden files that are written: others, such as .bashrc, could be run. */
   private static final Set<String> HARMLESS = Set.of(".gitattributes", ".gitignore");
 
-  private final StoredTensors stored;
+  private final Reader reader;
   private final ModelHandle model;
   private final Path folder;
   private final LongConsumer progress;
@@ -52,7 +52,7 @@ final class FolderExport {
   private final String weights;
 
   FolderExport(Reader reader, ModelHandle model, Path folder, LongConsumer progress) {
-    this.stored = new StoredTensors(reader, model);
+    this.reader = reader;
     this.model = model;
     this.folder = folder;
     this.progress = progress;
@@ -279,12 +279,12 @@ final class FolderExport {
       try (FileChannel out =
           FileChannel.open(temporary, StandardOpenOption.CREATE_NEW, StandardOpenOption.WRITE)) {
         writeAll(out, head.asReadOnlyByteBuffer());
-        long largest = parts.stream().mapToLong(FolderExport::bytes).max().orElse(0);
+        List<StoredTensor> sources = parts.stream().map(p -> new StoredTensor(reader, p)).toList();
+        long largest = sources.stream().mapToLong(StoredTensor::bytes).max().orElse(0);
         ByteBuffer piece = ByteBuffer.allocate((int) Math.min(PIECE_BYTES, largest));
-        for (Parameter part : parts) {
-          for (long at = 0; at < bytes(part); at += piece.limit()) {
-            piece.clear().limit((int) Math.min(piece.capacity(), bytes(part) - at));
-            stored.read(part, at, piece);
+        for (StoredTensor source : sources) {
+          for (long at = 0; at < source.bytes(); at += piece.limit()) {
+            source.read(at, piece.clear().limit((int) Math.min(PIECE_BYTES, source.bytes() - at)));
             writeAll(out, piece.flip());
             told.accept(piece.limit());
           }
@@ -306,10 +306,6 @@ final class FolderExport {
         Files.deleteIfExists(temporary);
       }
     }
-  }
-
-  private static long bytes(Parameter part) {
-    return part.bytes(Codec.nativeOf(part.dtype()));
   }
 
   private static void writeAll(FileChannel out, ByteBuffer bytes) throws IOException {

@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Reader;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.FolderLayout;
@@ -210,8 +211,7 @@ final class FollowingFile implements FollowingCopy {
       deleteFormerFiles(now);
     }
     if (folder && !model.tensors().isEmpty()) {
-      new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
-          .redirectIndex(isCommit());
+      files(now).redirectIndex(isCommit());
     }
     replaced = false;
     last = now;
@@ -224,8 +224,7 @@ final class FollowingFile implements FollowingCopy {
    */
   private void deleteFormerFiles(Version now) throws IOException {
     if (Files.exists(written()) || hasEditions()) {
-      new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
-          .deleteOthers(mayBeThere(), false);
+      files(now).deleteOthers(mayBeThere(), false);
     }
     if (model.attachments().isEmpty() && !hasEditions()) {
       Files.deleteIfExists(written());
@@ -236,9 +235,8 @@ final class FollowingFile implements FollowingCopy {
 
   private void write(Version now) throws IOException {
     Path file = folder ? path.resolve(weights()) : path;
-    ModelExporter exporter = new ModelExporter(versions.reader(now.getName()), model, bytes -> {});
     if (file.equals(path)) {
-      writeWeights(file, now, exporter);
+      writeWeights(file, now);
       return;
     }
     Files.createDirectories(path);
@@ -247,19 +245,25 @@ final class FollowingFile implements FollowingCopy {
       writeCommit(now);
       return;
     }
-    writeWeights(file, now, exporter); // first: it takes long, and refuses another model's file
-    exporter.writeAttachments(path);
+    writeWeights(file, now); // first: it takes long, and refuses another model's file
+    files(now).writeAttachments();
   }
 
-  private void writeWeights(Path file, Version now, ModelExporter exporter) throws IOException {
+  private FolderExport files(Version now) {
+    return new FolderExport(versions.reader(now.getName()), model, path, bytes -> {});
+  }
+
+  private void writeWeights(Path file, Version now) throws IOException {
+    Reader reader = versions.reader(now.getName());
     if (replaced || !Files.exists(file) || needsExport(file)) {
-      exporter.write(model.tables().isEmpty() ? file : path, 0);
+      new ModelExporter(reader, model, bytes -> {})
+          .write(model.tables().isEmpty() ? file : path, 0);
       return;
     }
     ModelTables tables = ModelTables.of(file, model);
     boolean there = last != null && versions.list().contains(last); // it may be deleted by now
     versions.update(file, there ? last.getName() : null, now.getName(), bytes -> {});
-    tables.write(versions.reader(now.getName()), model);
+    tables.write(reader, model);
   }
 
   /**
@@ -320,8 +324,7 @@ final class FollowingFile implements FollowingCopy {
   }
 
   private void writeCommit(Version now) throws IOException {
-    new FolderExport(versions.reader(now.getName()), model, path, bytes -> {})
-        .writeUploaded(mayBeThere());
+    files(now).writeUploaded(mayBeThere());
     Files.write(written(), FolderExport.files(model, isCommit()));
   }
 

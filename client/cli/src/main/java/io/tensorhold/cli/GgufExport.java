@@ -2,11 +2,13 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Reader;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.GgufWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.client.gguf.TransformersGguf;
 import io.tensorhold.client.gguf.TransformersGguf.Placed;
+import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import java.io.IOException;
@@ -17,7 +19,6 @@ import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.function.Function;
 
 /**
  * What a GGUF file of a model has: the entries that it came with; of a model of transformers, those
@@ -25,16 +26,10 @@ import java.util.function.Function;
  * has its bytes.
  *
  * @param stored the file's tensors in their order, and how each is stored
- * @param tensors by their names in the file
- * @param codecs that their bytes in the file are encoded in
- * @param heads of the tensors whose rows are interleaved
+ * @param tensors their bytes, in the same order
  */
 record GgufExport(
-    ByteBuffer entries,
-    Map<TensorSpec, Codec> stored,
-    Map<String, Parameter> tensors,
-    Map<String, Codec> codecs,
-    Map<String, Integer> heads) {
+    ByteBuffer entries, Map<TensorSpec, Codec> stored, List<ModelExporter.Tensor> tensors) {
   /** The attachment with the entries of a model that came as GGUF. */
   static final String ENTRIES = "entries.gguf";
 
@@ -42,18 +37,13 @@ record GgufExport(
    * Describes the file of a model.
    *
    * @param named its tensors by the names that they are exported under
-   * @param content reads an attachment
    */
-  static GgufExport of(
-      Path target,
-      ModelHandle model,
-      Map<String, Parameter> named,
-      Function<Parameter, ByteBuffer> content)
+  static GgufExport of(Path target, Reader reader, ModelHandle model, Map<String, Parameter> named)
       throws IOException {
     Map<String, Parameter> files = model.attachments();
     if (!files.containsKey(ENTRIES) && files.containsKey("config.json")) {
       try {
-        return forEngines(target, model, named, content);
+        return forEngines(target, reader, model, named);
       } catch (CheckpointException missing) {
         Output.error(
             "engines can't run this file, which has the model's tensors under their own names: "
@@ -61,20 +51,16 @@ record GgufExport(
       }
     }
     Parameter entries = files.get(ENTRIES);
-    GgufExport file = empty(entries == null ? ByteBuffer.allocate(0) : content.apply(entries));
+    GgufExport file = empty(entries == null ? ByteBuffer.allocate(0) : content(reader, entries));
     for (Map.Entry<String, Parameter> tensor : named.entrySet()) {
-      Parameter parameter = tensor.getValue();
-      file.add(target, new Placed(tensor.getKey(), 0), parameter, false);
+      file.add(target, new Placed(tensor.getKey(), 0), reader, tensor.getValue(), false);
     }
     return file;
   }
 
   /** Describes the file of a model of transformers. */
   private static GgufExport forEngines(
-      Path target,
-      ModelHandle model,
-      Map<String, Parameter> named,
-      Function<Parameter, ByteBuffer> content)
+      Path target, Reader reader, ModelHandle model, Map<String, Parameter> named)
       throws IOException {
     Map<String, Parameter> files = model.attachments();
     Map<String, byte[]> read = new HashMap<>();
@@ -82,7 +68,7 @@ record GgufExport(
         (name, file) -> {
           if (TransformersGguf.FILES.contains(name)
               || name.startsWith("additional_chat_templates/")) {
-            read.put(name, content.apply(file).array());
+            read.put(name, content(reader, file).array());
           }
         });
     List<TensorSpec> specs = new ArrayList<>();
@@ -101,7 +87,7 @@ record GgufExport(
         continue; // engines take the embedding where a file has no output matrix
       }
       // Engines take vectors as f32 only.
-      file.add(target, placed.getValue(), parameter, parameter.shape().isVector());
+      file.add(target, placed.getValue(), reader, parameter, parameter.shape().isVector());
     }
     return file;
   }
@@ -115,21 +101,23 @@ record GgufExport(
   }
 
   private static GgufExport empty(ByteBuffer entries) {
-    return new GgufExport(
-        entries, new LinkedHashMap<>(), new LinkedHashMap<>(), new HashMap<>(), new HashMap<>());
+    return new GgufExport(entries, new LinkedHashMap<>(), new ArrayList<>());
   }
 
-  private void add(Path target, Placed placed, Parameter parameter, boolean asF32)
+  private static ByteBuffer content(Reader reader, Parameter attachment) {
+    ByteBuffer content = ByteBuffer.allocate(Math.toIntExact(attachment.bytes()));
+    new StoredTensor(reader, attachment).read(0, content);
+    return content.flip();
+  }
+
+  private void add(Path target, Placed placed, Reader reader, Parameter parameter, boolean asF32)
       throws IOException {
     DType dtype = asF32 ? DType.F32 : parameter.dtype();
     TensorSpec spec = new TensorSpec(placed.name(), dtype, parameter.shape());
     boolean decoded = parameter.isView() || asF32;
     Codec form = decoded ? Codec.nativeOf(dtype) : parameter.codec();
     stored.put(spec, form);
-    tensors.put(placed.name(), parameter);
-    codecs.put(placed.name(), GgufWriter.codec(target, spec, form));
-    if (placed.heads() > 0) {
-      heads.put(placed.name(), placed.heads());
-    }
+    StoredTensor source = new StoredTensor(reader, parameter, GgufWriter.codec(target, spec, form));
+    tensors.add(new ModelExporter.Tensor(placed.name(), source, placed.heads()));
   }
 }

@@ -7,6 +7,7 @@ import io.tensorhold.client.Reader;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.TensorEntry;
+import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
@@ -73,10 +74,10 @@ final class LoadedEdition {
   /** Copies a file of a version, block by block, to a model with one of its name and length. */
   static void copy(Reader version, Parameter file, ModelHandle model, Session session) {
     Parameter target = model.attachments().get(file.name());
-    StoredTensors stored = new StoredTensors(version, file.model());
+    StoredTensor stored = new StoredTensor(version, file);
     for (int block = 0; block < target.blocks(); block++) {
       ByteBuffer bytes = ByteBuffer.allocate(target.elementsIn(block));
-      stored.read(file, (long) block * target.blockElements(), bytes);
+      stored.read((long) block * target.blockElements(), bytes);
       BlockPayload payload =
           new BlockPayload(target, block, target.codec(), MemorySegment.ofArray(bytes.array()));
       var _ = session.pushBlocks(model, Operation.ASSIGN, List.of(payload)).join();

@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.AliasSpec;
 import java.nio.ByteBuffer;
@@ -38,7 +39,7 @@ final class ModelDifference {
   }
 
   private static ByteBuffer buffer() {
-    return ByteBuffer.allocateDirect(StoredTensors.CHUNK_BYTES).order(ByteOrder.LITTLE_ENDIAN);
+    return ByteBuffer.allocateDirect(StoredTensor.CHUNK_BYTES).order(ByteOrder.LITTLE_ENDIAN);
   }
 
   void print(Output output) {
@@ -120,18 +121,19 @@ final class ModelDifference {
   }
 
   private void values(String name, Parameter first, Parameter second, Progress progress) {
-    StoredTensors before = tensors(left);
-    StoredTensors after = tensors(right);
+    StoredTensor before = new StoredTensor(left.reader(client, Duration.ZERO), first, form(first));
+    StoredTensor after =
+        new StoredTensor(right.reader(client, Duration.ZERO), second, form(second));
     boolean numbers = first.codec().computable();
-    long bytes = first.bytes(form(first));
+    long bytes = before.bytes();
     long changed = 0;
     double largest = 0;
     double squares = 0;
     double norm = 0;
     for (long at = 0; at < bytes; at += mine.capacity()) {
       int length = (int) Math.min(mine.capacity(), bytes - at);
-      before.read(first, at, mine.clear().limit(length));
-      after.read(second, at, theirs.clear().limit(length));
+      before.read(at, mine.clear().limit(length));
+      after.read(at, theirs.clear().limit(length));
       for (int i = 0; i < length; i += numbers ? Float.BYTES : 1) {
         if (!numbers) {
           changed += mine.get(i) == theirs.get(i) ? 0 : 1;
@@ -157,11 +159,6 @@ final class ModelDifference {
           numbers ? largest : null,
           numbers ? Math.sqrt(squares / norm) : null);
     }
-  }
-
-  private StoredTensors tensors(ModelAt named) {
-    return new StoredTensors(
-        named.reader(client, Duration.ZERO), named.model(), ModelDifference::form);
   }
 
   private void add(

@@ -15,6 +15,7 @@ import io.tensorhold.client.checkpoint.TensorAlias;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.client.checkpoint.TorchWriter;
 import io.tensorhold.client.gguf.TransformersGguf;
+import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
 import java.io.IOException;
 import java.nio.ByteBuffer;
@@ -85,11 +86,6 @@ final class ModelExporter {
     return renamed;
   }
 
-  /** Whether what is to be written is a folder. */
-  static boolean isFolder(Path target, long shardBytes) {
-    return shardBytes > 0 || Files.isDirectory(target);
-  }
-
   /** Refuses what would leave rows out. */
   static void requireFolder(ModelHandle model, Path target) {
     if (!model.tables().isEmpty() && target.toString().matches(FILES)) {
@@ -114,17 +110,17 @@ final class ModelExporter {
     requireFolder(model, target);
     String name = target.toString();
     Map<String, String> metadata = new HashMap<>(model.model().getSpec().getMetadataMap());
-    if (isFolder(target, shardBytes) || !model.tables().isEmpty()) {
+    if (shardBytes > 0 || Files.isDirectory(target) || !model.tables().isEmpty()) {
       Files.createDirectories(target);
+      FolderExport folder = new FolderExport(reader, model, target, progress);
       if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
-        FolderExport folder = new FolderExport(reader, model, target, progress);
         folder.writeUploaded(folder.replacedWeights());
         return;
       }
       if (FolderExport.isUploaded(model) && specs.isEmpty()) {
         throw noTensors();
       }
-      writeAttachments(target);
+      folder.writeAttachments();
       Map<String, String> tables = ModelTables.names(model, ending);
       ModelTables.write(reader, model, target, tables);
       metadata.putAll(tables);
@@ -138,7 +134,8 @@ final class ModelExporter {
     } else if (name.endsWith(".pt") || name.endsWith(".pth") || name.endsWith(".bin")) {
       copy(TorchWriter.create(target, specs, aliases));
     } else if (name.endsWith(".gguf")) {
-      writeGguf(target);
+      GgufExport file = GgufExport.of(target, reader, model, named);
+      copy(GgufWriter.create(target, file.entries(), file.stored()), file.tensors());
     } else {
       throw new CliFailure(
           target
@@ -155,53 +152,44 @@ final class ModelExporter {
 
   /** Copies the tensors that have bytes of their own, in their own dtypes. */
   private void copy(CheckpointWriter writer) throws IOException {
-    Map<String, Parameter> owners = new LinkedHashMap<>();
-    Map<String, Codec> codecs = new HashMap<>();
-    for (Parameter parameter : model.tensors()) {
-      owners.put(renamed(parameter.name()), parameter);
-      codecs.put(renamed(parameter.name()), Codec.nativeOf(parameter.dtype()));
-    }
-    copy(writer, owners, codecs, Map.of());
+    copy(
+        writer,
+        model.tensors().stream()
+            .map(p -> new Tensor(renamed(p.name()), new StoredTensor(reader, p), 0))
+            .toList());
   }
 
   /**
-   * A part of a tensor, as much as is pulled at once.
+   * A tensor of the file, and the source of its bytes.
    *
-   * @param headBytes of each head whose rows are interleaved for GGUF; 0: none is
+   * @param heads whose rows are interleaved for GGUF; 0: none are
    */
-  private record Piece(
-      String tensor,
-      Parameter parameter,
-      StoredTensors source,
-      long at,
-      int bytes,
-      int headBytes,
-      int rowBytes) {
+  record Tensor(String name, StoredTensor source, int heads) {
+    private int headBytes() {
+      return heads == 0 ? 0 : (int) (source.bytes() / heads);
+    }
+  }
+
+  /** A part of a tensor, as much as is pulled at once; it has whole heads. */
+  private record Piece(Tensor tensor, long at, int bytes) {
     ByteBuffer read(ByteBuffer buffer) {
-      source.read(parameter, at, buffer.clear().limit(bytes));
+      StoredTensor source = tensor.source;
+      source.read(at, buffer.clear().limit(bytes));
       buffer.flip();
-      if (headBytes > 0) {
-        TransformersGguf.interleave(buffer, headBytes, rowBytes);
+      if (tensor.headBytes() > 0) {
+        int rowBytes = (int) (source.bytes() / source.parameter().shape().dim(0));
+        TransformersGguf.interleave(buffer, tensor.headBytes(), rowBytes);
       }
       return buffer;
     }
   }
 
-  /**
-   * Writes each piece while the next one is on its way.
-   *
-   * @param heads of the tensors whose rows are interleaved
-   */
-  private void copy(
-      CheckpointWriter writer,
-      Map<String, Parameter> tensors,
-      Map<String, Codec> codecs,
-      Map<String, Integer> heads)
-      throws IOException {
-    List<Piece> pieces = pieces(tensors, codecs, heads);
+  /** Writes each piece while the next one is on its way. */
+  private void copy(CheckpointWriter writer, List<Tensor> tensors) throws IOException {
+    List<Piece> pieces = pieces(tensors);
     ByteBuffer[] buffers = {
-      ByteBuffer.allocateDirect(StoredTensors.CHUNK_BYTES),
-      ByteBuffer.allocateDirect(StoredTensors.CHUNK_BYTES)
+      ByteBuffer.allocateDirect(StoredTensor.CHUNK_BYTES),
+      ByteBuffer.allocateDirect(StoredTensor.CHUNK_BYTES)
     };
     try (writer;
         ExecutorService pulls = Executors.newVirtualThreadPerTaskExecutor()) {
@@ -217,29 +205,23 @@ final class ModelExporter {
           Piece piece = pieces.get(i - 1);
           ByteBuffer bytes = arrived(coming);
           progress.accept(bytes.remaining());
-          writer.write(piece.tensor, piece.at, bytes);
+          writer.write(piece.tensor.name, piece.at, bytes);
         }
       }
       writer.finish();
     }
   }
 
-  private List<Piece> pieces(
-      Map<String, Parameter> tensors, Map<String, Codec> codecs, Map<String, Integer> heads) {
+  private static List<Piece> pieces(List<Tensor> tensors) {
     List<Piece> pieces = new ArrayList<>();
-    tensors.forEach(
-        (name, parameter) -> {
-          Codec codec = codecs.get(name);
-          StoredTensors source = new StoredTensors(reader, model, p -> codec);
-          long bytes = codec.bytes(parameter.dtype(), parameter.elements());
-          int head = heads.containsKey(name) ? (int) (bytes / heads.get(name)) : 0;
-          int row = head == 0 ? 0 : (int) (bytes / parameter.shape().dim(0));
-          int most = StoredTensors.CHUNK_BYTES / Math.max(1, head) * Math.max(1, head);
-          for (long at = 0; at < bytes; at += most) {
-            int some = (int) Math.min(most, bytes - at);
-            pieces.add(new Piece(name, parameter, source, at, some, head, row));
-          }
-        });
+    for (Tensor tensor : tensors) {
+      long bytes = tensor.source.bytes();
+      int unit = Math.max(1, tensor.headBytes());
+      int most = StoredTensor.CHUNK_BYTES / unit * unit;
+      for (long at = 0; at < bytes; at += most) {
+        pieces.add(new Piece(tensor, at, (int) Math.min(most, bytes - at)));
+      }
+    }
     return pieces;
   }
 
@@ -254,26 +236,6 @@ final class ModelExporter {
       Thread.currentThread().interrupt();
       throw new CliFailure("interrupted");
     }
-  }
-
-  private void writeGguf(Path target) throws IOException {
-    GgufExport file = GgufExport.of(target, model, named, this::content);
-    copy(
-        GgufWriter.create(target, file.entries(), file.stored()),
-        file.tensors(),
-        file.codecs(),
-        file.heads());
-  }
-
-  private ByteBuffer content(Parameter attachment) {
-    ByteBuffer content = ByteBuffer.allocate(Math.toIntExact(attachment.bytes()));
-    new StoredTensors(reader, model).read(attachment, 0, content);
-    return content.flip();
-  }
-
-  /** Writes the files that the model was loaded with, each at once. */
-  void writeAttachments(Path folder) throws IOException {
-    new FolderExport(reader, model, folder, progress).writeAttachments();
   }
 
   /** Bytes that will be written, but for GGUF's blocks and its copies of aliases. */

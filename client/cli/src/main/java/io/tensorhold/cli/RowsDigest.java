@@ -15,7 +15,7 @@ import java.security.NoSuchAlgorithmException;
 final class RowsDigest {
   private static final int BATCH_VALUES = 1 << 20;
 
-  private final MessageDigest sha;
+  private final MessageDigest sha = sha256();
   private final ByteBuffer row;
   private final long[] sums = new long[4];
   private final int dim;
@@ -24,8 +24,11 @@ final class RowsDigest {
   private RowsDigest(int dim) {
     this.dim = dim;
     this.row = ByteBuffer.allocate(Long.BYTES + Float.BYTES * dim).order(ByteOrder.LITTLE_ENDIAN);
+  }
+
+  static MessageDigest sha256() {
     try {
-      sha = MessageDigest.getInstance("SHA-256");
+      return MessageDigest.getInstance("SHA-256");
     } catch (NoSuchAlgorithmException e) {
       throw new AssertionError(e);
     }

@@ -1,6 +1,5 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
 import io.tensorhold.client.Table;
@@ -9,25 +8,22 @@ import io.tensorhold.client.archive.Archive;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.checkpoint.TensorSource;
+import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
-import io.tensorhold.numerics.DType;
-import io.tensorhold.numerics.Shape;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.MessageDigest;
-import java.security.NoSuchAlgorithmException;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.HexFormat;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.Callable;
-import java.util.function.Function;
-import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 import picocli.CommandLine.Command;
 import picocli.CommandLine.Mixin;
@@ -83,20 +79,10 @@ final class VerifyCommand implements Callable<Integer> {
     if ((files.size() == 2) == (model != null)) {
       throw new CliFailure("verify takes two files, one file and --model NAME, or an archive");
     }
-    Map<String, String> left = digests(files.getFirst());
-    Map<String, String> right;
-    if (model == null) {
-      right = digests(files.get(1));
-    } else {
-      try (TensorholdClient client = globals.connect()) {
-        ModelAt stored = ModelAt.of(client, model);
-        Reader reader = stored.reader(client, Duration.ZERO);
-        right = digests(reader, stored.model(), codecs(files.getFirst()));
-        for (Table table : stored.model().tables()) {
-          right.put(table.name(), RowsDigest.of(reader.scan(table), table.dim()));
-        }
-      }
-    }
+    Map<String, Codec> codecs = new HashMap<>();
+    Map<String, String> left = digests(files.getFirst(), codecs);
+    Map<String, String> right =
+        model == null ? digests(files.get(1), codecs) : digests(model, codecs);
     return report(left, right);
   }
 
@@ -167,21 +153,18 @@ final class VerifyCommand implements Callable<Integer> {
     return equal ? 0 : 1;
   }
 
-  /** SHA-256 of each tensor's dtype, shape and bytes in a checkpoint. */
-  static Map<String, String> digests(Path file) throws IOException {
+  /**
+   * Digests of the tensors and tables of a checkpoint.
+   *
+   * @param codecs receives the codec of each tensor
+   */
+  private static Map<String, String> digests(Path file, Map<String, Codec> codecs)
+      throws IOException {
+    Map<String, String> digests = new HashMap<>();
     try (Checkpoint checkpoint = Checkpoint.open(file)) {
-      Map<String, TensorEntry> tensors = new TreeMap<>();
-      checkpoint.tensors().forEach(tensor -> tensors.put(tensor.name(), tensor));
-      Map<String, String> digests = new TreeMap<>();
-      for (TensorEntry tensor : tensors.values()) {
-        TensorSource source = (name, at, target) -> checkpoint.read(tensor, at, target);
-        digests.put(
-            tensor.name(),
-            digest(
-                tensor.name(),
-                type(tensor.dtype(), tensor.shape(), tensor.codec()),
-                tensor.bytes(),
-                source));
+      for (TensorEntry tensor : checkpoint.tensors()) {
+        codecs.put(tensor.name(), tensor.codec());
+        digests.put(tensor.name(), digest(tensor, (_, at, to) -> checkpoint.read(tensor, at, to)));
       }
       for (Map.Entry<String, Path> table : ModelTables.of(file, checkpoint).files().entrySet()) {
         try (Checkpoint rows = TableFile.open(table.getValue())) {
@@ -190,57 +173,49 @@ final class VerifyCommand implements Callable<Integer> {
           throw bad.of(table.getValue());
         }
       }
-      return digests;
-    }
-  }
-
-  private static String type(DType dtype, Shape shape, Codec codec) {
-    return dtype + " " + shape + (codec == Codec.nativeOf(dtype) ? "" : " as " + codec.label());
-  }
-
-  /** What the tensors of a file are encoded in. */
-  private static Map<String, Codec> codecs(Path file) throws IOException {
-    try (Checkpoint checkpoint = Checkpoint.open(file)) {
-      return checkpoint.tensors().stream()
-          .collect(Collectors.toMap(TensorEntry::name, TensorEntry::codec));
-    }
-  }
-
-  /**
-   * SHA-256 of each stored tensor, aliases too.
-   *
-   * @param codecs of a file: a tensor that is stored in the same is compared in it
-   */
-  private static Map<String, String> digests(
-      Reader reader, ModelHandle stored, Map<String, Codec> codecs) throws IOException {
-    Function<Parameter, Codec> form =
-        p -> p.codec() == codecs.get(p.name()) ? p.codec() : Codec.nativeOf(p.dtype());
-    TensorSource source = new StoredTensors(reader, stored, form);
-    Map<String, Parameter> all = new TreeMap<>(stored.aliases());
-    stored.tensors().forEach(p -> all.put(p.name(), p));
-    Map<String, String> digests = new TreeMap<>();
-    for (Map.Entry<String, Parameter> named : all.entrySet()) {
-      Parameter p = named.getValue();
-      String type = type(p.dtype(), p.shape(), form.apply(p));
-      digests.put(named.getKey(), digest(named.getKey(), type, p.bytes(form.apply(p)), source));
     }
     return digests;
   }
 
-  private static String digest(String name, String type, long bytes, TensorSource source)
-      throws IOException {
-    MessageDigest sha;
-    try {
-      sha = MessageDigest.getInstance("SHA-256");
-    } catch (NoSuchAlgorithmException e) {
-      throw new AssertionError(e);
+  /**
+   * Digests of the tensors, aliases and tables of a stored model.
+   *
+   * @param codecs of a file: a tensor that is stored in the same is compared in it
+   */
+  private Map<String, String> digests(String name, Map<String, Codec> codecs) throws IOException {
+    Map<String, String> digests = new HashMap<>();
+    try (TensorholdClient client = globals.connect()) {
+      ModelAt stored = ModelAt.of(client, name);
+      Reader reader = stored.reader(client, Duration.ZERO);
+      Map<String, Parameter> tensors = new TreeMap<>(stored.model().aliases());
+      stored.model().tensors().forEach(p -> tensors.put(p.name(), p));
+      for (Map.Entry<String, Parameter> one : tensors.entrySet()) {
+        Parameter p = one.getValue();
+        Codec codec = p.codec() == codecs.get(p.name()) ? p.codec() : Codec.nativeOf(p.dtype());
+        StoredTensor source = new StoredTensor(reader, p, codec);
+        TensorEntry tensor = new TensorEntry(p.name(), p.dtype(), p.shape(), source.bytes(), codec);
+        digests.put(one.getKey(), digest(tensor, (_, at, to) -> source.read(at, to)));
+      }
+      for (Table table : stored.model().tables()) {
+        digests.put(table.name(), RowsDigest.of(reader.scan(table), table.dim()));
+      }
     }
-    ByteBuffer buffer = ByteBuffer.allocateDirect((int) Math.min(bytes, StoredTensors.CHUNK_BYTES));
-    for (long at = 0; at < bytes; at += StoredTensors.CHUNK_BYTES) {
-      buffer.clear().limit((int) Math.min(StoredTensors.CHUNK_BYTES, bytes - at));
-      source.read(name, at, buffer);
+    return digests;
+  }
+
+  /** SHA-256 of a tensor's bytes, followed by its dtype, shape and codec. */
+  private static String digest(TensorEntry tensor, TensorSource source) throws IOException {
+    MessageDigest sha = RowsDigest.sha256();
+    ByteBuffer buffer =
+        ByteBuffer.allocateDirect((int) Math.min(tensor.bytes(), StoredTensor.CHUNK_BYTES));
+    for (long at = 0; at < tensor.bytes(); at += buffer.capacity()) {
+      buffer.clear().limit((int) Math.min(buffer.capacity(), tensor.bytes() - at));
+      source.read(tensor.name(), at, buffer);
       sha.update(buffer.flip());
     }
-    return HexFormat.of().formatHex(sha.digest()) + " " + type;
+    String type = tensor.dtype() + " " + tensor.shape();
+    String as =
+        tensor.codec() == Codec.nativeOf(tensor.dtype()) ? "" : " as " + tensor.codec().label();
+    return HexFormat.of().formatHex(sha.digest()) + " " + type + as;
   }
 }
