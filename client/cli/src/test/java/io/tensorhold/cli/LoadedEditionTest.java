@@ -3,8 +3,10 @@ package io.tensorhold.cli;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.tensorhold.client.BlockChange;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.NextEdition;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
@@ -339,6 +341,22 @@ class LoadedEditionTest {
     done("tag", "compared@v2", "candidate");
     done("load", folder(SHORT, 1, 2), "--name=candidate");
     assertThat(done("diff", "compared@v1", "candidate").out()).contains("t1");
+  }
+
+  @Test
+  void largestChangeBetweenVersionsIgnoresInfinitiesAndNansThatStay() {
+    NewModel masked = new NewModel("masked").tensor("w", 3);
+    ModelHandle model = client.create(masked.spec().setAllowNonfinite(true).build());
+    ModelVersions versions = client.versions(model);
+    try (Session session = client.openSession("masked")) {
+      for (int value : new int[] {1, 3}) {
+        float[] values = {Float.NEGATIVE_INFINITY, Float.NaN, value};
+        MemorySegment source = MemorySegment.ofArray(values);
+        session.push(model.parameter("w"), Operation.ASSIGN, Codec.F32, source).join();
+        versions.seal("v" + value);
+      }
+    }
+    assertThat(versions.diff("v1", "v3")).extracting(BlockChange::largest).containsExactly(2f);
   }
 
   @Test

@@ -89,7 +89,10 @@ public record BlockChange(Parameter parameter, int block, long bytes, float larg
   private static float largest(float[] before, MemorySegment now) {
     float largest = 0;
     for (int i = 0; i < before.length; i++) {
-      largest = Math.max(largest, Math.abs(now.get(F32, 4L * i) - before[i]));
+      float value = now.get(F32, 4L * i);
+      if (Float.compare(value, before[i]) != 0) { // an infinity minus itself is NaN
+        largest = Math.max(largest, Math.abs(value - before[i]));
+      }
     }
     return largest;
   }
