@@ -6,6 +6,7 @@ import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.internal.copy.ModelWriter;
 import io.tensorhold.proto.v1.ModelSpec;
 import java.io.IOException;
 import java.nio.file.Path;
@@ -154,7 +155,7 @@ final class ImportTableCommand implements Callable<Integer> {
     }
     ModelHandle model = client.recreateLoading(spec);
     boolean[] state = {false};
-    var _ = ModelLoader.fill(client, model, () -> state[0] = load.into(chosen(model)));
+    var _ = ModelWriter.fill(client, model, () -> state[0] = load.into(chosen(model)));
     return state[0];
   }
 

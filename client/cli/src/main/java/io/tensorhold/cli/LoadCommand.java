@@ -7,6 +7,7 @@ import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.TensorAlias;
 import io.tensorhold.client.checkpoint.TensorEntry;
+import io.tensorhold.client.internal.copy.ModelWriter;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.proto.v1.ClusterMap;
@@ -326,7 +327,7 @@ final class LoadCommand implements Callable<Integer> {
         ModelAt from = base == null ? null : ModelAt.version(client, base);
         ModelHandle loading = create(client, from, spec(checkpoint, tables, turned, from));
         model =
-            ModelLoader.fill(
+            ModelWriter.fill(
                 client,
                 loading,
                 () -> {

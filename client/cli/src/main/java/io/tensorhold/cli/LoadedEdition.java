@@ -1,19 +1,12 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.client.BlockPayload;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
-import io.tensorhold.client.Session;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.TensorEntry;
-import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
-import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
-import java.lang.foreign.MemorySegment;
-import java.nio.ByteBuffer;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -69,18 +62,5 @@ final class LoadedEdition {
           .setAttachment(true);
     }
     return spec.build();
-  }
-
-  /** Copies a file of a version, block by block, to a model with one of its name and length. */
-  static void copy(Reader version, Parameter file, ModelHandle model, Session session) {
-    Parameter target = model.attachments().get(file.name());
-    StoredTensor stored = new StoredTensor(version, file);
-    for (int block = 0; block < target.blocks(); block++) {
-      ByteBuffer bytes = ByteBuffer.allocate(target.elementsIn(block));
-      stored.read((long) block * target.blockElements(), bytes);
-      BlockPayload payload =
-          new BlockPayload(target, block, target.codec(), MemorySegment.ofArray(bytes.array()));
-      var _ = session.pushBlocks(model, Operation.ASSIGN, List.of(payload)).join();
-    }
   }
 }

@@ -1,6 +1,5 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.client.BlockPayload;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
@@ -10,67 +9,48 @@ import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.TensorAlias;
 import io.tensorhold.client.checkpoint.TensorCodecs;
 import io.tensorhold.client.checkpoint.TensorEntry;
+import io.tensorhold.client.internal.copy.ModelWriter;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.AliasSpec;
 import io.tensorhold.proto.v1.BlockRange;
 import io.tensorhold.proto.v1.ModelSpec;
-import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.wire.Crc32c;
 import java.io.IOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
-import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.concurrent.ArrayBlockingQueue;
-import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.LongConsumer;
 import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 
-/**
- * Loads a checkpoint into the cluster, a few megabytes at a time.
- *
- * <p>The model stays hidden until the last block is acknowledged. A load that was killed is run
- * again, and replaces what is there.
- */
-public final class ModelLoader {
+/** Loads a checkpoint into a model, a few megabytes at a time, converting it to its codecs. */
+final class ModelLoader {
   private static final int BUFFER_BYTES = 4 << 20;
   private static final int BUFFERS = 8;
-  private static final int BLOCKS_PER_BATCH = 512;
 
   private final TensorholdClient client;
-  private final BlockingQueue<MemorySegment> buffers = new ArrayBlockingQueue<>(BUFFERS);
   private final LongConsumer progress;
 
   /** The CRC-32C of each block that was pushed, by parameter id; null unless they are recorded. */
   private @Nullable Map<Long, int[]> checksums;
 
   /** A loader that tells its progress in bytes of the checkpoint. */
-  public ModelLoader(TensorholdClient client, LongConsumer progress) {
+  ModelLoader(TensorholdClient client, LongConsumer progress) {
     this.client = client;
     this.progress = progress;
   }
 
   /**
    * The specification of a checkpoint's model.
-   *
-   * @param codec for the tensors that can be computed with; null: each as it is
-   */
-  public static ModelSpec.Builder spec(String name, Checkpoint checkpoint, @Nullable Codec codec) {
-    return spec(name, checkpoint, codec == null ? List.of() : List.of(codec.label()), null, null);
-  }
-
-  /**
-   * The same, with another dtype for the tensors of floating point.
    *
    * @param codecs rules of {@link TensorCodecs}
    * @param dtype f32, f16 or bf16: what f64 and those three become; null: each what it is
@@ -140,31 +120,6 @@ public final class ModelLoader {
     return dtype != null && (own.computable() || own == DType.F64) ? dtype : own;
   }
 
-  /** Loads the checkpoint as the specification says; the model is visible when this returns. */
-  public ModelHandle load(Checkpoint checkpoint, ModelSpec spec) throws IOException {
-    ModelHandle loading = client.recreateLoading(spec);
-    return fill(client, loading, () -> load(checkpoint, loading));
-  }
-
-  /** Stores what a model is to have. */
-  interface Filling {
-    void run() throws IOException;
-  }
-
-  /**
-   * Publishes a model that is still LOADING once it is filled. If that fails, the model is deleted.
-   */
-  static ModelHandle fill(TensorholdClient client, ModelHandle loading, Filling filling)
-      throws IOException {
-    try {
-      filling.run();
-      return client.publish(loading);
-    } catch (IOException | RuntimeException e) {
-      client.abandon(loading, e);
-      throw e;
-    }
-  }
-
   /** Loads the checkpoint into a model of its specification. */
   void load(Checkpoint checkpoint, ModelHandle model) throws IOException {
     try (Session session = client.openSession("load " + model.name())) {
@@ -178,23 +133,42 @@ public final class ModelLoader {
     checkpoint.tensors().forEach(tensor -> tensors.put(tensor.name(), tensor));
     Map<String, TensorEntry> attachments = new HashMap<>();
     checkpoint.attachments().forEach(file -> attachments.put(file.name(), file));
-    try (Arena arena = Arena.ofShared()) {
-      for (int i = 0; i < BUFFERS; i++) {
-        buffers.add(arena.allocate(BUFFER_BYTES));
-      }
-      Batch batch = new Batch(session, model, new BlockReader(checkpoint, arena));
+    try (Arena arena = Arena.ofShared();
+        ModelWriter writer = new ModelWriter(session, model, BUFFERS, BUFFER_BYTES, progress)) {
+      BlockReader reader = new BlockReader(checkpoint, arena);
       for (Parameter parameter : model.parameters()) {
-        batch.addAll(tensors.get(parameter.name()), parameter);
+        writer.write(parameter, source(reader, tensors.get(parameter.name()), parameter));
       }
       for (Parameter parameter : model.attachments().values()) {
         TensorEntry file = attachments.get(parameter.name());
         if (file != null
             && file.shape().equals(parameter.shape())) { // else the model keeps its own
-          batch.addAll(file, parameter);
+          writer.write(parameter, source(reader, file, parameter));
         }
       }
-      batch.send();
-      session.flush();
+      writer.finish();
+    }
+  }
+
+  private ModelWriter.Source source(BlockReader reader, TensorEntry tensor, Parameter parameter) {
+    return (block, target) -> {
+      long read = reader.read(tensor, parameter, block, target);
+      if (checksums != null) {
+        checksums.computeIfAbsent(parameter.id(), id -> new int[parameter.blocks()])[block] =
+            Crc32c.of(target);
+      }
+      return read;
+    };
+  }
+
+  /** Copies files of a version to a model that has files of their names and lengths. */
+  static void copy(Reader version, List<Parameter> files, ModelHandle model, Session session)
+      throws IOException {
+    try (ModelWriter writer = new ModelWriter(session, model, 1, BUFFER_BYTES, _ -> {})) {
+      for (Parameter file : files) {
+        writer.copy(model.attachments().get(file.name()), version, file);
+      }
+      writer.finish();
     }
   }
 
@@ -253,76 +227,6 @@ public final class ModelLoader {
           }
         }
       }
-    }
-  }
-
-  private MemorySegment buffer() {
-    try {
-      return buffers.take();
-    } catch (InterruptedException e) {
-      Thread.currentThread().interrupt();
-      throw new CliFailure("interrupted");
-    }
-  }
-
-  /** Blocks that are pushed together. */
-  private final class Batch {
-    private final Session session;
-    private final ModelHandle model;
-    private final BlockReader reader;
-    private List<BlockPayload> blocks = new ArrayList<>();
-    private MemorySegment memory = buffer();
-    private long used;
-    private long read;
-
-    Batch(Session session, ModelHandle model, BlockReader reader) {
-      this.reader = reader;
-      this.session = session;
-      this.model = model;
-    }
-
-    void addAll(TensorEntry tensor, Parameter parameter) throws IOException {
-      for (int block = 0; block < parameter.blocks(); block++) {
-        add(tensor, parameter, block);
-      }
-    }
-
-    private void add(TensorEntry tensor, Parameter parameter, int block) throws IOException {
-      Codec codec = parameter.codec();
-      int elements = parameter.elementsIn(block);
-      long bytes = codec.bytes(tensor.dtype(), elements);
-      if (used + bytes > BUFFER_BYTES || blocks.size() == BLOCKS_PER_BATCH) {
-        send();
-        memory = buffer();
-      }
-      MemorySegment target = memory.asSlice(used, bytes);
-      read += reader.read(tensor, parameter, block, target);
-      if (checksums != null) {
-        checksums.computeIfAbsent(parameter.id(), id -> new int[parameter.blocks()])[block] =
-            Crc32c.of(target);
-      }
-      blocks.add(new BlockPayload(parameter, block, codec, target));
-      used += (bytes + 7) & ~7L;
-    }
-
-    void send() {
-      MemorySegment sent = memory;
-      long bytes = read;
-      if (blocks.isEmpty()) {
-        buffers.add(sent);
-        return;
-      }
-      var _ =
-          session
-              .pushBlocks(model, Operation.ASSIGN, blocks)
-              .whenComplete(
-                  (done, failure) -> {
-                    buffers.add(sent);
-                    progress.accept(bytes);
-                  });
-      blocks = new ArrayList<>();
-      used = 0;
-      read = 0;
     }
   }
 

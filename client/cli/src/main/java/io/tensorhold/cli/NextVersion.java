@@ -152,8 +152,7 @@ final class NextVersion {
       var _ = sealedPresentState(); // again, now that the model takes no pushes
       try (Session session = client.openSession("load " + model.name())) {
         new ModelLoader(client, progress).load(checkpoint, next.model(), session);
-        Reader former = versions.reader(base.getName());
-        kept.forEach(file -> LoadedEdition.copy(former, file, next.model(), session));
+        ModelLoader.copy(versions.reader(base.getName()), kept, next.model(), session);
       }
       var _ = next.publish(name, Commit.newBuilder().setTitle(name).build(), main);
       if (!isEdition()) {
@@ -174,9 +173,8 @@ final class NextVersion {
       keepPresentState();
       Reader main = versions.reader(versions.tag(MAIN, LoadTags.UNFINISHED).getName());
       // The present state may have the files of a version that was taken back, or of a killed load.
-      for (Parameter file : new CheckpointFit(checkpoint, model).unwrittenFiles()) {
-        LoadedEdition.copy(main, file, model, writer.session());
-      }
+      List<Parameter> kept = new CheckpointFit(checkpoint, model).unwrittenFiles();
+      ModelLoader.copy(main, kept, model, writer.session());
       ModelLoader loader = new ModelLoader(client, progress);
       loader.loadRecorded(checkpoint, model, writer.session());
       if (model.model().getSpec().getDurability() == Durability.CHECKPOINTED) {

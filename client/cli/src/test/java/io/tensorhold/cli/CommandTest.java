@@ -14,6 +14,7 @@ import io.tensorhold.client.Worker;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.SafetensorsWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
+import io.tensorhold.client.internal.copy.ModelWriter;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Shape;
 import io.tensorhold.proto.v1.ModelSpec;
@@ -189,7 +190,7 @@ class CommandTest {
     Path file = checkpoint(1);
     try (var client = server.connect();
         var checkpoint = Checkpoint.open(file)) {
-      client.createLoading(ModelLoader.spec("m", checkpoint, null).build(), true);
+      client.createLoading(ModelLoader.spec("m", checkpoint, List.of(), null, null).build(), true);
     }
     assertThat(run("describe", "m")).isOne();
     assertThat(err).contains("still being loaded");
@@ -209,7 +210,7 @@ class CommandTest {
     ModelHandle loading;
     try (var client = server.connect();
         var checkpoint = Checkpoint.open(first)) {
-      ModelSpec spec = ModelLoader.spec("m", checkpoint, null).build();
+      ModelSpec spec = ModelLoader.spec("m", checkpoint, List.of(), null, null).build();
       loading = client.createLoading(spec, true);
       assertThat(run("load", second.toString(), "--name", "m")).isOne();
       assertThat(err).contains("MODEL_EXISTS", "is being loaded by another client");
@@ -227,14 +228,16 @@ class CommandTest {
     ModelHandle loading;
     try (var client = server.connect();
         var checkpoint = Checkpoint.open(first)) {
-      loading = client.createLoading(ModelLoader.spec("m", checkpoint, null).build(), true);
+      loading =
+          client.createLoading(
+              ModelLoader.spec("m", checkpoint, List.of(), null, null).build(), true);
     }
     assertThat(run("load", second.toString(), "--name", "m")).as(err).isZero();
     try (var client = server.connect();
         var checkpoint = Checkpoint.open(first)) {
       ModelLoader loader = new ModelLoader(client, bytes -> {});
       assertThatThrownBy(
-              () -> ModelLoader.fill(client, loading, () -> loader.load(checkpoint, loading)))
+              () -> ModelWriter.fill(client, loading, () -> loader.load(checkpoint, loading)))
           .hasMessageContaining("another client has created a model named \"m\" meanwhile");
     }
     assertThat(run("verify", second.toString(), "--model", "m")).as(err).isZero();

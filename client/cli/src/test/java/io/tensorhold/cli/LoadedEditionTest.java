@@ -364,9 +364,10 @@ class LoadedEditionTest {
     Path weights = folder(Map.of(), 1, 2).resolve("model.safetensors");
     for (String tensor : List.of("t0", "t1")) {
       try (Checkpoint checkpoint = Checkpoint.open(weights)) {
-        ModelSpec.Builder spec = ModelLoader.spec("tied to " + tensor, checkpoint, null);
+        ModelSpec.Builder spec =
+            ModelLoader.spec("tied to " + tensor, checkpoint, List.of(), null, null);
         spec.addAliasesBuilder().setName("head").setOf(tensor).addDims(32).addDims(32);
-        var _ = new ModelLoader(client, _ -> {}).load(checkpoint, spec.build());
+        new ModelLoader(client, _ -> {}).load(checkpoint, client.create(spec.build()));
       }
     }
     assertThat(done("diff", "tied to t0", "tied to t1").out()).containsPattern("head +1,024 of");

@@ -6,6 +6,7 @@ import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.internal.copy.ModelWriter;
 import io.tensorhold.proto.v1.Manifest;
 import io.tensorhold.proto.v1.ManifestModel;
 import io.tensorhold.proto.v1.ModelSpec;
@@ -33,21 +34,20 @@ final class ArchiveRestore {
   ModelHandle run(Manifest manifest, ManifestModel from, String as) throws IOException {
     ModelSpec spec = from.getSpec().toBuilder().setName(as).build();
     ModelHandle model = client.recreateLoading(spec); // what is left may be of another checkpoint
-    try {
-      fill(model, manifest, MainVersion.of(from));
-      if (from.hasMain()) {
-        ModelVersions versions = client.versions(model);
-        versions.tag(versions.seal(from.getMain().getVersion()).getName(), MainVersion.TAG);
-        fill(model, manifest, MainVersion.since(from));
-        if (from.getMain().getUnfinishedLoad()) {
-          versions.tag(MainVersion.TAG, LoadTags.UNFINISHED);
-        }
-      }
-      return client.publish(model);
-    } catch (Throwable e) {
-      client.abandon(model, e);
-      throw e;
-    }
+    return ModelWriter.fill(
+        client,
+        model,
+        () -> {
+          fill(model, manifest, MainVersion.of(from));
+          if (from.hasMain()) {
+            ModelVersions versions = client.versions(model);
+            versions.tag(versions.seal(from.getMain().getVersion()).getName(), MainVersion.TAG);
+            fill(model, manifest, MainVersion.since(from));
+            if (from.getMain().getUnfinishedLoad()) {
+              versions.tag(MainVersion.TAG, LoadTags.UNFINISHED);
+            }
+          }
+        });
   }
 
   private void fill(ModelHandle model, Manifest manifest, ManifestModel from) throws IOException {

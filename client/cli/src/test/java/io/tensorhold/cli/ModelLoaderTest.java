@@ -1,0 +1,91 @@
+package io.tensorhold.cli;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
+import io.tensorhold.client.checkpoint.Checkpoint;
+import io.tensorhold.client.checkpoint.TensorEntry;
+import io.tensorhold.client.internal.copy.ModelWriter;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Shape;
+import io.tensorhold.proto.v1.ListModelsResponse;
+import java.lang.foreign.MemorySegment;
+import java.nio.ByteBuffer;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Consumer;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+/** Loads that fail. */
+@ExtendWith(SharedServer.class)
+class ModelLoaderTest {
+  private static final long BYTES = 256 << 20;
+
+  private final TensorholdClient client = SharedServer.client();
+
+  /** A checkpoint of one large tensor, whose bytes are made when they are read. */
+  private record Generated(Consumer<ByteBuffer> filler) implements Checkpoint {
+    @Override
+    public String format() {
+      return "safetensors";
+    }
+
+    @Override
+    public List<TensorEntry> tensors() {
+      return List.of(new TensorEntry("w", DType.F32, Shape.of(BYTES / Float.BYTES), BYTES));
+    }
+
+    @Override
+    public Map<String, String> metadata() {
+      return Map.of();
+    }
+
+    @Override
+    public void read(TensorEntry tensor, long byteOffset, ByteBuffer dst) {
+      filler.accept(dst);
+    }
+
+    @Override
+    public void close() {}
+  }
+
+  private void load(String name, Consumer<ByteBuffer> filler) throws Exception {
+    Checkpoint checkpoint = new Generated(filler);
+    ModelHandle model =
+        client.recreateLoading(ModelLoader.spec(name, checkpoint, List.of(), null, null).build());
+    var _ =
+        ModelWriter.fill(
+            client, model, () -> new ModelLoader(client, _ -> {}).load(checkpoint, model));
+  }
+
+  @Test
+  void refusedBlockEndsTheLoadBeforeTheRestIsRead() {
+    AtomicLong read = new AtomicLong();
+    Consumer<ByteBuffer> nans =
+        block -> {
+          read.addAndGet(block.remaining());
+          MemorySegment.ofBuffer(block).fill((byte) 0xff);
+        };
+    assertThatThrownBy(() -> load("refused", nans))
+        .isInstanceOf(TensorholdException.class)
+        .hasMessageContaining("NaN");
+    assertThat(read.get()).isLessThan(BYTES / 4);
+  }
+
+  @Test
+  void loadThatRunsOutOfMemoryLeavesNoModel() {
+    Consumer<ByteBuffer> failing =
+        _ -> {
+          throw new OutOfMemoryError("simulated");
+        };
+    assertThatThrownBy(() -> load("starved", failing)).hasMessage("simulated");
+    assertThat(client.list("starved", true))
+        .extracting(ListModelsResponse.Entry::getName)
+        .isEmpty();
+  }
+}

@@ -1,0 +1,149 @@
+package io.tensorhold.client.internal.copy;
+
+import io.tensorhold.client.BlockPayload;
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.Parameter;
+import io.tensorhold.client.PushResult;
+import io.tensorhold.client.Reader;
+import io.tensorhold.client.Session;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
+import io.tensorhold.proto.v1.Operation;
+import java.io.IOException;
+import java.lang.foreign.Arena;
+import java.lang.foreign.MemorySegment;
+import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.Deque;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.function.LongConsumer;
+
+/**
+ * A sink that assigns whole parameters of a model, in their stored codecs.
+ *
+ * <p>Blocks are read straight into batches, of which a fixed number are in flight. The next batch
+ * reuses the memory of the oldest, so a refused push ends the copy within one window. For one
+ * thread; the session remains the caller's.
+ */
+public final class ModelWriter implements AutoCloseable {
+  private static final int BATCH_BLOCKS = 512;
+
+  /** The blocks of a parameter, which are asked for in order. */
+  public interface Source {
+    /** Fills the target with a block; returns the bytes that it counts as progress. */
+    long read(int block, MemorySegment target) throws IOException;
+  }
+
+  /** Stores what a model is to have. */
+  public interface Filling {
+    /** Returns when all of it is acknowledged. */
+    void run() throws IOException;
+  }
+
+  private record Batch(MemorySegment memory, CompletableFuture<PushResult> pushed) {}
+
+  private final Session session;
+  private final ModelHandle model;
+  private final int batches;
+  private final int batchBytes;
+  private final LongConsumer progress;
+  private final Arena arena = Arena.ofShared();
+  private final Deque<Batch> inFlight = new ArrayDeque<>();
+  private final List<BlockPayload> blocks = new ArrayList<>();
+  private MemorySegment memory = MemorySegment.NULL;
+  private long used;
+  private long read;
+
+  /**
+   * A writer that allocates its batches when it first needs them.
+   *
+   * @param batchBytes at least 4 MiB, the largest block
+   * @param progress takes what the sources have counted for a batch, when its push ends
+   */
+  public ModelWriter(
+      Session session, ModelHandle model, int batches, int batchBytes, LongConsumer progress) {
+    this.session = session;
+    this.model = model;
+    this.batches = batches;
+    this.batchBytes = batchBytes;
+    this.progress = progress;
+  }
+
+  /** Fills a model that is still LOADING and publishes it. If that fails, the model is deleted. */
+  public static ModelHandle fill(TensorholdClient client, ModelHandle loading, Filling filling)
+      throws IOException {
+    try {
+      filling.run();
+      return client.publish(loading);
+    } catch (Throwable e) {
+      client.abandon(loading, e);
+      throw e;
+    }
+  }
+
+  /** Assigns all blocks of a parameter. */
+  public void write(Parameter parameter, Source source) throws IOException {
+    for (int block = 0; block < parameter.blocks(); block++) {
+      long bytes = parameter.codec().bytes(parameter.dtype(), parameter.elementsIn(block));
+      if (used + bytes > memory.byteSize() || blocks.size() == BATCH_BLOCKS) {
+        send();
+        memory = inFlight.size() < batches ? arena.allocate(batchBytes) : awaitOldest();
+      }
+      MemorySegment target = memory.asSlice(used, bytes);
+      read += source.read(block, target);
+      blocks.add(new BlockPayload(parameter, block, parameter.codec(), target));
+      used += (bytes + 7) & ~7L;
+    }
+  }
+
+  /** Assigns a parameter the bytes of a stored one of its size; their blocks may differ in size. */
+  public void copy(Parameter parameter, Reader reader, Parameter from) throws IOException {
+    StoredTensor source = new StoredTensor(reader, from, parameter.codec());
+    long blockBytes = parameter.codec().bytes(parameter.dtype(), parameter.blockElements());
+    write(
+        parameter,
+        (block, target) -> {
+          source.read(block * blockBytes, target.asByteBuffer());
+          return 0;
+        });
+  }
+
+  private void send() {
+    if (!blocks.isEmpty()) {
+      long bytes = read;
+      var pushed = session.pushBlocks(model, Operation.ASSIGN, List.copyOf(blocks));
+      inFlight.add(new Batch(memory, pushed));
+      var _ = pushed.whenComplete((_, _) -> progress.accept(bytes));
+      blocks.clear();
+      used = 0;
+      read = 0;
+    }
+  }
+
+  /** Waits for the oldest batch; returns its memory. */
+  private MemorySegment awaitOldest() {
+    Batch oldest = inFlight.removeFirst();
+    try {
+      var _ = oldest.pushed().join();
+    } catch (CompletionException e) {
+      throw e.getCause() instanceof TensorholdException refused ? refused : e;
+    }
+    return oldest.memory();
+  }
+
+  /** Waits until all is stored. Nothing is written afterwards. */
+  public void finish() {
+    send();
+    session.flush();
+  }
+
+  /** Cancels the pushes in flight, which releases their memory, and frees it. */
+  @Override
+  public void close() {
+    try (arena) {
+      inFlight.forEach(batch -> batch.pushed().cancel(false));
+    }
+  }
+}
