@@ -298,6 +298,18 @@ final class FolderExport {
         Files.createDirectories(file.getValue().toAbsolutePath().getParent());
         Files.move(file.getKey(), file.getValue(), StandardCopyOption.ATOMIC_MOVE);
       }
+      temporaries.values().stream()
+          .map(file -> file.resolveSibling("."))
+          .distinct()
+          .forEach(Batch::force);
+    }
+
+    private static void force(Path folder) {
+      try (FileChannel names = FileChannel.open(folder)) {
+        names.force(true);
+      } catch (IOException e) {
+        return; // not every system lets a folder be forced; the files are in place
+      }
     }
 
     @Override
