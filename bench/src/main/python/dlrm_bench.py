@@ -20,7 +20,7 @@ from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, create_from_modul
 
 TABLES, DIM, NUMBERS = 4, 16, 13
 LOCAL_ROWS = 1_000_000
-WARM, ROUNDS, STEPS = 200, 5, 20
+WARM, ROUNDS, STEPS = 1500, 5, 20
 """Steps in which the server's compiler is still at work; then so many rounds of so many."""
 
 
