@@ -290,13 +290,14 @@ final class FlushScheduler {
   /** Frees rows of deleted versions in the background. */
   private void sweep() {
     ShardState target = state.get();
-    VersionSweep next = target == null ? null : target.rows().nextSweep();
-    if (next == null) {
-      return;
-    }
     try {
-      background.execute(() -> run(next));
-      sweep();
+      while (target != null) {
+        VersionSweep next = target.rows().nextSweep();
+        if (next == null) {
+          return;
+        }
+        background.execute(() -> run(next));
+      }
     } catch (RejectedExecutionException stopping) {
       // The next start begins anew.
     }

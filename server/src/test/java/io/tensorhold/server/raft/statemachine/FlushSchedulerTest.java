@@ -9,6 +9,7 @@ import io.tensorhold.numerics.Initializer;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.base.FileUtil;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.raft.snapshot.NoPeers;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import io.tensorhold.server.shard.ShardState;
@@ -125,6 +126,30 @@ class FlushSchedulerTest {
       assertThat(during).isEqualTo(2);
       assertThat(state.flushedIndex()).isEqualTo(1);
       assertThat(state.appliedIndex()).isEqualTo(3);
+    }
+  }
+
+  @Test
+  void deletedVersionIsSweptInEveryTableOfTheLargestModel(@TempDir Path directory) {
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ShardStore store =
+            new ShardStore(directory.resolve("db"), directory.resolve("staging"), rocks);
+        ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
+        SnapshotFetcher fetches =
+            new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
+      AtomicInteger sweeps = new AtomicInteger();
+      FlushScheduler flushes =
+          scheduler(rocks, fetches, state, task -> sweeps.incrementAndGet(), () -> {});
+      TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 1);
+      for (int id = 1; id <= Limits.PARAMETERS; id++) {
+        ParameterRecord table =
+            new ParameterRecord(id, DType.F32, Codec.F32, 0, 256, null, rows, List.of());
+        var _ = state.apply(1, id, entry(EntryFormat.register(table)));
+      }
+      VersionChange deletion = VersionChange.delete(1, 1, Limits.PARAMETERS);
+      var _ = state.apply(1, state.appliedIndex() + 1, entry(EntryFormat.version(deletion)));
+      flushes.flush();
+      assertThat(sweeps).hasValue(Limits.PARAMETERS);
     }
   }
 
