@@ -19,12 +19,17 @@ import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.function.BooleanSupplier;
+import java.util.stream.Stream;
 
 /** The shards that each server of the cluster holds, as the servers report them. */
 public final class ClusterSurvey {
+  /** Detail of a refusal by {@link #requireReplaceable}: the id of the server, which it keeps. */
+  public static final String IRREPLACEABLE = "irreplaceable";
+
   /** Polls another server. */
   public interface Poll {
     /**
@@ -252,8 +257,24 @@ public final class ClusterSurvey {
     List<ShardStatus> held =
         reports.values().stream().flatMap(report -> report.shards().stream()).toList();
     if (!responding.contains(serverId)) {
-      requireCopiedFrom(serverId, map, held, responding);
-      requireRecoverableWithout(serverId, map, held);
+      List<ShardStatus> voting =
+          held.stream().filter(one -> one.leads() || !one.members().isEmpty()).toList();
+      Optional<String> loss =
+          onlyCopyOf(serverId, map, responding, voting)
+              // The catalog itself refuses to remove the only server of a shard.
+              .filter(shard -> !shard.getReplicasList().equals(List.of(serverId)))
+              .map(
+                  shard ->
+                      "no other server has a replica of shard %d yet".formatted(shard.getShard()))
+              .findFirst()
+              .or(() -> lostMajority(serverId, map, held));
+      if (loss.isPresent()) {
+        throw new Refusal(
+                Reason.REQUEST_INVALID,
+                "server %s can't be removed: %s; start the server, or if its data are lost, restore a backup into a new cluster"
+                    .formatted(serverId, loss.get()))
+            .with("value", serverId);
+      }
       return;
     }
     List<List<String>> groups = new ArrayList<>(List.of(map.getCatalogReplicasList()));
@@ -274,33 +295,52 @@ public final class ClusterSurvey {
   }
 
   /**
-   * The catalog places a shard on servers before they have a copy. If all of them respond and none
-   * reports voters, the only replica is still on the silent server that the shard moves from.
+   * Refuses to give the place of a server without logs to a new one, if a shard can't go on without
+   * those logs. They may come back, as a disk that was not mounted does; the former id never does.
+   *
+   * @throws Refusal REQUEST_INVALID, with the detail {@link #IRREPLACEABLE}
    */
-  private static void requireCopiedFrom(
-      String serverId, ClusterMap map, List<ShardStatus> held, Set<String> responding) {
-    for (Shard shard : map.getShardsList()) {
-      List<String> others =
-          shard.getReplicasList().stream().filter(id -> !id.equals(serverId)).toList();
-      boolean source =
-          shard.getReplicasList().contains(serverId) || map.getDrainingList().contains(serverId);
-      if (source
-          && !others.isEmpty()
-          && responding.containsAll(others)
-          && held.stream()
-              .filter(one -> one.shard() == shard.getShard())
-              .allMatch(one -> !one.leads() && one.members().isEmpty())) {
-        throw new Refusal(
-                Reason.REQUEST_INVALID,
-                "server %s can't be removed: no other server has a replica of shard %d yet; start the server, or if its data are lost, restore a backup into a new cluster"
-                    .formatted(serverId, shard.getShard()))
-            .with("value", serverId);
-      }
+  public void requireReplaceable(String serverId) {
+    ClusterMap map = node.catalog().state().map();
+    if (map.getServersList().stream().noneMatch(server -> server.getId().equals(serverId))) {
+      return; // a retry
+    }
+    Map<String, PeerStatus> reports = polls.pollAllNow(map.getServersList());
+    List<ShardStatus> held =
+        reports.values().stream().flatMap(report -> report.shards().stream()).toList();
+    // Any replica counts: one that has just been restarted names no voters until there is a leader.
+    Optional<String> loss =
+        onlyCopyOf(serverId, map, reports.keySet(), held)
+            .map(shard -> "it has the only replica of shard " + shard.getShard())
+            .findFirst()
+            .or(() -> lostMajority(serverId, map, held));
+    if (loss.isPresent()) {
+      throw new Refusal(
+              Reason.REQUEST_INVALID,
+              "server %s has no logs, and can't be replaced: %s; mount the disk with its raft/, or restore its data directory. If both are lost, restore a backup into a new cluster"
+                  .formatted(serverId, loss.get()))
+          .with(IRREPLACEABLE, serverId);
     }
   }
 
+  /**
+   * Shards that only a silent server can have. The catalog places a shard on servers before they
+   * have a copy: if all of them respond and none has one, it is still where it moves from.
+   */
+  private static Stream<Shard> onlyCopyOf(
+      String serverId, ClusterMap map, Set<String> responding, List<ShardStatus> copies) {
+    boolean draining = map.getDrainingList().contains(serverId);
+    return map.getShardsList().stream()
+        .filter(shard -> draining || shard.getReplicasList().contains(serverId))
+        .filter(
+            shard ->
+                shard.getReplicasList().stream()
+                    .allMatch(id -> id.equals(serverId) || responding.contains(id)))
+        .filter(shard -> copies.stream().noneMatch(copy -> copy.shard() == shard.getShard()));
+  }
+
   /** A shard without a leader can't change its voters: removed servers still count among them. */
-  private static void requireRecoverableWithout(
+  private static Optional<String> lostMajority(
       String serverId, ClusterMap map, List<ShardStatus> held) {
     Set<String> staying = new HashSet<>();
     map.getServersList().forEach(server -> staying.add(server.getId()));
@@ -323,14 +363,13 @@ public final class ClusterSurvey {
         if (members.contains(serverId)
             && 2 * members.stream().filter(staying::contains).count()
                 <= Math.max(members.size(), least)) {
-          throw new Refusal(
-                  Reason.REQUEST_INVALID,
-                  "server %s can't be removed: shard %d would never have a majority again among its voters %s; start the server, or if its data are lost, restore a backup into a new cluster"
-                      .formatted(serverId, shard.getShard(), members))
-              .with("value", serverId);
+          return Optional.of(
+              "shard %d would never have a majority again among its voters %s"
+                  .formatted(shard.getShard(), members));
         }
       }
     }
+    return Optional.empty();
   }
 
   /**

@@ -2,6 +2,7 @@ package io.tensorhold.server.app;
 
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Server;
+import io.tensorhold.server.admin.ClusterSurvey;
 import io.tensorhold.server.app.DataDirectory.Identity;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
@@ -80,7 +81,7 @@ final class Membership {
           known.shardCount());
     }
     if (known.joining() != null) {
-      return joins ? joined(known) : known;
+      return joins ? joined(known, null) : known;
     }
     boolean logs = data.hasLogs();
     ClusterMap map = joins ? sameCluster(known) : null;
@@ -114,7 +115,7 @@ final class Membership {
       return founder();
     }
     data.forgetToCreateCluster();
-    return joined(joiner("", ""));
+    return joined(joiner("", ""), null);
   }
 
   private @Nullable ClusterMap clusterUnlessToCreate() {
@@ -195,17 +196,37 @@ final class Membership {
     return fresh;
   }
 
-  private Identity joined(Identity joiner) {
-    Server me = serverOf.apply(joiner.serverId());
-    String former = String.valueOf(joiner.joining());
-    var _ = retrying(() -> far.join(me, joiner.clusterId(), former));
+  private Identity joined(Identity joiner, @Nullable Identity before) {
+    var _ = retrying(() -> join(joiner, before));
     Identity member = joiner.asMember();
     data.identify(member);
     return member;
   }
 
+  /**
+   * If the cluster can't do without the logs of the former member, its id is stored again: only
+   * under that one are they of use when they are back.
+   *
+   * @param before identity of the former member; null if this process has not read one
+   */
+  private ClusterMap join(Identity joiner, @Nullable Identity before) {
+    String former = String.valueOf(joiner.joining());
+    try {
+      return far.join(serverOf.apply(joiner.serverId()), joiner.clusterId(), former);
+    } catch (Refusal e) {
+      if (e.details().containsKey(ClusterSurvey.IRREPLACEABLE)) {
+        data.identify(
+            before != null
+                ? before
+                : new Identity(
+                    former, joiner.clusterId(), joiner.shardCount(), false, false, null));
+      }
+      throw e;
+    }
+  }
+
   private Identity replaced(Identity former) {
-    Identity fresh = joined(joiner(former.clusterId(), former.serverId()));
+    Identity fresh = joined(joiner(former.clusterId(), former.serverId()), former);
     log.warn(
         "the logs of server {} are gone: it continues as server {}, a new member in its place",
         former.serverId(),

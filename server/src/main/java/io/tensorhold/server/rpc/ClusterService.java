@@ -106,21 +106,25 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
                 .fence()
                 .thenApply(led -> JoinResponse.newBuilder().setMap(map.get()).build());
           }
-          CatalogCommand.Builder command = CatalogCommand.newBuilder();
-          if (request.getReplaces().isEmpty()) {
-            command.setJoin(request.getServer());
-          } else {
-            command
-                .getReplaceBuilder()
-                .setFormer(request.getReplaces())
-                .setServer(request.getServer());
-          }
           Server server = request.getServer();
-          return append(
-                  command,
-                  "server %s at %s is a member".formatted(server.getId(), server.getAddress()))
+          String what =
+              "server %s at %s is a member".formatted(server.getId(), server.getAddress());
+          return (request.getReplaces().isEmpty()
+                  ? append(CatalogCommand.newBuilder().setJoin(server), what)
+                  : CompletableFuture.completedFuture(replace(request, what)))
               .thenApply(joined -> JoinResponse.newBuilder().setMap(joined).build());
         });
+  }
+
+  /** One at a time: servers that start together without their logs may be a shard's majority. */
+  private synchronized ClusterMap replace(JoinRequest request, String what) {
+    CatalogLog catalog = server.node().catalog();
+    catalog.leadership().requireLeads();
+    catalog.fence().join();
+    survey.requireReplaceable(request.getReplaces());
+    CatalogCommand.Builder command = CatalogCommand.newBuilder();
+    command.getReplaceBuilder().setFormer(request.getReplaces()).setServer(request.getServer());
+    return append(command, what).join();
   }
 
   @Override

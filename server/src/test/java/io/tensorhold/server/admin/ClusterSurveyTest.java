@@ -97,6 +97,38 @@ class ClusterSurveyTest {
   }
 
   @Test
+  void lastServerThatCanRestoreAMajorityIsNotReplaced() {
+    held = shardOn("s2", "s3", "s4");
+    down.addAll(List.of("s3", "s4"));
+    survey.requireReplaceable("s3");
+    CatalogCommand.Builder replace = CatalogCommand.newBuilder();
+    replace.getReplaceBuilder().setFormer("s3").setServer(server("s5"));
+    catalog.append(replace.build()).join();
+    survey.requireReplaceable("s3"); // a retry
+    assertThatThrownBy(() -> survey.requireReplaceable("s4"))
+        .hasMessageContaining("shard 0 would never have a majority again");
+  }
+
+  @Test
+  void serverIsReplacedWhileTheOtherReplicasStillElect() {
+    held = shardOn();
+    down.add("s4");
+    survey.requireReplaceable("s4");
+  }
+
+  @Test
+  void serverThatAShardIsOnlyMovingToCanBeReplaced() {
+    CatalogCommand.Builder place = CatalogCommand.newBuilder();
+    place.getPlaceBuilder().addReplicas("s1").addShardsBuilder().addServers("s4");
+    catalog.append(place.build()).join();
+    down.add("s4");
+    assertThatThrownBy(() -> survey.requireReplaceable("s4"))
+        .hasMessageContaining("only replica of shard 0");
+    held = shardOn("s2");
+    survey.requireReplaceable("s4");
+  }
+
+  @Test
   void majorityIsKeptOfAShardWhoseServersAreAllDown() {
     catalog.append(CatalogCommand.newBuilder().setJoin(server("s5")).build()).join();
     CatalogCommand.Builder place = CatalogCommand.newBuilder();

@@ -1,0 +1,62 @@
+package io.tensorhold.server.app;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.tensorhold.server.FreePort;
+import io.tensorhold.server.base.DataFiles;
+import io.tensorhold.server.base.FileUtil;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
+
+/** A server starts without its logs, as when their disk is not mounted. */
+@Tag("long")
+@Timeout(120)
+class LostLogsTest {
+  @TempDir private Path folder;
+
+  private ServerConfig config(String name, String... more) throws IOException {
+    List<String> flags = new ArrayList<>(List.of(more));
+    flags.add("--memory.budget=32MiB");
+    flags.add("--data-dir=" + folder.resolve(name));
+    flags.add("--listen=127.0.0.1:" + FreePort.find());
+    flags.add("--raft.listen=127.0.0.1:" + FreePort.find());
+    return ConfigSource.read(flags.toArray(String[]::new), Map.of());
+  }
+
+  @Test
+  void serverWithAnOnlyReplicaKeepsItsIdUntilItsLogsAreBack() throws Exception {
+    try (TensorholdServer first =
+        TensorholdServer.start(config("first", "--shards=2", "--replication=1"))) {
+      ServerConfig second = config("second", "--join=" + first.me().getAddress());
+      DataFiles source = new DataFiles(folder.resolve("first"));
+      String id;
+      try (TensorholdServer joined = TensorholdServer.start(second)) {
+        id = joined.me().getId();
+        while (FileUtil.list(source.shards()).size() > 1) { // until one has moved
+          Thread.sleep(20);
+        }
+      }
+      Path logs = new DataFiles(folder.resolve("second")).logs();
+      Path away = Files.move(logs, folder.resolve("away"));
+
+      assertThatThrownBy(() -> TensorholdServer.start(second).close())
+          .isInstanceOf(StartFailure.class)
+          .hasMessageContainingAll("can't be replaced", "only replica of shard");
+
+      Files.delete(logs);
+      Files.move(away, logs);
+      try (TensorholdServer again = TensorholdServer.start(second)) {
+        assertThat(again.me().getId()).isEqualTo(id);
+      }
+    }
+  }
+}
