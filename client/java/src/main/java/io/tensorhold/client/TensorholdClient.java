@@ -271,7 +271,8 @@ public final class TensorholdClient implements AutoCloseable {
 
   /**
    * Removes a server from the cluster for good, whether it is alive or not, and returns the new
-   * map. Another server takes over its replicas as soon as there is one.
+   * map. Another server takes over its replicas as soon as there is one. This returns before the
+   * server has left its Raft groups, whose majority may need it until then.
    */
   public ClusterMap removeServer(String serverId) {
     RemoveServerRequest request = RemoveServerRequest.newBuilder().setServerId(serverId).build();
