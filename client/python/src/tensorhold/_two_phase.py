@@ -29,6 +29,8 @@ from tensorhold.v1 import data_pb2
 JOINING_SECONDS = 5.0
 """How long parts of a step are measured anew because a rank has come in the middle of it."""
 JOINING_POLL_SECONDS = 0.1
+LEAST_SCALE = 2.0**-149
+"""The smallest f32 above 0: servers refuse a scale of 0."""
 
 Exchange = Callable[[int, data_pb2.StepFactors | None, bool], Awaitable[data_pb2.PushResponse]]
 """Pushes a message, by its index, with the given factors, with or without its payload."""
@@ -53,7 +55,7 @@ def clip_scale(squares: float, limit: float) -> float:
     """The scale that clips a gradient, as PyTorch's clip_grad_norm_ computes it, as an f32."""
     if not math.isfinite(squares):
         raise _not_finite("the gradient")
-    return float(np.float32(min(1.0, limit / (math.sqrt(squares) + 1e-6))))
+    return max(LEAST_SCALE, float(np.float32(min(1.0, limit / (math.sqrt(squares) + 1e-6)))))
 
 
 def row_sums(rows: Iterable[RowMessage], model: Model) -> dict[int, int]:

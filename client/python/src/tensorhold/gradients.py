@@ -101,8 +101,7 @@ class Encoder:
         if source is not Codec.F32:
             flat = decode(source, flat.view(np.uint8), len(flat))
         kept = self.codec.error_feedback or not parameter.model.spec.allow_nonfinite
-        # The sum of finite values may overflow: only then each is looked at.
-        if kept and not np.isfinite(flat.sum()) and not np.isfinite(flat).all():
+        if kept and not _finite(flat):
             bad = int(np.flatnonzero(~np.isfinite(flat))[0])
             raise error(
                 "NONFINITE",
@@ -158,6 +157,12 @@ class Encoder:
         else:
             data = encode(form, values, self.codec.fraction)
         return BlockPart(parameter, block, form, [memory(data)], data.nbytes, len(values))
+
+
+def _finite(values: NDArray[np.float32]) -> bool:
+    """Whether all are finite. Their sum may overflow: only then each is looked at."""
+    with np.errstate(over="ignore", invalid="ignore"):
+        return bool(np.isfinite(values.sum()) or np.isfinite(values).all())
 
 
 def _peak(values: NDArray[np.float32]) -> float:

@@ -17,6 +17,8 @@ import io.tensorhold.server.training.BspStep.Gradient;
 import io.tensorhold.server.training.BspStep.Item;
 import io.tensorhold.wire.RowRange;
 import java.lang.foreign.MemorySegment;
+import java.lang.foreign.ValueLayout;
+import java.nio.ByteOrder;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
@@ -29,13 +31,34 @@ import org.jspecify.annotations.Nullable;
  * The mean of several ranks' gradients: decoded to f32, added in the order of the ranks, then
  * multiplied by 1/n. So it does not depend on who came first. A gradient that some ranks do not
  * have counts as zeros of theirs; one that no rank has is not in the mean, and makes no step.
+ *
+ * <p>Elements whose sum overflows are added again in f64, so the mean of finite gradients is
+ * finite. Scaling before adding would avoid that pass, but change the bits of all other means.
  */
 final class GradientMean {
+  private static final ValueLayout.OfFloat F32 =
+      ValueLayout.JAVA_FLOAT_UNALIGNED.withOrder(ByteOrder.LITTLE_ENDIAN);
+
   /** Elements averaged at a time, so that they stay in cache; a multiple of every codec's group. */
   private static final int CHUNK_ELEMENTS = 16 << 10;
 
   private final Kernels kernels;
   private final MemorySegment scratch;
+
+  /** Elements of one rank's gradient, from an offset of its payload on. */
+  private record Encoded(Codec codec, MemorySegment payload, long offset) {
+    static Encoded of(Gradient gradient, int from) {
+      BlockPush push = (BlockPush) gradient.arrival().push.push();
+      Codec codec = push.parts().get(gradient.index()).codec();
+      long at = gradient.offset() + (from == 0 ? 0 : codec.bytes(DType.F32, from));
+      return new Encoded(codec, push.payload(), at);
+    }
+
+    /** Fills a segment with them as f32. */
+    void decode(Kernels kernels, MemorySegment values) {
+      codec.decode(kernels, payload, offset, values, 0, elements(values));
+    }
+  }
 
   private GradientMean(Kernels kernels, MemorySegment scratch) {
     this.kernels = kernels;
@@ -112,16 +135,18 @@ final class GradientMean {
         divisible &= part.codec().fixedSize();
       }
     }
-    int elements = (int) (mean.byteSize() / 4);
+    int elements = elements(mean);
     int chunk = divisible ? CHUNK_ELEMENTS : Math.max(1, elements);
     MemorySegment values = chunk <= CHUNK_ELEMENTS ? scratch : OffHeap.allocate(4L * chunk);
     try {
       for (int from = 0; from < elements; from += chunk) {
         int count = Math.min(chunk, elements - from);
-        for (int i = 0; i < sent.size(); i++) {
-          add(sent.get(i), from, count, mean, values, i > 0);
+        List<Encoded> terms = new ArrayList<>(sent.size());
+        for (Gradient gradient : sent) {
+          terms.add(Encoded.of(gradient, from));
         }
-        kernels.scale(mean, 4L * from, 1f / item.gradients.size(), count);
+        MemorySegment ofChunk = mean.asSlice(4L * from, 4L * count);
+        average(terms, item.gradients.size(), ofChunk, values.asSlice(0, 4L * count));
       }
     } finally {
       if (chunk > CHUNK_ELEMENTS) {
@@ -130,24 +155,50 @@ final class GradientMean {
     }
   }
 
-  private void add(
-      Gradient gradient,
-      int from,
-      int count,
-      MemorySegment mean,
-      MemorySegment values,
-      boolean begun) {
-    BlockPush push = (BlockPush) gradient.arrival().push.push();
-    Codec codec = push.parts().get(gradient.index()).codec();
-    long at = gradient.offset() + (from == 0 ? 0 : codec.bytes(DType.F32, from));
-    if (!begun) {
-      codec.decode(kernels, push.payload(), at, mean, 4L * from, count);
-    } else if (codec == Codec.F32) {
-      kernels.add(mean, 4L * from, push.payload(), at, count);
-    } else {
-      codec.decode(kernels, push.payload(), at, values, 0, count);
-      kernels.add(mean, 4L * from, values, 0, count);
+  private void average(List<Encoded> terms, int ranks, MemorySegment mean, MemorySegment values) {
+    int count = elements(mean);
+    terms.getFirst().decode(kernels, mean);
+    for (Encoded term : terms.subList(1, terms.size())) {
+      if (term.codec == Codec.F32) {
+        kernels.add(mean, 0, term.payload, term.offset, count);
+      } else {
+        term.decode(kernels, values);
+        kernels.add(mean, 0, values, 0, count);
+      }
     }
+    kernels.scale(mean, 0, 1f / ranks, count);
+    if (terms.size() > 1 && !isFinite(kernels, mean)) {
+      averageInF64(kernels, terms, ranks, mean, values);
+    }
+  }
+
+  /**
+   * Replaces the elements of a mean that are not finite.
+   *
+   * @param values scratch of the same size
+   */
+  private static void averageInF64(
+      Kernels kernels, List<Encoded> terms, int ranks, MemorySegment mean, MemorySegment values) {
+    double[] sums = new double[elements(mean)];
+    for (Encoded term : terms) {
+      term.decode(kernels, values);
+      for (int i = 0; i < sums.length; i++) {
+        sums[i] += values.getAtIndex(F32, i);
+      }
+    }
+    for (int i = 0; i < sums.length; i++) {
+      if (!Float.isFinite(mean.getAtIndex(F32, i))) {
+        mean.setAtIndex(F32, i, (float) (sums[i] / ranks));
+      }
+    }
+  }
+
+  private static boolean isFinite(Kernels kernels, MemorySegment values) {
+    return Codec.F32.firstNonFinite(kernels, values, 0, elements(values)) < 0;
+  }
+
+  private static int elements(MemorySegment values) {
+    return (int) (values.byteSize() / 4);
   }
 
   /**
@@ -194,6 +245,12 @@ final class GradientMean {
         }
       }
       kernels.scale(mean, 0, 1f / ofRanks.size(), keys.length * dim);
+      if (!isFinite(kernels, mean)) {
+        for (int row = 0; row < keys.length; row++) {
+          MemorySegment ofRow = mean.asSlice(row * rowBytes, rowBytes);
+          averageInF64(kernels, terms(ofRanks, keys[row], dim), ofRanks.size(), ofRow, scratch);
+        }
+      }
       if (keys.length > 0) {
         table.rule().clip(kernels, mean, 0, keys.length * dim);
         kernels.scale(mean, 0, scale, keys.length * dim);
@@ -207,6 +264,19 @@ final class GradientMean {
     RowPush first = ofRanks.getFirst();
     return new RowPush(tags, Operation.GRADIENT, table.id(), Codec.F32, keys, mean, memory)
         .with(first.hyper());
+  }
+
+  /** The gradients of a row, of the ranks that have one. */
+  private static List<Encoded> terms(List<RowPush> ofRanks, long key, int dim) {
+    List<Encoded> terms = new ArrayList<>();
+    for (RowPush push : ofRanks) {
+      int row = Arrays.binarySearch(push.keys(), key);
+      if (row >= 0) {
+        terms.add(
+            new Encoded(push.codec(), push.values(), row * push.codec().bytes(DType.F32, dim)));
+      }
+    }
+    return terms;
   }
 
   /** The union of the ranks' keys, sorted; without boxing, which {@code distinct} would do. */
