@@ -5,9 +5,12 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.PushResult;
+import io.tensorhold.client.RowGradients;
 import io.tensorhold.client.Session;
+import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.Worker;
@@ -19,9 +22,11 @@ import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
 import java.lang.foreign.MemorySegment;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.stream.LongStream;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
@@ -107,6 +112,25 @@ class WholePushTest {
         session.push(w, Operation.ADD, Codec.F32, MemorySegment.ofArray(back)).join();
       }
     }
+  }
+
+  @Test
+  void repeatedKeyWhoseSumIsNotFiniteRefusesThePushWhole() {
+    NewModel rows = new NewModel("sums").table("t", 1).optimizer("sgd", Map.of("lr", 1.0));
+    Table table = client.create(rows).table("t");
+    long[] keys = LongStream.range(0, 65).map(i -> i % 64).toArray();
+    float[] before = new float[keys.length];
+    client.pullRows(table, keys, before).join();
+    float[] values = new float[keys.length];
+    Arrays.fill(values, 3e38f);
+    try (Session session = client.openSession("sums");
+        Worker worker = client.joinModel("sums", new JoinOptions(0, 0))) {
+      refused(session.pushRows(table, Operation.GRADIENT, keys, values), "NONFINITE", "key 0 ");
+      List<RowGradients> gradients = List.of(new RowGradients(table, keys, values));
+      refused(worker.step(1, Map.of(), gradients), "NONFINITE", "key 0 ");
+    }
+    client.pullRows(table, keys, values).join();
+    assertThat(values).isEqualTo(before);
   }
 
   @Test

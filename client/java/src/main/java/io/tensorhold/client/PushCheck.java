@@ -40,7 +40,7 @@ final class PushCheck {
     return null;
   }
 
-  /** The same for gradients of rows. */
+  /** The same for gradients of rows, but for their values: see {@link #nonFinite(List)}. */
   static @Nullable TensorholdException wrong(ModelHandle model, List<RowGradients> rows) {
     Set<Long> tables = new HashSet<>();
     for (RowGradients gradients : rows) {
@@ -63,25 +63,22 @@ final class PushCheck {
             "%s has no optimizer: create it with one, or use ADD".formatted(table.name()));
       }
       RowBatch.requireValues(table, gradients.keys(), gradients.values());
-      TensorholdException wrong = nonFinite(table, gradients.keys(), gradients.values());
-      if (wrong != null) {
-        return wrong;
-      }
     }
     return null;
   }
 
-  /** The refusal of rows with a NaN or an infinity; null if they have none, or may. */
-  static @Nullable TensorholdException nonFinite(Table table, long[] keys, float[] values) {
-    if (table.model().model().getSpec().getAllowNonfinite()) {
-      return null;
-    }
-    for (int i = 0; i < values.length; i++) {
-      if (!Float.isFinite(values[i])) {
+  /**
+   * The refusal of f32 rows with a NaN or an infinity; null if they have none, or may. It takes the
+   * messages, since the sum of a repeated key's values may overflow.
+   */
+  static @Nullable TensorholdException nonFinite(List<RowMessage> rows) {
+    for (RowMessage message : rows) {
+      String value =
+          message.model.model().getSpec().getAllowNonfinite() ? null : message.firstNonFinite();
+      if (value != null) {
         return new TensorholdException(
             "NONFINITE",
-            "value %d of the row of key %d of %s is NaN or infinite; a model created with allow_nonfinite takes it"
-                .formatted(i % table.dim(), keys[i / table.dim()], table.name()));
+            value + " is NaN or infinite; a model created with allow_nonfinite takes it");
       }
     }
     return null;

@@ -205,6 +205,18 @@ final class RowMessage extends PushMessage {
     return new RowMessage(table, shard, step, again.build(), values);
   }
 
+  /** Names the first of its f32 values that is NaN or infinite; null if all are finite. */
+  @Nullable String firstNonFinite() {
+    int dim = table.dim();
+    int at =
+        Codec.F32.firstNonFinite(
+            Kernels.best(), payload.getFirst(), 0, dim * header.getKeysCount());
+    return at < 0
+        ? null
+        : "value %d of the row of key %d of %s"
+            .formatted(at % dim, header.getKeys(at / dim), table.name());
+  }
+
   /** The squared norms of its rows, clipped by value, as {@link SquaredNorms#addRow} adds them. */
   void addNorms(Map<Integer, Long> sums) {
     int dim = table.dim();

@@ -227,6 +227,10 @@ public final class Session implements AutoCloseable {
       return CompletableFuture.failedFuture(wrong);
     }
     List<RowMessage> rows = RowMessage.ofStep(model, RowGradients.byTable(rowValues), step, shards);
+    wrong = PushCheck.nonFinite(rows);
+    if (wrong != null) {
+      return CompletableFuture.failedFuture(wrong);
+    }
     List<BlockPart> blocks = gradients.encode(values, memory);
     SortedSet<Integer> empty = model.shards(shards);
     rows.forEach(message -> empty.remove(message.shard));
@@ -290,8 +294,7 @@ public final class Session implements AutoCloseable {
       Table table, Operation operation, long[] keys, float[] values, List<RowMessage> further) {
     requireOpen();
     List<RowMessage> rows = RowMessage.of(table, operation, keys, values, shards);
-    TensorholdException wrong =
-        rows.size() + further.size() > 1 ? PushCheck.nonFinite(table, keys, values) : null;
+    TensorholdException wrong = rows.size() + further.size() > 1 ? PushCheck.nonFinite(rows) : null;
     if (wrong != null) {
       return sender.track(CompletableFuture.failedFuture(wrong), new CallerMemory());
     }
