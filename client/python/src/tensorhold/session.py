@@ -131,7 +131,7 @@ class WorkerCore:
         try:
             worker.last_step, terms = await cls._claim(cluster, model, joined)
         except BaseException:
-            await worker.close(leave=False)
+            await worker.close(finished=False)  # frees the rank for the next attempt
             raise
         for shard, term in terms.items():
             worker.session.terms[model.id, shard] = term

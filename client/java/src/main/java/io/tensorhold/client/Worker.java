@@ -124,6 +124,7 @@ public final class Worker implements AutoCloseable {
       return new Worker(cluster, model, joined, heartbeat, session, lastStep);
     } catch (RuntimeException | Error e) {
       heartbeat.stop();
+      leave(cluster, joined, cluster.deadlineNanos(), false); // frees the rank for the next attempt
       throw e;
     }
   }
@@ -388,7 +389,8 @@ public final class Worker implements AutoCloseable {
     } finally {
       abandon();
       if (!leftStep) { // with the session the servers would forget the step
-        leave(deadline, progress.finished()); // whatever else the session has pushed
+        boolean finished = progress.finished(); // whatever else the session has pushed
+        leave(cluster, joined, deadline, finished);
       }
     }
   }
@@ -416,7 +418,8 @@ public final class Worker implements AutoCloseable {
     }
   }
 
-  private void leave(long deadline, boolean finished) {
+  private static void leave(
+      ClusterConnection cluster, JoinModelResponse joined, long deadline, boolean finished) {
     long now = System.nanoTime();
     long most = LEAVE_DEADLINE.toNanos();
     if (finished) {

@@ -1,7 +1,9 @@
 package io.tensorhold.client;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.grpc.Status;
 import io.grpc.netty.NettyServerBuilder;
 import io.grpc.stub.StreamObserver;
 import io.tensorhold.proto.v1.CatalogGrpc;
@@ -16,6 +18,8 @@ import io.tensorhold.proto.v1.HeartbeatRequest;
 import io.tensorhold.proto.v1.HeartbeatResponse;
 import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinModelResponse;
+import io.tensorhold.proto.v1.LeaveRequest;
+import io.tensorhold.proto.v1.LeaveResponse;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
@@ -28,6 +32,7 @@ import java.net.InetSocketAddress;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -36,7 +41,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 
-/** When a worker's heartbeats are sent. The server of these tests only counts them. */
+/** How long a worker holds its rank. The server of these tests only notes its calls. */
 @Timeout(60)
 class HeartbeatTest {
   private static final int BEATS = 3;
@@ -48,6 +53,9 @@ class HeartbeatTest {
 
   /** Whether heartbeats are answered. */
   private volatile boolean hangs;
+
+  private volatile boolean refusesClaims;
+  private final List<LeaveRequest> left = new CopyOnWriteArrayList<>();
 
   private final io.grpc.Server server =
       NettyServerBuilder.forAddress(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0))
@@ -80,6 +88,15 @@ class HeartbeatTest {
       Worker worker = join(client);
       assertThat(beats.getCount()).isZero();
       worker.abandon();
+    }
+  }
+
+  @Test
+  void joinWhoseClaimFailsLeavesAsAMissingRank() {
+    refusesClaims = true;
+    try (TensorholdClient client = connect()) {
+      assertThatThrownBy(() -> join(client)).hasMessageContaining("no claims");
+      assertThat(left).containsExactly(LeaveRequest.newBuilder().setSession(1).build());
     }
   }
 
@@ -169,6 +186,10 @@ class HeartbeatTest {
 
     @Override
     public void claimRank(ClaimRankRequest request, StreamObserver<ClaimRankResponse> to) {
+      if (refusesClaims) {
+        to.onError(Status.FAILED_PRECONDITION.withDescription("no claims").asException());
+        return;
+      }
       try {
         if (!ready) {
           var _ = beats.await(4, TimeUnit.SECONDS); // a claim may take 5
@@ -177,6 +198,12 @@ class HeartbeatTest {
         return;
       }
       answer(to, ClaimRankResponse.getDefaultInstance());
+    }
+
+    @Override
+    public void leave(LeaveRequest request, StreamObserver<LeaveResponse> to) {
+      left.add(request);
+      answer(to, LeaveResponse.getDefaultInstance());
     }
 
     @Override
