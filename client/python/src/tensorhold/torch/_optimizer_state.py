@@ -37,10 +37,12 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         self._worker, self._tensors = worker, tensors
         self._edits = Edits.of(worker)
         self._pulled: Origin | None = None
+        self._shown: dict[str, torch.Tensor] = {}
+        """Tensors whose state was pulled. Its changes count, also if they leave the groups."""
 
     def forget(self) -> None:
         """Frees what was pulled, because the store has another state now."""
-        self._pulled = None
+        self._pulled, self._shown = None, {}
         self._edits.states.pop(id(self), None)
         super().clear()
 
@@ -51,25 +53,34 @@ class StoredState(defaultdict[torch.Tensor, Any]):
 
     async def store(self) -> None:
         """Has the store take it over, without the weights: others may have made steps."""
-        now = dict(super().items())
+        tensors, entries = self._shown, dict(super().items())
+        # An entry of another tensor stays a change, for the case that the optimizer gets it next.
+        now = {one: entries[one] for one in tensors.values() if one in entries}
         sent = Origin(now)
         same_steps = {
             name
-            for name, one in self._tensors.items()
+            for name, one in tensors.items()
             if now.get(one) and self._pulled is not None and sent.has_step_of(self._pulled, one)
         }
-        await store_states(
-            self._worker, self._tensors, now, with_values=False, same_steps=same_steps
-        )
+        await store_states(self._worker, tensors, now, with_values=False, same_steps=same_steps)
         if self._pulled is not None:
             self._pulled = sent
+
+    def extend(self) -> None:
+        """Adds to what was pulled the state of tensors that the optimizer has got since."""
+        new = {name: one for name, one in self._tensors.items() if self._shown.get(name) is not one}
+        if self._pulled is not None and new:
+            pulled = states_of(self._worker, new)
+            super().update(pulled | dict(super().items()))
+            self._pulled.add(pulled)
+            self._shown = self._shown | new
 
     def _look(self) -> StoredState:
         if self._pulled is None:
             self._edits.send_states()  # another optimizer may have the same tensors
             pulled = states_of(self._worker, self._tensors)
             super().update(pulled)
-            self._pulled = Origin(pulled)
+            self._pulled, self._shown = Origin(pulled), dict(self._tensors)
             self._edits.states[id(self)] = self
         return self
 
@@ -158,6 +169,10 @@ class Origin:
 
     def __init__(self, states: Mapping[Any, Mapping[str, Any]]) -> None:
         self._checksums = _checksums(states)
+
+    def add(self, states: Mapping[Any, Mapping[str, Any]]) -> None:
+        """Takes the states of more tensors for a part of it."""
+        self._checksums |= _checksums(states)
 
     def is_of(self, states: Mapping[Any, Mapping[str, Any]]) -> bool:
         """Whether these have the values that it had, on whatever device."""

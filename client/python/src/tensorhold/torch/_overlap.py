@@ -71,6 +71,8 @@ class Overlap:
         """Names of tensors without a gradient yet, by bucket."""
         self._weights: dict[str, Any] = {}
         """A sample of each tensor, when the step began."""
+        self._states_stored = 0
+        """That of the worker's `Edits`, when the step began."""
         self._sent = 0
         self._left: dict[str, tuple[torch.Tensor, int]] = {}
         """What stands in `.grad` since a gradient was sent, and its version."""
@@ -111,6 +113,7 @@ class Overlap:
             self._begun_with = hyper()
             self._step = exchange.begin(self._begun_with)
             self._weights = {key: sample(one) for key, one in exchange.tensors.items()}
+            self._states_stored = exchange.edits.states_stored
             self._missing = [
                 {one for one in bucket if exchange.tensors[one].requires_grad}
                 for bucket in exchange.buckets
@@ -196,6 +199,13 @@ class Overlap:
                 return
 
     def _warn_of_edits(self) -> None:
+        if self._exchange.edits.states_stored != self._states_stored:
+            warnings.warn(
+                "the optimizer's state was changed between backward and step(), and the step may "
+                "be made without that change: it began during backward. Change the state after "
+                "step(), or use overlap=False",
+                stacklevel=1,
+            )
         tensors = self._exchange.tensors
         for name, before in self._weights.items():
             if name in tensors and sample(tensors[name]) != before:

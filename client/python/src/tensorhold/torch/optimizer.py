@@ -262,6 +262,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                     self._exchange.edits.watch(name, tensor)
                 if self._overlap is not None:
                     self._overlap.watch(name)
+        self._stored_state.extend()
 
     def _follow_groups(self) -> None:
         """Trains what is in `param_groups`, whose lists the program may have changed."""
