@@ -272,3 +272,31 @@ def test_a_cached_plan_is_refused_before_the_old_checkpoint_is_deleted(client, n
 def test_single_keys_of_any_model_are_loaded(client, name):
     push_state_dict(client, name, {"a": torch.ones(()), "b": torch.zeros(())})
     assert _load_state_dict_from_keys("a", storage_reader=StoreReader(client, name)) == {"a": 1}
+
+
+def test_a_renamed_checkpoint_does_not_get_the_plain_values_of_another(client, name):
+    def load(state: dict[str, Any]) -> dict[str, Any]:
+        dcp.load(state, storage_reader=StoreReader(client, name))
+        return state
+
+    for step, saved in enumerate([name, f"{name}-new"]):
+        state = {"w": torch.tensor(step), "step": step}
+        dcp.save(state, storage_writer=StoreWriter(client, saved))
+    client.rename_model(f"{name}-new", name, aside=f"{name}-old")
+    with pytest.warns(UserWarning, match="plain values of another checkpoint"):
+        assert load({"w": torch.tensor(9)}) == {"w": 1}
+    with (
+        pytest.warns(UserWarning, match="plain values of another checkpoint"),
+        pytest.raises(dcp.api.CheckpointException, match="Missing key"),
+    ):
+        load({"w": torch.tensor(9), "step": 9})
+    client.rename_model(f"{name}-new.objects", f"{name}.objects", aside=f"{name}-old.objects")
+    assert load({"w": torch.tensor(9), "step": 9}) == {"w": 1, "step": 1}
+
+
+def test_a_save_that_was_refused_can_be_repeated(client, name):
+    state = {"best": torch.tensor(torch.inf)}
+    with pytest.raises(dcp.api.CheckpointException, match="NONFINITE"):
+        dcp.save(state, storage_writer=StoreWriter(client, name))
+    dcp.save(state, storage_writer=StoreWriter(client, name, allow_nonfinite=True))
+    assert client.pull(name)["best"] == torch.inf

@@ -17,6 +17,7 @@ import dataclasses
 import io
 import json
 import os
+import uuid
 import warnings
 from collections.abc import Sequence
 from typing import Any
@@ -54,6 +55,8 @@ OBJECTS = ".objects"
 _TEXT = "json"
 _RANK = "tensorhold.checkpoint_rank"
 """Metadata of a checkpoint that was saved with `use_collectives=False`: whose part it is."""
+_SAVE = "tensorhold.checkpoint_save"
+"""A random id in a checkpoint's metadata and in its objects: a rename can part the two models."""
 
 
 def delete_checkpoint(client: Client, name: str) -> None:
@@ -92,11 +95,13 @@ class StoreWriter(StorageWriter):
         self._allow_nonfinite = allow_nonfinite
         self._metadata: dict[str, str] = {}
         self._model: Model | None = None
+        self._only_rank = False
+        """Whether no other rank writes to the model."""
 
     def reset(self, checkpoint_id: str | os.PathLike[str] | None = None) -> None:
         if checkpoint_id is not None:
             self._name = str(checkpoint_id)
-        self._model = None
+        self._model, self._only_rank = None, False
 
     def set_up_storage_writer(self, is_coordinator: bool, *args: Any, **kwargs: Any) -> None:
         alone = not kwargs.get("use_collectives", True)
@@ -127,8 +132,9 @@ class StoreWriter(StorageWriter):
             tensors,
             loading=True,
             allow_nonfinite=self._allow_nonfinite,
-            metadata=self._metadata,
+            metadata=self._metadata | {_SAVE: uuid.uuid4().hex},
         )
+        self._only_rank = len(plans) == 1
         return [dataclasses.replace(plan, storage_data=self._model.id) for plan in plans]
 
     def _warn_of_other_rank(self) -> None:
@@ -155,6 +161,16 @@ class StoreWriter(StorageWriter):
     def write_data(self, plan: SavePlan, planner: SavePlanner) -> Future[list[WriteResult]]:
         model = self._model or self._client.model(self._name, loading=True)
         self._require_begun(model, plan.storage_data)
+        done: Future[list[WriteResult]] = Future()
+        try:
+            done.set_result(self._write(model, plan, planner))
+        except BaseException as failure:
+            if self._only_rank:  # others would fail for want of the model, and hide the cause
+                self._client._loop.run(self._client.core._catalog.abandon(model, failure))
+            raise
+        return done
+
+    def _write(self, model: Model, plan: SavePlan, planner: SavePlanner) -> list[WriteResult]:
         results = []
         values: dict[str, np.ndarray[Any, Any]] = {}
         index: dict[str, Any] = {}
@@ -176,9 +192,7 @@ class StoreWriter(StorageWriter):
                 index[fqn] = _index(chunk.offsets, chunk.sizes)
             results.append(WriteResult(item.index, tensor.nbytes, None))
         self._client.push(model, values, index=index)
-        done: Future[list[WriteResult]] = Future()
-        done.set_result(results)
-        return done
+        return results
 
     def _require_begun(self, model: Model, model_id: int) -> None:
         if model.id != model_id:
@@ -191,7 +205,8 @@ class StoreWriter(StorageWriter):
         objects = dict(
             one.storage_data for some in results for one in some if one.storage_data is not None
         )
-        text = json.dumps({"objects": objects, "paths": _paths(metadata.planner_data)})
+        paths, save = _paths(metadata.planner_data), self._model.metadata[_SAVE]
+        text = json.dumps({"objects": objects, "paths": paths, "save": save})
         encoded = np.frombuffer(text.encode(), np.uint8)
         try:
             self._client.create_model(self._name + OBJECTS, {_TEXT: encoded})
@@ -238,16 +253,27 @@ class StoreReader(StorageReader):
         }
         tensors |= {alias: tensors[model[alias].name] for alias in model.aliases}
         paths = {key: (key,) for key in tensors}
-        try:
-            stored = self._client.pull(self._name + OBJECTS)[_TEXT].tobytes()
-        except LookupError:
-            pass  # a model that was not written by StoreWriter
-        else:
-            parsed = json.loads(stored)
+        if parsed := self._objects_of(model):
             self._objects = dict(parsed["objects"])
             paths = {key: tuple(path) for key, path in parsed["paths"].items()}
             tensors.update({key: BytesStorageMetadata() for key in self._objects})
         return Metadata(state_dict_metadata=tensors, planner_data=paths)
+
+    def _objects_of(self, model: Model) -> dict[str, Any] | None:
+        """The parsed JSON that was saved with a model; None if its name has none, or another's."""
+        name = self._name + OBJECTS
+        try:
+            parsed: dict[str, Any] = json.loads(self._client.pull(name)[_TEXT].tobytes())
+        except LookupError:
+            return None  # a model that was not written by StoreWriter
+        if _SAVE in model.metadata and model.metadata[_SAVE] != parsed.get("save"):
+            warnings.warn(
+                f'model "{name}" has the plain values of another checkpoint than "{self._name}", '
+                f"so they are not loaded: rename or copy a checkpoint together with its {OBJECTS}",
+                stacklevel=1,
+            )
+            return None
+        return parsed
 
     def _open(self) -> Model:
         if self._model is None:
