@@ -1,4 +1,4 @@
-"""Inner steps of a DiLoCo after a step of its worker has failed."""
+"""Inner steps of a DiLoCo that no outer step has sent, also after a step has failed."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import torch
 from test_habits import BSP, PLAIN, assert_stored, network, train
 from torch.optim import SGD
 
-from tensorhold import InvalidError
-from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
+from tensorhold import InvalidError, TableSpec
+from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
 
 def refused(net, worker) -> DiLoCo:
@@ -56,3 +56,16 @@ def test_inner_steps_are_told_of_when_the_step_of_another_optimizer_has_failed(c
             head.step()
         with pytest.warns(UserWarning, match="inner steps .* are not sent"):
             worker.close()
+
+
+def test_rows_of_inner_steps_are_sent_although_no_tensor_has_changed(client, name):
+    net = network()
+    tables = {"words": TableSpec(4)}
+    model = create_from_module(client, name, net, optimizer=PLAIN, tables=tables, **BSP)
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, model.table("words"), worker=worker)
+        outer = DiLoCo(net, SGD(net.parameters(), lr=0.1), worker, 100)
+        net.requires_grad_(False)
+        words([7]).sum().backward()
+        outer.step()
+    assert client.pull_rows(words.table, [7]).tolist() == [[-1] * 4]

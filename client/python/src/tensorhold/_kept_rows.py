@@ -77,6 +77,10 @@ class KeptRows:
             kept[:] = [one for one in kept if one[0] != table.name]
         return _joined(table, found)
 
+    def has_accepted(self) -> bool:
+        """Whether inner steps have accepted some that no step has tried."""
+        return bool(self._accepted)
+
     def untried_tables(self) -> list[str]:
         return sorted({name for name, _ in self._accepted + self._new})
 

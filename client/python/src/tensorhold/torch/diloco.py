@@ -307,7 +307,9 @@ class DiLoCo:
         if not failed and self._made_unseen():
             await self._catch_up()
         received = self._received
-        if all(
+        # Rows go with the worker's next step. If it leaves, its last DiLoCo has to make one.
+        has_rows = core.closed and self is self._parts.all[-1] and core._kept.has_accepted()
+        if not has_rows and all(
             one.cpu().equal(received[name].to(one.dtype)) for name, one in self._tensors.items()
         ):
             return
