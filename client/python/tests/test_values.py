@@ -164,3 +164,10 @@ def test_the_same_with_asyncio(server, name):
             np.testing.assert_array_equal(part, before["v"][3:5])
 
     asyncio.run(work())
+
+
+@pytest.mark.parametrize("index", [1.9, True, None, [0, 1], np.array([0, 1]), np.array([True])])
+def test_an_index_that_is_no_position_is_refused(client, name, index):
+    model = client.create_model(name, {"w": (4, 3)})
+    with pytest.raises(tensorhold.InvalidError, match="allowed=an integer, a slice"):
+        client.push(model, {"w": normal(3)}, index={"w": index})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import re
 from collections.abc import Sequence
@@ -61,10 +62,10 @@ def bounds_of(index: Any, shape: Sequence[int], name: str) -> tuple[Bounds, list
         bounds of every dimension, and the shape that is left: integers take their dimension away.
     """
     keys = list(index) if isinstance(index, tuple) else [index]
-    if keys.count(Ellipsis) > 1:
+    ellipses = [at for at, one in enumerate(keys) if one is Ellipsis]
+    if len(ellipses) > 1:
         raise error("REQUEST_INVALID", f"slice of {name}: at most one ellipsis")
-    if Ellipsis in keys:
-        at = keys.index(Ellipsis)
+    for at in ellipses:
         keys[at : at + 1] = [slice(None)] * (len(shape) - len(keys) + 1)
     if len(keys) > len(shape):
         raise error(
@@ -80,7 +81,7 @@ def bounds_of(index: Any, shape: Sequence[int], name: str) -> tuple[Bounds, list
             bounds.append((start, max(start, stop)))
             kept.append(bounds[-1][1] - start)
         else:
-            at = int(one)
+            at = _position(one, dim, name)
             if not -size <= at < size:
                 raise error(
                     "REQUEST_INVALID",
@@ -89,6 +90,19 @@ def bounds_of(index: Any, shape: Sequence[int], name: str) -> tuple[Bounds, list
                 )
             bounds.append((at % size, at % size + 1))
     return tuple(bounds), kept
+
+
+def _position(index: Any, dim: int, name: str) -> int:
+    """An index as an integer; `int` alone would cut off a fraction, and take a mask for 0 or 1."""
+    with contextlib.suppress(TypeError, ValueError, RuntimeError, OverflowError):
+        value = index.item() if hasattr(index, "item") else index
+        if not isinstance(value, bool) and int(value) == float(value):
+            return int(value)
+    raise error(
+        "REQUEST_INVALID",
+        f"slice of {name}: index of dimension {dim}: value={index!r} allowed=an integer, a slice "
+        f"or an ellipsis",
+    )
 
 
 def whole(shape: Sequence[int]) -> Bounds:
