@@ -273,7 +273,8 @@ def push_state_dict(
 ) -> Model:
     """Stores a state dict; a model of that name that is not there is created.
 
-    Tensors NAME.keys and NAME.values are assigned to the rows of a table NAME of the model.
+    Tensors NAME.keys and NAME.values are assigned to the rows of a table NAME of the model. Its
+    other rows stay as they are.
 
     Args:
         strict: the model's names and the state dict's must be the same; otherwise those that both
