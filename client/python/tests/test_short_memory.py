@@ -11,10 +11,13 @@ import urllib.request
 import numpy as np
 import pytest
 from conftest import Server
+from test_joining_midway import in_background, wait_until
 from test_training import together
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec
+from tensorhold._layout import shards_of
+from tensorhold._waits import training_status
 
 pytestmark = pytest.mark.long
 
@@ -128,6 +131,42 @@ def test_measured_gradients_that_were_dropped_are_sent_again_for_a_restarted_ran
                 steps = [(zero, first), (one, send(one, 3, 32))]
                 together(lambda rank: steps[rank][0].finish(steps[rank][1]), 2)
         assert all(np.allclose(one, -1) for one in client.pull("again").values())
+
+
+def test_a_step_goes_on_without_a_rank_whose_next_one_does_not_fit(short_server):
+    """Only its dropped gradients say that the rank has given up the step that fills the memory."""
+    gradients = dict.fromkeys((f"t{i}" for i in range(64)), np.ones(1 << 18, np.float32))
+    with tensorhold.connect(short_server.address, deadline=60) as client:
+        model = client.create_model(
+            "gone-on", dict.fromkeys(gradients, (1 << 18,)), optimizer=Optimizer("sgd", {"lr": 1}),
+            consistency="bsp", workers=2,
+        )  # fmt: skip
+        first, *rest = sorted(model.values(), key=shard_of)
+
+        def dropped() -> bool:
+            status = client._loop.run(training_status(client.core.cluster, model.id))
+            return any(wait.waiting == wait.missing for one in status.shards for wait in one.waits)
+
+        zero = client.join("gone-on", 0)
+        client.join("gone-on", 1).close()
+        step = zero.begin(zero.plan([[first], rest]))
+        zero.send(step, 0, {first.name: gradients[first.name]})
+        wait_until(lambda: step.taken)  # the lowest shard has made a part of it without rank 1
+        one = client.join("gone-on", 1)
+        zero.send(step, 1, {tensor.name: gradients[tensor.name] for tensor in rest})
+        wait_until(dropped)
+        with pytest.raises(tensorhold.StepError, match="STEP_CLOSED"):
+            one.step(gradients)
+        finished = in_background(lambda: (zero.finish(step), zero.step(gradients)))
+        for thread in (finished, in_background(lambda: one.step(gradients))):
+            thread.join(30)
+            assert not thread.is_alive()
+        assert all((values == -2).all() for values in client.pull("gone-on").values())
+
+
+def shard_of(tensor: tensorhold.Parameter) -> int:
+    """The shard of a tensor's first block."""
+    return int(shards_of(tensor.placed_as, 0, 1, tensor.model.shard_count)[0])
 
 
 @pytest.fixture(scope="module")

@@ -84,6 +84,12 @@ final class BspBarrier {
   /** Of steps, apart from the pushes that wait. */
   private final StepMemory memory;
 
+  /**
+   * The pushes that waited for memory at the last sweep. A step that fills the memory may learn
+   * only from these that a rank has gone on to the next one.
+   */
+  private List<ClientPush> dropped = List.of();
+
   /** Of its pushes; the replica can't be asked once it has moved to another server. */
   private volatile int shard = -1;
 
@@ -391,6 +397,11 @@ final class BspBarrier {
       }
       ranks.addAll(later.without(earlier.number()));
     }
+    for (ClientPush push : dropped) {
+      if (push.stepModel() == earlier.model() && push.givesUp(earlier.number())) {
+        ranks.add(push.rank());
+      }
+    }
     return ranks;
   }
 
@@ -614,6 +625,7 @@ final class BspBarrier {
   void drop(Leadership now, Refusal refusal) {
     synchronized (this) {
       memory.drop(now);
+      dropped = now.leads() ? dropped : List.of();
     }
     removeIf(step -> !now.leads() || step.key.term() != now.term(), refusal);
     if (!now.leads()) {
@@ -671,12 +683,14 @@ final class BspBarrier {
             push.shard() == shard
                 && (roster.ended(push.session())
                     || sink.closedStep(push.stepModel()) >= push.ofStep().number()));
-    List<SendPosition> deferred = buffer.deferred(shard); // its lock is taken before this one
+    // The buffer's lock is taken before this one.
+    Map<SendPosition, ClientPush> deferred = buffer.deferred(shard);
     long now = nanos.getAsLong();
     List<Overdue> overdue = new ArrayList<>();
     Map<ClientPush, BspStep.Key> reopened = new LinkedHashMap<>();
     List<BspStep> all;
     synchronized (this) {
+      dropped = deferred.values().stream().filter(push -> !roster.ended(push.session())).toList();
       all = List.copyOf(steps.values());
       for (BspStep step : all) {
         if (first(step.key) != step) {
@@ -684,10 +698,10 @@ final class BspBarrier {
         }
         Set<Integer> excluded = excluded(step);
         Set<Integer> before = unfinished(step);
-        Set<Integer> missing = step.stragglers(before, excluded, deferred);
+        Set<Integer> missing = step.stragglers(before, excluded, deferred.keySet());
         boolean timedOut = now - step.since >= patience(step.spec);
         if (missing.isEmpty()
-            && (step.late.isEmpty() || !step.stragglers(before, excluded, List.of()).isEmpty())) {
+            && (step.late.isEmpty() || !step.stragglers(before, excluded, Set.of()).isEmpty())) {
           step.progressed(now); // it waits for memory or for other shards, and for no rank
         } else if (timedOut && !missing.isEmpty() && !step.reported) {
           step.reported = true;

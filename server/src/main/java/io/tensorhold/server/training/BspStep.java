@@ -7,7 +7,6 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
-import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.training.KnownNorms.Measured;
@@ -435,7 +434,7 @@ final class BspStep {
    * @param before ranks that have yet to complete an earlier step; no others are late until then
    * @param deferred gradients that have come, and that the server had no memory for
    */
-  Set<Integer> stragglers(Set<Integer> before, Set<Integer> excluded, List<SendPosition> deferred) {
+  Set<Integer> stragglers(Set<Integer> before, Set<Integer> excluded, Set<SendPosition> deferred) {
     if (!before.isEmpty()) {
       boolean resumes =
           deferred.stream()
@@ -486,16 +485,11 @@ final class BspStep {
         .toList();
   }
 
-  /**
-   * The ranks that take no part in an earlier step any more. Those that don't say so have given it
-   * up if they have nothing under way of what they pushed here before.
-   */
+  /** The ranks that take no part in an earlier step any more. */
   Set<Integer> without(long earlier) {
     Set<Integer> ranks = new TreeSet<>();
     for (Arrival arrival : arrivals) {
-      long open = arrival.push.ofStep().open();
-      Tag tag = arrival.push.tag();
-      if (open == 0 ? tag.ackedBelow() == tag.seq() : open > earlier) {
+      if (arrival.push.givesUp(earlier)) {
         ranks.add(arrival.push.rank());
       }
     }

@@ -186,6 +186,16 @@ public record ClientPush(
     return !needs().any() || (known != null && (!needs().trust() || known.trust().length > 0));
   }
 
+  /**
+   * Whether it is of a later step, and its worker takes no part in an earlier one any more. A
+   * worker that doesn't say so has given it up if nothing that it pushed here before is under way.
+   */
+  boolean givesUp(long earlier) {
+    Step of = ofStep();
+    return of.number() > earlier
+        && (of.open() == 0 ? tag().ackedBelow() == tag().seq() : of.open() > earlier);
+  }
+
   /** Whether another push is a retry of this one: same session, same message. */
   boolean retriedBy(ClientPush other) {
     return session() == other.session() && ofStep().message().equals(other.ofStep().message());

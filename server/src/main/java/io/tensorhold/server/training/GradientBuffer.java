@@ -408,12 +408,17 @@ final class GradientBuffer {
     }
   }
 
-  /** The places of a shard's gradients that have come, and wait for memory to come again. */
-  synchronized List<SendPosition> deferred(int shard) {
+  /** By place, a shard's pushes that have come, and wait for memory to come again. */
+  synchronized Map<SendPosition, ClientPush> deferred(int shard) {
     long now = nanos.getAsLong();
-    return droppedFrom(0, one -> !one.asked || one.isOnItsWay(now))
-        .filter(place -> place.shard() == shard)
-        .toList();
+    Map<SendPosition, ClientPush> pushes = new TreeMap<>();
+    dropped.forEach(
+        (place, one) -> {
+          if (place.shard() == shard && (!one.asked || one.isOnItsWay(now))) {
+            pushes.put(place, one.push);
+          }
+        });
+    return pushes;
   }
 
   /** By step of a model, the ranks whose gradients for a shard are to be sent again. */
