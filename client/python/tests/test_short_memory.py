@@ -164,6 +164,27 @@ def test_a_step_goes_on_without_a_rank_whose_next_one_does_not_fit(short_server)
         assert all((values == -2).all() for values in client.pull("gone-on").values())
 
 
+def test_the_last_message_of_a_long_step_is_read_while_all_others_wait(short_server):
+    """Another rank, which sends in the opposite order, begins with it."""
+    messages, gradient = 1030, np.ones(1, np.float32)
+    with tensorhold.connect(short_server.address, deadline=60) as client:
+        model = client.create_model(
+            "long", {f"t{i}": (1,) for i in range(5 * messages)},
+            optimizer=Optimizer("sgd", {"lr": 1}), consistency="bsp", workers=2,
+        )  # fmt: skip
+        tensors = [one for one in model.values() if shard_of(one) == 0][:messages]
+        assert len(tensors) == messages
+        for rank, order in enumerate((tensors, tensors[::-1])):
+            worker = client.join("long", rank)
+            step = worker.begin(worker.plan([[one] for one in order]))
+            for bucket, one in enumerate(order[: 1 if rank else None]):
+                worker.send(step, bucket, {one.name: gradient})
+        wait_until(lambda: step.taken)
+        last = tensors[-1].name
+        assert client.pull("long", [last])[last] == -1
+        client.delete_model("long")
+
+
 def shard_of(tensor: tensorhold.Parameter) -> int:
     """The shard of a tensor's first block."""
     return int(shards_of(tensor.placed_as, 0, 1, tensor.model.shard_count)[0])

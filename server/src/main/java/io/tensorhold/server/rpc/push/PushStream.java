@@ -6,6 +6,7 @@ import io.grpc.stub.StreamObserver;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.base.DurationHistogram;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.rpc.call.SendWindow;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.RequestChecks;
@@ -23,7 +24,8 @@ import org.jspecify.annotations.Nullable;
  * <p>Its in-flight window is {@value #IN_FLIGHT_BYTES} bytes, but for gradients that wait for other
  * ranks, and {@value #IN_FLIGHT_PUSHES} pushes: only while fewer are unacknowledged, and the client
  * reads acknowledgements, does it ask for the next push. Past that, HTTP/2's flow control stops the
- * client.
+ * client. The window grows to the number of messages of a BSP step: none may be answered before the
+ * last one is read, if another rank sends in the opposite order.
  *
  * @param <H> headers of the pushes
  */
@@ -37,6 +39,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   private final PushOrder order = new PushOrder();
   private long bytesInFlight;
   private int pushesInFlight;
+  private int pushesLimit = IN_FLIGHT_PUSHES;
   private boolean requested = true;
   private boolean halfClosed;
 
@@ -133,6 +136,9 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
       done = CompletableFuture.failedFuture(e);
     }
     ClientPush applied = checked;
+    if (applied != null && applied.waitsForRanks()) {
+      allowStepOf(push.getParts());
+    }
     // Other ranks may wait for what follows; the memory for waiting gradients has its own limit.
     CompletableFuture<?> outside = leavesWindow(applied);
     if (outside != null) {
@@ -167,6 +173,10 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
       return push.done();
     }
     return push != null && push.waitsForRanks() ? CompletableFuture.completedFuture(null) : null;
+  }
+
+  private synchronized void allowStepOf(int messages) {
+    pushesLimit = Math.clamp(messages, pushesLimit, Limits.STEP_PARTS);
   }
 
   private synchronized void count(long bytes) {
@@ -246,7 +256,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
       if (requested
           || halfClosed
           || bytesInFlight >= IN_FLIGHT_BYTES
-          || pushesInFlight >= IN_FLIGHT_PUSHES
+          || pushesInFlight >= pushesLimit
           || !takesAcknowledgements()) {
         return;
       }
