@@ -15,6 +15,7 @@ from tensorhold import Optimizer
 from tensorhold._layout import shards_of_keys
 from tensorhold._steps import StepCore
 from tensorhold._waits import training_status
+from tensorhold.v1.training_pb2 import ShardSteps
 from tensorhold.worker import Worker
 
 pytestmark = pytest.mark.long
@@ -130,6 +131,25 @@ def test_a_rank_joins_in_the_middle_of_a_step_larger_than_its_window(server, cli
             thread.join(30)
             assert not thread.is_alive()
     assert all((values == -2).all() for values in client.pull(name).values())
+
+
+def test_a_late_rank_repeats_the_steps_that_a_shard_has_lost(client, name, monkeypatch):
+    """The other shards have kept theirs, and are far ahead."""
+
+    async def after_a_loss() -> list[ShardSteps]:
+        return [ShardSteps(shard=0, closed_step=2), ShardSteps(shard=1, closed_step=20)]
+
+    client.create_model(
+        name, SHAPES, optimizer="sgd", consistency="bsp", workers=2, durability="checkpointed",
+        on_straggler="proceed", straggler_timeout=0.1,
+    )  # fmt: skip
+    with client.join(name, 0) as zero, client.join(name, 1) as late:
+        for _ in range(2):
+            zero.step(filled(1, FIRST + REST))
+        monkeypatch.setattr(late.core, "_steps", after_a_loss)
+        with pytest.raises(tensorhold.StepError, match="STEP_CLOSED"):
+            late.step(filled(1, FIRST + REST))
+        assert late.last_step == 2
 
 
 def test_a_job_that_was_killed_begins_again_with_all_ranks(client, name):

@@ -452,7 +452,9 @@ class WorkerCore:
     async def _step_closed(self, step: int) -> None:
         """Continues after the last step that was made without this rank."""
         made = [shard.closed_step for shard in await self._steps()]
-        self.last_step = max(self.last_step, step, *made)
+        # A shard that has lost its overlay repeats steps that the others still have.
+        reached = min if self.model.checkpointed else max
+        self.last_step = max(self.last_step, step, reached(made, default=0))
         self._begun = None
         self.failed = False  # the others have made it
         self.session.numbers.kept_from = None
