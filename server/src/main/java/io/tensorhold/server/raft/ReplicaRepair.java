@@ -50,6 +50,9 @@ final class ReplicaRepair implements AutoCloseable {
   /** Time after which a leader that can't apply entries gives way to other replicas. */
   private static final Duration STALL = Duration.ofSeconds(10);
 
+  /** Time in which a replica that was removed from its group leaves this server. */
+  private static final Duration LEAVING = Duration.ofSeconds(5);
+
   private final RaftNode raft;
   private final GroupLogs logs;
   private final List<ShardReplica> shards;
@@ -263,7 +266,18 @@ final class ReplicaRepair implements AutoCloseable {
     return stopped.contains(shard)
         || holdsUpOthers(shard)
         || (shard.stateMachine().hasFailedLog() && raft.holds(shard.group()))
-        || (raft.groups().isClosed(shard.group()) && catalog.isPlacedHere(shard.shard()));
+        || (raft.groups().isClosed(shard.group())
+            && !(mayBeRemoved(shard) && diskFull.getAsBoolean())); // stopped, it could not leave
+  }
+
+  /**
+   * Whether the group may have gone on without this replica, which Ratis then closes, too. The
+   * placement alone does not tell: a shard needs the replicas that it moves from until the move
+   * ends.
+   */
+  private boolean mayBeRemoved(ShardReplica shard) {
+    return !catalog.isPlacedHere(shard.shard())
+        && !shard.members().equals(List.of(raft.self().toString()));
   }
 
   /**
@@ -284,7 +298,9 @@ final class ReplicaRepair implements AutoCloseable {
   /** Repairs one shard. Others don't wait for it: the download may be large or slow. */
   private void work(ShardReplica shard) {
     if (!isDamaged(shard)) {
-      LockSupport.parkNanos(restarts.computeIfAbsent(shard, one -> new Backoff()).next());
+      long backoff = restarts.computeIfAbsent(shard, one -> new Backoff()).next();
+      boolean mayLeave = raft.groups().isClosed(shard.group()) && mayBeRemoved(shard);
+      LockSupport.parkNanos(mayLeave ? backoff + LEAVING.toNanos() : backoff);
     }
     shard.replacing.lock();
     try {
