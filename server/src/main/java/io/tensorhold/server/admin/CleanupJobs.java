@@ -3,6 +3,7 @@ package io.tensorhold.server.admin;
 import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.ShardStatus;
+import io.tensorhold.server.store.StoreException;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -77,18 +78,24 @@ final class CleanupJobs implements AutoCloseable {
     }
   }
 
-  private List<String> work(List<Integer> shards, List<CleanupTask> tasks) {
+  /** Does tasks on shards, on this thread; returns the failures. */
+  List<String> work(List<Integer> shards, List<CleanupTask> tasks) {
     List<String> failed = new ArrayList<>();
     for (int shard : shards) {
-      Controller.attempt(() -> work(node.shard(shard), tasks), failed);
+      Controller.attempt(() -> work(node.shard(shard), tasks, failed), failed);
     }
     return failed;
   }
 
-  private void work(ShardLog shard, List<CleanupTask> tasks) {
+  private void work(ShardLog shard, List<CleanupTask> tasks, List<String> failed) {
     for (CleanupTask task : tasks) {
       if (!closed && shard.leadership().leads() && !task.done(shard.state())) {
-        task.work(shard, bytes -> disk.requireSpace(shard.shard(), bytes));
+        try {
+          task.work(shard, bytes -> disk.requireSpace(shard.shard(), bytes));
+        } catch (StoreException e) { // it may last, and later tasks read other data
+          failed.add(
+              "shard %d can't %s: %s".formatted(shard.shard(), task.describe(), e.getMessage()));
+        }
       }
     }
   }

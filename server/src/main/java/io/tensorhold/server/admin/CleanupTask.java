@@ -66,9 +66,10 @@ interface CleanupTask {
     catalog.deleting().stream()
         .limit(AT_ONCE)
         .forEach(model -> due.add(new FreeingModel(model.id(), model.name(), model.ids())));
+    int most = due.size() + AT_ONCE;
     for (Version version : catalog.deletingVersions()) {
       StoredModel model = catalog.byId(version.getModelId());
-      if (model != null && due.size() < 2 * AT_ONCE) {
+      if (model != null && due.size() < most) {
         String title = "%s of model %s".formatted(version.getName(), model.name());
         due.add(new FreeingVersion(version.getId(), title, model.ids()));
       }

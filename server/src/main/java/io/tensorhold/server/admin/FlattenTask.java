@@ -43,6 +43,12 @@ final class FlattenTask implements CleanupTask {
   }
 
   @Override
+  public String describe() {
+    return "flatten the fork %s (id %d), which reads the deleted version with id %d"
+        .formatted(due.fork().name(), due.fork().id(), due.version());
+  }
+
+  @Override
   public boolean done(ShardState shard) {
     return heirs.stream().noneMatch(heir -> dependsOnVersion(shard, heir));
   }

@@ -8,9 +8,13 @@ import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.SingleServerNode;
+import io.tensorhold.server.shard.ShardState;
+import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.LongSupplier;
 import org.junit.jupiter.api.Test;
@@ -95,6 +99,58 @@ class ControllerTest {
         space.set(1 << 30);
         SingleServerNode.until("the base to be freed", () -> catalog.byId(base.getId()) == null);
       }
+    }
+  }
+
+  @Test
+  void forkThatCantReadItsBaseDoesNotHoldUpLaterOnes(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model base = RowEvictorTest.create(node, "base", 0, 0);
+      long version = RowEvictorTest.seal(node, base);
+      var _ = RowEvictorTest.create(node, "first", base.getId(), version);
+      var _ = RowEvictorTest.create(node, "second", base.getId(), version);
+      delete(node, "base");
+      List<CleanupTask> tasks = CleanupTask.due(node.catalog().state());
+      ShardState shard = node.shard(0).state();
+      AtomicBoolean first = new AtomicBoolean(true);
+      LongSupplier failsOnce =
+          () -> {
+            if (first.getAndSet(false)) {
+              throw new StoreException("a row is damaged");
+            }
+            return 1L << 30;
+          };
+      try (CleanupJobs jobs = new CleanupJobs(node, new FullDisk(node, survey(node), failsOnce))) {
+        assertThat(jobs.work(List.of(0), tasks))
+            .singleElement()
+            .asString()
+            .contains("first", "a row is damaged");
+      }
+
+      assertThat(tasks).extracting(task -> task.done(shard)).containsExactly(false, true);
+    }
+  }
+
+  /** Flattens may wait for the very space that the version takes. */
+  @Test
+  void versionIsFreedWhileManyForksWait(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model base = RowEvictorTest.create(node, "base", 0, 0);
+      long version = RowEvictorTest.seal(node, base);
+      for (int i = 0; i < 2 * CleanupTask.AT_ONCE; i++) {
+        var _ = RowEvictorTest.create(node, "fork" + i, base.getId(), version);
+      }
+      delete(node, "base");
+      Model other = RowEvictorTest.create(node, "other", 0, 0);
+      var _ = RowEvictorTest.seal(node, other);
+      CatalogCommand.Builder drop = CatalogCommand.newBuilder();
+      drop.getDropVersionBuilder().setModelId(other.getId()).setName("v");
+      node.catalog().append(drop.build()).join();
+
+      assertThat(CleanupTask.due(node.catalog().state()).getLast())
+          .isInstanceOf(CleanupTask.FreeingVersion.class);
     }
   }
 }
