@@ -7,6 +7,7 @@ import io.tensorhold.server.raft.ShardStatus;
 import java.util.Collections;
 import java.util.List;
 import java.util.Set;
+import java.util.TreeSet;
 import java.util.function.LongSupplier;
 
 /**
@@ -26,7 +27,7 @@ public final class FullDisk {
   /** Whether no other server can take the writes of a shard that this one leads. */
   private volatile boolean alone;
 
-  /** Servers with full disks that a shard led here needs for its majority. */
+  /** Other servers with full disks that a shard led here needs for its majority. */
   private volatile Set<String> fullVoters = Set.of();
 
   /** Whether a write came since the last round; an idle server does not poll the others. */
@@ -99,7 +100,9 @@ public final class FullDisk {
     handOver(led);
     if (written || !fullVoters.isEmpty()) {
       written = false;
-      fullVoters = survey.fullVoters(led);
+      Set<String> others = new TreeSet<>(survey.fullVoters(led));
+      others.remove(node.me().getId()); // its own disk is checked more often
+      fullVoters = others;
     }
   }
 

@@ -8,6 +8,8 @@ import io.tensorhold.server.raft.SingleServerNode;
 import io.tensorhold.server.raft.Tensors;
 import java.io.IOException;
 import java.nio.file.Path;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.BooleanSupplier;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -20,21 +22,37 @@ class FullDiskTest {
       node.shard(0).append(Tensors.register()).join();
       node.shard(0).append(Tensors.assign(0)).join();
       assertThat(node.unwrittenBytes()).isBetween(1L << 20, 2L << 20);
-      ClusterSecret secret = new ClusterSecret(false);
-      secret.follow(node.catalog().state());
-      ClusterSurvey survey =
-          new ClusterSurvey(
-              node,
-              nobody -> {
-                throw new IOException("there is no other server");
-              },
-              secret,
-              () -> true);
 
-      new FullDisk(node, survey, () -> 2 << 20).relieve();
+      new FullDisk(node, survey(node, () -> true), () -> 2 << 20).relieve();
 
       SingleServerNode.until("the flush", () -> node.shard(0).state().dirtyBytes() == 0);
       assertThat(node.unwrittenBytes()).isZero();
     }
+  }
+
+  @Test
+  void writesAreTakenAsSoonAsTheOwnDiskHasSpace(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      AtomicBoolean full = new AtomicBoolean(true);
+      FullDisk disk = new FullDisk(server.node(), survey(server.node(), full::get), () -> 0);
+      assertThat(disk.refusesWrites()).isTrue();
+      disk.relieve();
+
+      full.set(false);
+
+      assertThat(disk.refusesWrites()).isFalse();
+    }
+  }
+
+  private static ClusterSurvey survey(ClusterNode node, BooleanSupplier full) {
+    ClusterSecret secret = new ClusterSecret(false);
+    secret.follow(node.catalog().state());
+    return new ClusterSurvey(
+        node,
+        nobody -> {
+          throw new IOException("there is no other server");
+        },
+        secret,
+        full);
   }
 }
