@@ -167,8 +167,8 @@ public record GroupLogs(DataFiles files) {
         }
         done = true;
       } catch (NoSuchFileException renamed) {
-        if (!Files.isDirectory(log.segments())) {
-          throw renamed; // the replica has left
+        if (!Files.isDirectory(log.segments()) || !Files.isDirectory(log.payloads())) {
+          throw renamed; // the replica has left, or its files were deleted
         }
       }
     }

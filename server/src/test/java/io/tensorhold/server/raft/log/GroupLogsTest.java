@@ -9,6 +9,7 @@ import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
+import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.HexFormat;
@@ -22,6 +23,7 @@ import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.thirdparty.com.google.protobuf.ByteString;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -224,5 +226,13 @@ class GroupLogsTest {
     logs.fitTo(group, TermIndex.valueOf(1, 11));
     assertThat(current.resolve("log_5-9")).exists();
     assertThat(current.resolve("log_inprogress_10")).exists();
+  }
+
+  @Test
+  @Timeout(20)
+  void syncFailsIfThePayloadsAreGone() {
+    assertThatThrownBy(() -> GroupLogs.sync(files.log(group.getUuid())))
+        .isInstanceOf(NoSuchFileException.class)
+        .hasMessageContaining("payloads");
   }
 }
