@@ -54,8 +54,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
   private final ShardRows rows;
   private final BlockOverlay blockOverlay;
   private final Overlay overlay;
-  private long flushedIndex;
-  private long flushedTerm;
+  private volatile Flushed flushed;
   private volatile long dirtyBytes;
 
   /** Why the state can't be used any more; null if it can. */
@@ -97,8 +96,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
             losesDamaged);
     this.blockOverlay = new BlockOverlay(blocks, half);
     this.overlay = new Overlay(this, metadata, blockOverlay, rows.overlay());
-    flushedIndex = metadata.index;
-    flushedTerm = metadata.term;
+    flushed = new Flushed(metadata.term, metadata.index);
   }
 
   /**
@@ -380,7 +378,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
    * {@link ShardFlush#run} writes; one flush at a time.
    */
   public synchronized @Nullable ShardFlush beginFlush() {
-    return unusable != null || flushedIndex == metadata.index
+    return unusable != null || flushed.index == metadata.index
         ? null
         : ShardFlush.begin(store, metadata, blocks, rows);
   }
@@ -390,8 +388,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
     flush.end(written, metadata, blocks, rows);
     countDirty();
     if (written) {
-      flushedIndex = flush.index();
-      flushedTerm = flush.term();
+      flushed = new Flushed(flush.term(), flush.index());
     }
   }
 
@@ -406,13 +403,16 @@ public final class ShardState implements ShardLock, AutoCloseable {
   }
 
   /** Index of the state on disk; −1 before the first flush. */
-  public synchronized long flushedIndex() {
-    return flushedIndex;
+  public long flushedIndex() {
+    return flushed.index;
   }
 
-  /** Term of the entry at {@link #flushedIndex}. */
-  public synchronized long flushedTerm() {
-    return flushedTerm;
+  /** The last log entry of the state on disk; of index −1 before the first flush. */
+  public record Flushed(long term, long index) {}
+
+  /** Where the state on disk ends; needs no lock. */
+  public Flushed flushed() {
+    return flushed;
   }
 
   /** Index of the state in a store, without loading it; −1 if there is none. */

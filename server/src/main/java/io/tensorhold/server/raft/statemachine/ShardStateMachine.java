@@ -356,8 +356,8 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   @Override
   @Nullable TermIndex flushed() {
     ShardState target = state;
-    long index = target == null ? -1 : target.flushedIndex();
-    return target == null || index < 0 ? null : TermIndex.valueOf(target.flushedTerm(), index);
+    ShardState.Flushed end = target == null ? null : target.flushed();
+    return end == null || end.index() < 0 ? null : TermIndex.valueOf(end.term(), end.index());
   }
 
   /** Without the log that is kept for servers that were away. */
@@ -387,7 +387,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     flushes.lock.lock();
     try {
       flush();
-      ShardState target = requireOpen();
+      ShardState.Flushed end = requireOpen().flushed();
       ShardStore source = store;
       if (source == null || damage != null) {
         throw new Refusal(
@@ -395,7 +395,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
             "this server's replica of shard %d is not ready".formatted(shard()));
       }
       source.checkpoint(directory);
-      return TermIndex.valueOf(target.flushedTerm(), target.flushedIndex());
+      return TermIndex.valueOf(end.term(), end.index());
     } finally {
       flushes.lock.unlock();
     }
