@@ -6,7 +6,6 @@ import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.KeptRows;
 import java.util.Map;
 import java.util.NavigableSet;
-import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.function.LongPredicate;
@@ -21,7 +20,7 @@ final class VersionSweeps {
   private final KeptRows stored;
 
   /** Tables of which a version was deleted since the last flush began. */
-  private final Set<Long> unswept = new TreeSet<>();
+  private final NavigableSet<Long> unswept = new TreeSet<>();
 
   /** Sweeps that the current flush makes possible, and those that can begin. */
   private Map<Long, VersionSweep> prepared = new TreeMap<>();
@@ -45,9 +44,15 @@ final class VersionSweeps {
     }
   }
 
-  /** Whether a table that the next flush will let be swept matches. */
-  boolean anyUnswept(LongPredicate table) {
-    return !unswept.isEmpty() && unswept.stream().anyMatch(table::test);
+  /**
+   * Whether the next flush will let a table with kept rows be swept. Tables without any are
+   * dropped, since each log entry asks: what they keep from now on is for versions that exist.
+   */
+  boolean anyUnswept(LongPredicate hasKeptRows) {
+    while (!unswept.isEmpty() && !hasKeptRows.test(unswept.getFirst())) {
+      unswept.removeFirst();
+    }
+    return !unswept.isEmpty();
   }
 
   /** Prepares the sweeps of the state that a flush will write. */

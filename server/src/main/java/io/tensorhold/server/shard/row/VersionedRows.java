@@ -291,8 +291,7 @@ final class VersionedRows {
 
   /** Whether a flush would let rows of deleted versions be freed. */
   boolean wantSweep() {
-    return sweeps.anyUnswept(
-        table -> isOnDisk(table) || kept.keySet().stream().anyMatch(one -> one.table == table));
+    return sweeps.anyUnswept(table -> isOnDisk(table) || !layers(table, 0).isEmpty());
   }
 
   private static boolean contains(Map<Layer, RowCache> layers, Layer layer, long key) {
