@@ -50,6 +50,11 @@ class Parameter:
         return self.dtype in COMPUTABLE
 
     @property
+    def _trainable(self) -> bool:
+        """Whether the store can step it; `optimizer` is the model's for tensors of any dtype."""
+        return self.computable and bool(self.optimizer)
+
+    @property
     def numpy_dtype(self) -> np.dtype[Any]:
         """What raw elements are in NumPy: bf16 as uint16, 8-bit floats as uint8."""
         text = NUMPY.get(self.dtype)

@@ -30,7 +30,14 @@ from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, Outer
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
 from tensorhold.torch._loading import load_copies
-from tensorhold.torch.state import Array, _Destination, _to_stored, tied_names
+from tensorhold.torch.state import (
+    Array,
+    _Destination,
+    _is_float8,
+    _to_stored,
+    tied_names,
+    torch_dtype,
+)
 from tensorhold.worker import Worker
 
 PERIOD_SECONDS = 1.0
@@ -249,7 +256,7 @@ class Buffers:
                 continue
             # Another Model, because the worker's remembers what its gradients are computed at.
             stored = await client.pull(Model(model.message, model.shard_count), [name])
-            merged = await in_thread(partial(_merged, stored[name], one))
+            merged = await in_thread(partial(_merged, model, name, stored[name], one))
             if merged is not None:
                 values[name] = merged
         return values
@@ -266,6 +273,8 @@ class Buffers:
         with self._lock:
             state = _state(self._modules)
             self._warn_of_left_out(state, exactly)
+            if exactly:
+                self._warn_of_removed(state)
             for stored, tensor in state.items():
                 if not _fits(model, stored, tensor) or self._is_trained(model[stored].name):
                     continue
@@ -273,7 +282,9 @@ class Buffers:
                     continue
                 key = model[stored].name, tensor.dtype
                 converted = self._dtypes.setdefault(key[0], tensor.dtype) != tensor.dtype
-                if key not in self._marks and not converted:
+                # A layer that is added may have the name of one that another process trains.
+                is_new = stored not in self._first and not model[stored]._trainable
+                if key not in self._marks and not converted and not is_new:
                     self._marks[key] = _Mark(tensor)
                     continue
                 mark = self._marks.get(key)  # it may have changed before it was converted
@@ -284,6 +295,19 @@ class Buffers:
                         tensor if converted else np.array(_to_stored(model[stored], tensor))
                     )
         return changed
+
+    def _warn_of_removed(self, state: Mapping[str, torch.Tensor]) -> None:
+        """Tells once of untrained tensors that the module has dropped, such as a pruning mask."""
+        model = self._core.model
+        absent = [one for one in self._first - state.keys() - self._left_out if one in model]
+        if gone := sorted(one for one in absent if not self._is_trained(model[one].name)):
+            self._left_out.update(gone)
+            warnings.warn(
+                f"the module no longer has {', '.join(gone[:5])} ({len(gone)} in all), and model "
+                f'"{model.name}" keeps their earlier values: to store the module as it is now, '
+                f"push its state_dict() under a new name",
+                stacklevel=2,
+            )
 
     def _warn_of_left_out(self, state: Mapping[str, torch.Tensor], replaced: bool) -> None:
         """Tells once of tensors that have grown, or appeared, since the model was created.
@@ -325,11 +349,14 @@ class Buffers:
             )
 
 
-def _merged(stored: Array, tensor: torch.Tensor) -> Array | None:
+def _merged(model: Model, name: str, stored: Array, tensor: torch.Tensor) -> Array | None:
     """Stored values, with those of a tensor that are not these rounded; None if there are none."""
     there, now = torch.from_numpy(stored), tensor.detach().cpu()
+    if _is_float8(model[name]) and now.is_floating_point():
+        there = there.view(torch_dtype(model[name])).float()
     same = there.to(now.dtype) == now
-    return None if same.all() else torch.where(same, there, now.to(there.dtype)).numpy()
+    merged = torch.where(same, there, now.to(there.dtype))
+    return None if same.all() else _to_stored(model[name], merged)
 
 
 def _is_untied(tensor: torch.Tensor, first: torch.Tensor | None) -> bool:

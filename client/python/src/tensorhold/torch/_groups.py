@@ -169,7 +169,7 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
     own = {
         name: torch_options(kind, model[name].hyper) | begun.get(name, {})
         for name, _ in members
-        if name in model and model[name].optimizer
+        if name in model and model[name]._trainable
     }
     first = next(iter(own.values()), {})
     stored = [one["params"] for one in created]

@@ -290,7 +290,7 @@ def _by_shape(
     for tensor in tensors:
         shape = tuple(tensor.shape)
         alike = [one for one in free if one.shape == shape]
-        if not tensor.requires_grad and not any(one.optimizer for one in alike):
+        if not tensor.requires_grad and not any(one._trainable for one in alike):
             found.append(("", tensor))
             continue
         if len(alike) != 1 or given[shape] != 1:
@@ -335,7 +335,7 @@ def trained(
 
 
 def _trained_as(model: Model, name: str, tensor: torch.Tensor) -> str:
-    if not tensor.requires_grad and (name not in model or not model[name].optimizer):
+    if not tensor.requires_grad and (name not in model or not model[name]._trainable):
         return ""
     parameter = model[name]
     require_values(name, tensor)

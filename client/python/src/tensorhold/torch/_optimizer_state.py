@@ -262,7 +262,7 @@ async def store_states(
 
 def create_states(client: Client, model: Model, states: Mapping[str, Mapping[str, Any]]) -> None:
     """Gives a new model the state that torch.optim has for its parameters, by their names."""
-    made = {key: _state(model[key], one) for key, one in states.items() if model[key].optimizer}
+    made = {key: _state(model[key], one) for key, one in states.items() if model[key]._trainable}
     client._loop.run(_push(client.core, model, {}, made, ()))
 
 

@@ -79,9 +79,16 @@ def to_numpy(name: str, tensor: torch.Tensor) -> Array:
     return plain.view(bits).numpy() if bits is not None else plain.numpy()
 
 
+def _is_float8(parameter: Parameter) -> bool:
+    """Whether its arrays have the bits of 8-bit floats."""
+    return parameter.dtype.startswith("F8_")
+
+
 def _to_pushed(parameter: Parameter, tensor: torch.Tensor) -> Array:
     """A tensor's elements as they can be pushed to a parameter."""
-    if tensor.dtype == torch.bfloat16 and parameter.dtype != "BF16":
+    if _is_float8(parameter) and tensor.is_floating_point():  # bytes don't tell their format
+        tensor = tensor.detach().to(torch_dtype(parameter))
+    elif tensor.dtype == torch.bfloat16 and parameter.dtype != "BF16":
         tensor = tensor.detach().float()
     return to_numpy(parameter.name, tensor)
 
@@ -486,7 +493,11 @@ def _place(
     if direct:
         assert target is not None
         return target, to_numpy(parameter.name, target)
-    wanted = dtype if dtype in allowed else torch_dtype(parameter)
+    wanted = torch_dtype(parameter)
+    if dtype in allowed:
+        wanted = dtype
+    elif target is not None and target.dtype != wanted:  # the codec may have more digits
+        wanted = torch.float32
     made = wanted if parameter.computable else allowed[0]
     fresh = torch.empty(parameter.shape, dtype=made, device="cpu")  # whatever the default device
     return fresh, to_numpy(parameter.name, fresh)
