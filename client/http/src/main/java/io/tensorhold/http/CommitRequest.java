@@ -29,11 +29,19 @@ final class CommitRequest implements AutoCloseable {
   private static final int MAX_PATH_BYTES = io.tensorhold.server.base.Limits.NAME_BYTES;
   private static final Set<String> FIELDS =
       Set.of("summary", "description", "parentCommit", "path", "encoding", "oid", "size");
+
+  /** A parser keeps a name of up to 100 KB for each level. */
+  private static final int MAX_DEPTH = 32;
+
   static final JsonFactory JSON =
       JsonFactory.builder()
           // A table of symbols would keep all names that callers choose, also beyond their request.
           .disable(JsonFactory.Feature.CANONICALIZE_FIELD_NAMES)
-          .streamReadConstraints(StreamReadConstraints.builder().maxStringLength(1 << 16).build())
+          .streamReadConstraints(
+              StreamReadConstraints.builder()
+                  .maxStringLength(1 << 16)
+                  .maxNestingDepth(MAX_DEPTH)
+                  .build())
           .build();
 
   /** A line of the request. */

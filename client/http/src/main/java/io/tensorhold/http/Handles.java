@@ -3,6 +3,7 @@ package io.tensorhold.http;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.Model;
+import io.tensorhold.proto.v1.ModelSpec;
 import java.lang.ref.WeakReference;
 import java.util.LinkedHashMap;
 import java.util.Map;
@@ -56,7 +57,12 @@ final class Handles {
   }
 
   static boolean isLarge(ModelHandle model) {
-    return model.model().getSpec().getParametersCount() >= MANY_TENSORS;
+    return tensors(model.model().getSpec()) >= MANY_TENSORS;
+  }
+
+  /** Parameters and aliases, which take about as much of the heap. */
+  static int tensors(ModelSpec spec) {
+    return spec.getParametersCount() + spec.getAliasesCount();
   }
 
   private synchronized @Nullable ModelHandle shared(String name) {
@@ -74,7 +80,7 @@ final class Handles {
       cached = new WeakReference<>(model);
       shared.put(name, cached);
     }
-    recent.keep(cached, TENSOR_BYTES * model.model().getSpec().getParametersCount());
+    recent.keep(cached, TENSOR_BYTES * tensors(model.model().getSpec()));
     if (shared.size() > KEPT) {
       shared.remove(shared.keySet().iterator().next());
     }

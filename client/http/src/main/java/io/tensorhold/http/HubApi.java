@@ -15,6 +15,7 @@ import java.nio.ByteBuffer;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import org.jspecify.annotations.Nullable;
 
 /**
  * What the Hugging Face Hub answers to those who read models, in the same forms: a model is a
@@ -134,7 +135,7 @@ final class HubApi {
     String etag = '"' + found.etag(file) + '"';
     exchange.set(HttpHeaderNames.ETAG, etag);
     exchange.set(HttpHeaderNames.ACCEPT_RANGES, "bytes");
-    if (etag.equals(exchange.header(HttpHeaderNames.IF_NONE_MATCH))) {
+    if (isListed(etag, exchange.header(HttpHeaderNames.IF_NONE_MATCH))) {
       exchange.set(HttpHeaderNames.CONTENT_LENGTH, file.bytes()); // caches may store it
       exchange.begin(HttpResponseStatus.NOT_MODIFIED);
       exchange.end();
@@ -168,6 +169,11 @@ final class HubApi {
       }
       throw e;
     }
+  }
+
+  /** Whether {@code If-None-Match} has a quoted ETag: alone or in a list, weak or not. */
+  static boolean isListed(String etag, @Nullable String header) {
+    return header != null && (header.equals("*") || header.contains(etag));
   }
 
   private static String someOf(Set<String> files) {

@@ -10,11 +10,13 @@ import io.tensorhold.http.ModelFile.Part;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.BlockRange;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.PullHeader;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.server.app.HttpListener;
 import io.tensorhold.wire.Crc32c;
+import io.tensorhold.wire.ParsedSize;
 import io.tensorhold.wire.frame.Frame;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
@@ -50,7 +52,10 @@ final class Snapshot {
 
   private static final ByteBuffer ZEROS = ByteBuffer.allocateDirect(4096);
 
+  private static final ParsedSize PARSED = ParsedSize.of(ModelSpec.getDescriptor());
+
   private final ModelHandle model;
+  private final long describedBytes;
   private final long version;
   private final Map<String, ModelFile> files;
   private final Map<String, UploadedFile> uploaded = new HashMap<>();
@@ -75,6 +80,7 @@ final class Snapshot {
   Snapshot(ModelHandle model, long version, Reader reader) {
     this.model = model;
     this.version = version;
+    this.describedBytes = heapBytes(model.model().getSpec());
     model.model().getSpec().getFilesList().forEach(file -> uploaded.put(file.getName(), file));
     reserve(Integer.BYTES * EditionWriter.all(model).stream().mapToLong(Parameter::blocks).sum());
     try {
@@ -102,8 +108,13 @@ final class Snapshot {
 
   /** Estimated bytes of the heap that this and its model's description take. */
   long heapBytes() {
-    var spec = model.model().getSpec();
-    return 1024L * (1 + spec.getParametersCount()) + 2L * spec.getSerializedSize() + declaredBytes;
+    return describedBytes + declaredBytes;
+  }
+
+  /** The part of it that follows from a specification; few bytes of one can become many objects. */
+  static long heapBytes(ModelSpec spec) {
+    long tensors = 1024L * (1 + Handles.tensors(spec)) + 2L * spec.getSerializedSize();
+    return Math.max(tensors, PARSED.of(spec.toByteArray()));
   }
 
   Map<String, ModelFile> files() {

@@ -1,9 +1,11 @@
 package io.tensorhold.http;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.fasterxml.jackson.core.JsonFactory;
 import com.fasterxml.jackson.core.JsonParser;
+import com.fasterxml.jackson.core.exc.StreamConstraintsException;
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
@@ -16,6 +18,16 @@ class RequestJsonTest {
     try (JsonParser json = factory.createParser(new ByteArrayInputStream(body))) {
       json.nextToken();
       return json.nextFieldName();
+    }
+  }
+
+  /** A parser keeps the name of each open object's field, however long it is. */
+  @Test
+  void deepNestingIsRefused() throws IOException {
+    String body = "{\"name\":".repeat(100) + 0 + "}".repeat(100);
+    try (JsonParser json = CommitRequest.JSON.createParser(body)) {
+      json.nextToken();
+      assertThatThrownBy(json::skipChildren).isInstanceOf(StreamConstraintsException.class);
     }
   }
 

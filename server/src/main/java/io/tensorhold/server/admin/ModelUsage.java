@@ -1,27 +1,32 @@
 package io.tensorhold.server.admin;
 
 import io.tensorhold.proto.v1.MeasureModelResponse;
-import io.tensorhold.proto.v1.Model;
-import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.shard.StorageUsage;
 import io.tensorhold.server.shard.StorageUsageScan;
 import java.util.List;
+import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 
 /** Memory and disk space of a model on this server, summed shard by shard. */
 final class ModelUsage implements SteppedTask<MeasureModelResponse> {
+  /** Estimated heap for each parameter until the task is finished. */
+  static final long PARAMETER_BYTES = 200;
+
   private final ClusterLogs node;
   private final List<Long> parameters;
   private final MeasureModelResponse.Builder sum;
   private int shard;
   private @Nullable StorageUsageScan count;
 
-  ModelUsage(ClusterLogs node, Model model, long logBytes) {
+  ModelUsage(ClusterLogs node, ParameterIds ids, long logBytes) {
     this.node = node;
     this.parameters =
-        model.getSpec().getParametersList().stream().map(ParameterSpec::getId).toList();
+        ids.first() == 0
+            ? List.of()
+            : LongStream.rangeClosed(ids.first(), ids.last()).boxed().toList();
     this.sum = MeasureModelResponse.newBuilder().setLogBytes(logBytes);
   }
 

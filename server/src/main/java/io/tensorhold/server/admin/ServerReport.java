@@ -20,6 +20,7 @@ import java.nio.file.Files;
 import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.util.function.BooleanSupplier;
+import java.util.function.LongConsumer;
 import java.util.function.LongSupplier;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
@@ -136,14 +137,19 @@ public final class ServerReport {
         .build();
   }
 
-  /** The figures of one model on this server. */
-  public SteppedTask<MeasureModelResponse> measure(long modelId) {
+  /**
+   * The figures of one model on this server.
+   *
+   * @param heap is told the bytes that the task will keep, and throws if they are too many
+   */
+  public SteppedTask<MeasureModelResponse> measure(long modelId, LongConsumer heap) {
     StoredModel model = node.catalog().state().byId(modelId);
     if (model == null) {
       throw new Refusal(Reason.MODEL_UNKNOWN, "no model has the id " + RefusedModel.shown(modelId))
           .with("model", RefusedModel.shown(modelId));
     }
-    return new ModelUsage(node, model.decode(), logBytes());
+    heap.accept(ModelUsage.PARAMETER_BYTES * model.parameters());
+    return new ModelUsage(node, model.ids(), logBytes());
   }
 
   /** Bytes of all logs on disk, of the entries beside them too. */

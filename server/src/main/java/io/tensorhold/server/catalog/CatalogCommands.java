@@ -157,7 +157,8 @@ final class CatalogCommands {
   }
 
   private Plan create(CreateModelRequest request, String owner, long atIndex, boolean logged) {
-    ModelSpec spec = ModelCheck.complete(Forks.unforked(request.getSpec()));
+    long maxBytes = logged ? Long.MAX_VALUE : Limits.MODEL_BYTES;
+    ModelSpec spec = ModelCheck.complete(Forks.unforked(request.getSpec()), maxBytes);
     if (!logged) {
       ModelCheck.checkFileNames(spec);
     }
@@ -211,8 +212,7 @@ final class CatalogCommands {
     } else if (request.hasBase()) {
       made.setBase(request.getBase());
     }
-    ModelSpec numbered =
-        numbered(spec, firstParameter, forks, logged ? Long.MAX_VALUE : Limits.MODEL_BYTES);
+    ModelSpec numbered = numbered(spec, firstParameter, forks, maxBytes);
     if (forks != null) {
       forks.requireInherited();
     }
@@ -290,13 +290,7 @@ final class CatalogCommands {
       ParameterSpec complete = parameter.setId(first + numbered.getParametersCount()).build();
       numbered.addParameters(complete);
       bytes += complete.getSerializedSize() - plain.getSerializedSize();
-      if (bytes > maxBytes) {
-        throw Refusal.limit(
-            "model-bytes",
-            bytes,
-            maxBytes,
-            "bytes of a model's specification: value=%d limit=%d, which is what a message can have: give it fewer parameters, or shorter names");
-      }
+      ModelCheck.checkBytes(bytes, maxBytes);
     }
     return numbered.build();
   }

@@ -34,6 +34,12 @@ public final class CatalogState {
   /** Held while a command is applied. */
   private final Object applying = new Object();
 
+  /**
+   * Held to validate a command that builds or decodes a specification, so that many clients take
+   * the heap of one. The size of a request does not bound that: a short one can fork a large model.
+   */
+  private final Object validating = new Object();
+
   private final ClusterMembers members = new ClusterMembers();
   private final ModelTable models = new ModelTable();
   private final WorkerSessions workers = new WorkerSessions();
@@ -79,6 +85,11 @@ public final class CatalogState {
   public long check(CatalogCommand command) {
     ClusterMembers.checkNames(
         command.hasReplace() ? command.getReplace().getServer() : command.getJoin());
+    if (command.hasCreate() || command.hasSetOptimizer()) {
+      synchronized (validating) {
+        return commands.plan(command, index + 1, false).heldBytes();
+      }
+    }
     return commands.plan(command, index + 1, false).heldBytes();
   }
 

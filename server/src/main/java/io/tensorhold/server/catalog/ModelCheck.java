@@ -30,6 +30,14 @@ public final class ModelCheck {
    * @throws Refusal naming the first thing that is wrong, the value seen and the value allowed
    */
   public static ModelSpec complete(ModelSpec spec) {
+    return complete(spec, Long.MAX_VALUE);
+  }
+
+  /**
+   * The same up to a size of its parameters, which is checked as they grow: each one with an
+   * optimizer of its own gets a copy of the model's settings.
+   */
+  static ModelSpec complete(ModelSpec spec, long maxBytes) {
     checkName("model", spec.getName());
     long count = (long) spec.getParametersCount() + spec.getAliasesCount();
     if (count > Limits.PARAMETERS) {
@@ -43,6 +51,7 @@ public final class ModelCheck {
     ModelSpec.Builder complete = spec.toBuilder().clearParameters();
     completeTraining(spec, complete);
     Set<String> names = new HashSet<>();
+    long bytes = 0;
     for (ParameterSpec parameter : spec.getParametersList()) {
       if (!names.add(parameter.getName())) {
         throw new Refusal(
@@ -50,7 +59,10 @@ public final class ModelCheck {
                 "two parameters are named " + quote(parameter.getName()) + ": rename one")
             .with("parameter", parameter.getName());
       }
-      complete.addParameters(complete(parameter, spec));
+      ParameterSpec completed = complete(parameter, spec);
+      bytes += completed.getSerializedSize();
+      checkBytes(bytes, maxBytes);
+      complete.addParameters(completed);
     }
     StaleGradientCheck.complete(complete);
     AliasCheck.complete(complete);
@@ -82,6 +94,17 @@ public final class ModelCheck {
                     .formatted(quote(file.getName()), quote(spec.getName())))
             .with("parameter", file.getName());
       }
+    }
+  }
+
+  /** Refuses a specification that has reached more than a number of bytes. */
+  static void checkBytes(long bytes, long maxBytes) {
+    if (bytes > maxBytes) {
+      throw Refusal.limit(
+          "model-bytes",
+          bytes,
+          maxBytes,
+          "bytes of a model's specification: value=%d or more, limit=%d, which is what a message can have: give it fewer parameters, or shorter names");
     }
   }
 

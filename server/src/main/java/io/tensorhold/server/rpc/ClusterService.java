@@ -217,7 +217,8 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
     errors.respond(
         reply,
         () -> {
-          SteppedTask<MeasureModelResponse> task = report.measure(request.getModelId());
+          SteppedTask<MeasureModelResponse> task =
+              report.measure(request.getModelId(), Call.current()::keep);
           CompletableFuture<MeasureModelResponse> done = new CompletableFuture<>();
           new SerialTask(reportThreads, () -> !gone.get() && step(task, done)).wake();
           return done;

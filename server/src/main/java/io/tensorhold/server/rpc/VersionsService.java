@@ -1,6 +1,7 @@
 package io.tensorhold.server.rpc;
 
 import com.google.protobuf.ByteString;
+import io.grpc.Context;
 import io.grpc.stub.StreamObserver;
 import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.DeleteVersionRequest;
@@ -28,6 +29,7 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardLog;
+import io.tensorhold.server.rpc.call.BoundedExecutor;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
@@ -57,11 +59,15 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
   private final Errors errors;
   private final SealCoordinator sealer;
 
+  /** A report of sharing has a decoded model on the heap, and the keys of a shard's blocks. */
+  private final BoundedExecutor reportThreads;
+
   VersionsService(ServiceContext server, SealCoordinator sealer) {
     this.server = server;
     this.node = server.node();
     this.errors = server.errors();
     this.sealer = sealer;
+    this.reportThreads = BoundedExecutor.forReports(server.executor());
   }
 
   @Override
@@ -253,10 +259,15 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
           server.checkShard(request.getShard());
           ShardLog log = node.shard(request.getShard());
           var _ = log.leadership().requireLeads();
+          Context call = Context.current();
           return log.fence()
               .thenApplyAsync(
-                  led -> SharingReport.of(log.state(), node.shardCount(), node.catalog().state()),
-                  server.executor());
+                  led ->
+                      call.isCancelled() // while it waited for its turn
+                          ? Sharing.getDefaultInstance()
+                          : SharingReport.of(
+                              log.state(), node.shardCount(), node.catalog().state()),
+                  reportThreads);
         });
   }
 

@@ -12,6 +12,7 @@ import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Rounding;
 import io.tensorhold.proto.v1.StateCodec;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.log.CatalogCommand;
 import java.util.List;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
@@ -53,6 +54,20 @@ class OptimizerCheckTest {
     model.getParametersBuilder(1).setOptimizer(OptimizerSpec.newBuilder().setKind("none"));
     OptimizerSpec none = ModelCheck.complete(model.build()).getParameters(1).getOptimizer();
     assertThat(OptimizerCheck.rule(none)).isNull();
+  }
+
+  /** Each parameter gets a copy of the model's settings: 2³² bytes in all. */
+  @Test
+  void aSpecificationThatOutgrowsAnIntIsRefused() {
+    CatalogCommand.Builder command = CatalogCommand.newBuilder();
+    ModelSpec.Builder model = command.getCreateBuilder().getSpecBuilder().setName("m");
+    model.getOptimizerBuilder().getScheduleBuilder().setKind("x".repeat(1 << 20));
+    for (int i = 0; i < 4096; i++) {
+      model.addParametersBuilder().setName("w" + i).setDtype(DType.F32).getOptimizerBuilder();
+    }
+    assertThatThrownBy(() -> new CatalogState().check(command.build()))
+        .isInstanceOf(Refusal.class)
+        .hasMessageContaining("bytes of a model's specification");
   }
 
   @Test

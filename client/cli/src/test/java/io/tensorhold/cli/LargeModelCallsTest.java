@@ -1,0 +1,87 @@
+package io.tensorhold.cli;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.grpc.ManagedChannel;
+import io.grpc.Status;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.examples.LocalCluster;
+import io.tensorhold.proto.v1.CatalogGrpc;
+import io.tensorhold.proto.v1.ClusterGrpc;
+import io.tensorhold.proto.v1.CreateModelRequest;
+import io.tensorhold.proto.v1.MeasureModelRequest;
+import io.tensorhold.proto.v1.MeasureSharingRequest;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.VersionsGrpc;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.function.Supplier;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+
+/** Small requests that make a server with the default heap work on large descriptions at once. */
+@Tag("long")
+class LargeModelCallsTest {
+  private LocalCluster server;
+  private TensorholdClient client;
+  private ManagedChannel channel;
+
+  @BeforeEach
+  void start() throws Exception {
+    server = Replicas.processes("-Xmx336m", "-XX:+ExitOnOutOfMemoryError");
+    server.startServers(1, "--shards=1", "--memory.budget=128MiB");
+    client = Replicas.connect(server);
+    channel = AccessTest.channel(server.address(0));
+    Replicas.until("a server", () -> !client.map().getShards(0).getLeader().isEmpty());
+  }
+
+  @AfterEach
+  void stop() {
+    channel.shutdownNow();
+    client.close();
+    server.close();
+  }
+
+  /** How some calls that are made at once end. */
+  private Set<Status.Code> atOnce(int count, Supplier<Future<?>> call) throws Exception {
+    Set<Status.Code> codes = new HashSet<>();
+    List<Future<?>> calls = Stream.generate(call).limit(count).toList();
+    for (Future<?> one : calls) {
+      try {
+        var _ = one.get();
+        codes.add(Status.Code.OK);
+      } catch (ExecutionException e) {
+        codes.add(Status.fromThrowable(e).getCode());
+      }
+    }
+    assertThat(server.log(0)).doesNotContain("OutOfMemoryError");
+    return codes;
+  }
+
+  @Test
+  void theServerOutlivesReports() throws Exception {
+    long id = client.create(ManyTensorsTest.experts("experts", 90_000)).id();
+    MeasureModelRequest model = MeasureModelRequest.newBuilder().setModelId(id).build();
+    assertThat(atOnce(40, () -> ClusterGrpc.newFutureStub(channel).measureModel(model)))
+        .contains(Status.Code.OK);
+    MeasureSharingRequest shard = MeasureSharingRequest.getDefaultInstance();
+    assertThat(atOnce(16, () -> VersionsGrpc.newFutureStub(channel).measureSharing(shard)))
+        .containsOnly(Status.Code.OK);
+  }
+
+  @Test
+  void theServerOutlivesModelsThatGrowWhenTheyAreCompleted() throws Exception {
+    ModelSpec.Builder spec = ManyTensorsTest.experts("experts", 99_000).toBuilder();
+    spec.getOptimizerBuilder().setKind("adamw");
+    spec.getParametersBuilderList().forEach(one -> one.getOptimizerBuilder().setKind("adamw"));
+    CreateModelRequest request = CreateModelRequest.newBuilder().setSpec(spec).build();
+    assertThat(atOnce(4, () -> CatalogGrpc.newFutureStub(channel).createModel(request)))
+        .contains(Status.Code.RESOURCE_EXHAUSTED);
+  }
+}
