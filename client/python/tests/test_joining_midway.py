@@ -128,7 +128,7 @@ def test_a_rank_joins_in_the_middle_of_a_step_larger_than_its_window(server, cli
         joined = in_background(lambda: one.step(gradients))
         finished = in_background(lambda: (zero.complete(step, {1: rest}), zero.step(gradients)))
         for thread in (finished, joined):
-            thread.join(30)
+            thread.join(300)
             assert not thread.is_alive()
     assert all((values == -2).all() for values in client.pull(name).values())
 

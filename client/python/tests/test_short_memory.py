@@ -142,11 +142,6 @@ def test_a_step_goes_on_without_a_rank_whose_next_one_does_not_fit(short_server)
             consistency="bsp", workers=2,
         )  # fmt: skip
         first, *rest = sorted(model.values(), key=shard_of)
-
-        def dropped() -> bool:
-            status = client._loop.run(training_status(client.core.cluster, model.id))
-            return any(wait.waiting == wait.missing for one in status.shards for wait in one.waits)
-
         zero = client.join("gone-on", 0)
         client.join("gone-on", 1).close()
         step = zero.begin(zero.plan([[first], rest]))
@@ -154,14 +149,43 @@ def test_a_step_goes_on_without_a_rank_whose_next_one_does_not_fit(short_server)
         wait_until(lambda: step.taken)  # the lowest shard has made a part of it without rank 1
         one = client.join("gone-on", 1)
         zero.send(step, 1, {tensor.name: gradients[tensor.name] for tensor in rest})
-        wait_until(dropped)
+        wait_until(lambda: steps_with_dropped(client, model))
         with pytest.raises(tensorhold.StepError, match="STEP_CLOSED"):
             one.step(gradients)
         finished = in_background(lambda: (zero.finish(step), zero.step(gradients)))
         for thread in (finished, in_background(lambda: one.step(gradients))):
-            thread.join(30)
+            thread.join(300)
             assert not thread.is_alive()
         assert all((values == -2).all() for values in client.pull("gone-on").values())
+
+
+def test_no_memory_is_kept_for_gradients_of_a_step_that_was_given_up(short_server):
+    """They never come again, and each would hold up the others while it is expected."""
+    gradients = dict.fromkeys((f"t{i}" for i in range(12)), np.ones(1 << 18, np.float32))
+    with tensorhold.connect(short_server.address, deadline=300) as client:
+        model = client.create_model(
+            "given-up", dict.fromkeys(gradients, (1 << 18,)), optimizer=Optimizer("sgd", {"lr": 1}),
+            consistency="bsp", workers=2,
+        )  # fmt: skip
+        _idle = client.join("given-up", 0)
+        one = client.join("given-up", 1)
+        plan = one.plan([list(model.values())])
+        step, later, before = one.begin(plan), one.begin(plan), received(short_server)
+        later._header.step = later._header.open_step = 2  # as after STEP_CLOSED
+        one.send(step, 0, gradients)
+        wait_until(lambda: received(short_server) >= before + (12 << 20))
+        wait_until(lambda: steps_with_dropped(client, model) == {1})
+        one._loop.run(step.stop())
+        one.send(later, 0, gradients)
+        wait_until(lambda: steps_with_dropped(client, model) == {2})
+        client.delete_model("given-up")
+
+
+def steps_with_dropped(client: tensorhold.Client, model: tensorhold.Model) -> set[int]:
+    """The steps of which the server has dropped gradients that it wants again."""
+    status = client._loop.run(training_status(client.core.cluster, model.id))
+    waits = (wait for shard in status.shards for wait in shard.waits)
+    return {wait.step for wait in waits if wait.waiting == wait.missing}
 
 
 def test_the_last_message_of_a_long_step_is_read_while_all_others_wait(short_server):

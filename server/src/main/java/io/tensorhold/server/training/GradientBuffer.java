@@ -148,8 +148,9 @@ final class GradientBuffer {
         .entrySet()
         .removeIf(
             other ->
-                other.getKey().compareMessage(place) == 0
-                    && other.getValue().push.rank() == push.rank()
+                other.getValue().push.rank() == push.rank()
+                    && (other.getKey().compareMessage(place) == 0
+                        || isGivenUp(other.getValue().push, push))
                     && former.add(other.getValue().push));
     makeSpace(place, bytes);
     boolean fits = taken + bytes <= limit;
@@ -168,6 +169,17 @@ final class GradientBuffer {
     push.push().release();
     dropped.put(place, new Dropped(push));
     return false;
+  }
+
+  /**
+   * Whether a later push of its rank says that a dropped one will not come again. Memory that was
+   * reserved for it would be unused, and others would wait.
+   */
+  private static boolean isGivenUp(ClientPush former, ClientPush later) {
+    return former.stepModel() == later.stepModel()
+        && Long.compareUnsigned(former.session(), later.session()) <= 0
+        && (later.ofStep().open() != 0 || former.shard() == later.shard())
+        && later.givesUp(former.ofStep().number());
   }
 
   /** Whether its session still has to send a part of an earlier step again. */
