@@ -41,19 +41,17 @@ final class Monitors {
   }
 
   /**
-   * Waits until every thread whose monitor was released is runnable.
-   *
-   * @param timePasses whether simulated time goes on now, so that none may be on its way
+   * Waits until every thread whose monitor was released is runnable. The unblocker unmarks a thread
+   * before it hands it over, so it has to be idle, too.
    */
-  void awaitReleased(boolean timePasses) {
+  void awaitReleased() {
     if (!blocked.isEmpty()) {
       blocked.values().removeIf(Host::dead); // these may wait forever
     }
     if (blocked.isEmpty()) {
       return;
     }
-    while (blocked.keySet().stream().anyMatch(Monitors::isReleased)
-        || (timePasses && !unblockerWaits())) {
+    while (blocked.keySet().stream().anyMatch(Monitors::isReleased) || !unblockerWaits()) {
       Thread.onSpinWait();
     }
     blocked.keySet().removeIf(thread -> thread.getState() != Thread.State.BLOCKED);

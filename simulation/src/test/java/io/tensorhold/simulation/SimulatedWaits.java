@@ -10,6 +10,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.locks.Lock;
 import java.util.function.BooleanSupplier;
 import org.jspecify.annotations.Nullable;
 
@@ -78,18 +79,29 @@ public final class SimulatedWaits {
     return future.get();
   }
 
+  /** As {@link Lock#tryLock(long, TimeUnit)}. */
+  public static boolean tryLock(Lock lock, long time, TimeUnit unit) throws InterruptedException {
+    return until(lock::tryLock, time, unit);
+  }
+
   /** As {@link CompletableFuture#orTimeout}. */
   public static <T> CompletableFuture<T> orTimeout(
       CompletableFuture<T> future, long time, TimeUnit unit) {
+    return unlessDone(
+        future, unit.toNanos(time), () -> future.completeExceptionally(new TimeoutException()));
+  }
+
+  /** As {@link CompletableFuture#completeOnTimeout}. */
+  public static <T> CompletableFuture<T> completeOnTimeout(
+      CompletableFuture<T> future, T value, long time, TimeUnit unit) {
+    return unlessDone(future, unit.toNanos(time), () -> future.complete(value));
+  }
+
+  private static <T> CompletableFuture<T> unlessDone(
+      CompletableFuture<T> future, long nanos, Runnable timeout) {
     Host host = Host.current();
     Simulation.Timer timer =
-        host.simulation()
-            .after(
-                host,
-                unit.toNanos(time),
-                () ->
-                    host.start(
-                        "timeout", () -> future.completeExceptionally(new TimeoutException())));
+        host.simulation().after(host, nanos, () -> host.start("timeout", timeout));
     var _ = future.whenComplete((done, failure) -> timer.cancel());
     return future;
   }

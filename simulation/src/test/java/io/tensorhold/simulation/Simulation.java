@@ -268,7 +268,7 @@ public final class Simulation {
         return true;
       }
       Timer next = timers.peek();
-      monitors.awaitReleased(ready.isEmpty());
+      monitors.awaitReleased();
       if (!fromOutside.isEmpty() || (next == null && ready.isEmpty())) {
         takeFromOutside(next == null && ready.isEmpty());
       }

@@ -17,7 +17,6 @@ import java.lang.constant.ClassDesc;
 import java.lang.constant.ConstantDescs;
 import java.lang.constant.MethodTypeDesc;
 import java.util.Map;
-import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
@@ -73,6 +72,7 @@ public final class SimulationLoader extends ClassLoader {
           entry("java/lang/Thread.sleep", "SimulatedThreads$Statics"),
           entry("java/util/UUID.randomUUID", "SimulatedRandom"),
           entry("java/util/concurrent/CompletableFuture.delayedExecutor", "SimulatedExecutors"),
+          entry("java/util/concurrent/CompletableFuture.completeOnTimeout", "SimulatedWaits"),
           entry("io/tensorhold/server/store/DiskFaults.beforeWrite", "SimulatedDisk"),
           entry("io/tensorhold/server/store/DiskFaults.beforeResume", "SimulatedDisk"),
           entry("io/tensorhold/server/base/OffHeap.allocate", "SimulatedMemory"),
@@ -82,20 +82,29 @@ public final class SimulationLoader extends ClassLoader {
           entry("org/apache/ratis/server/RaftServer$Builder.build", "raft/SimulatedRaft"),
           entry("org/apache/ratis/client/RaftClient$Builder.build", "raft/SimulatedRaft"));
 
-  /** Methods with a timeout (long, TimeUnit), of any class. */
-  private static final Set<String> TIMED =
-      Set.of("awaitTermination", "await", "poll", "get", "orTimeout");
-
   private static final Pattern TIMED_TYPE =
       Pattern.compile("\\(JLjava/util/concurrent/TimeUnit;\\)(.*)");
 
+  /** Methods with a timeout (long, TimeUnit), and the type that declares each. */
   private static final Map<String, String> TIMED_ON =
       Map.of(
           "awaitTermination", "java/util/concurrent/ExecutorService",
           "await", "java/util/concurrent/CountDownLatch",
           "poll", "java/util/concurrent/BlockingQueue",
           "get", "java/util/concurrent/Future",
-          "orTimeout", "java/util/concurrent/CompletableFuture");
+          "orTimeout", "java/util/concurrent/CompletableFuture",
+          "tryLock", "java/util/concurrent/locks/Lock");
+
+  /**
+   * Calls of the JDK that wait in real time, or end by a thread of the JVM. One that is not
+   * redirected would make a seed's history depend on the machine's load.
+   */
+  private static final Pattern REAL_TIME =
+      Pattern.compile(
+          "java/(?!util/concurrent/ScheduledExecutorService\\.)[^.]*\\.("
+              + "(wait|timedWait|sleep|awaitNanos|awaitUntil)\\(.*"
+              + "|join\\([JL].*\\)[VZ]"
+              + "|\\w+\\(.*JLjava/util/concurrent/TimeUnit;.*)");
 
   static {
     registerAsParallelCapable();
@@ -240,13 +249,19 @@ public final class SimulationLoader extends ClassLoader {
           null);
     }
     if (ofObject
-        && TIMED.contains(name)
+        && TIMED_ON.containsKey(name)
         && owner.startsWith("java/util/concurrent/")
         && TIMED_TYPE.matcher(type.descriptorString()).matches()) {
       return new Target(
           ClassDesc.ofInternalName(HERE + "SimulatedWaits"),
           type.insertParameterTypes(0, ClassDesc.ofInternalName(TIMED_ON.get(name))),
           null);
+    }
+    if (REAL_TIME.matcher(owner + "." + name + type.descriptorString()).matches()) {
+      Simulation.current()
+          .find(
+              "simulated code calls %s.%s, which waits in real time: redirect it in SimulationLoader"
+                  .formatted(owner, name));
     }
     return null;
   }

@@ -1,6 +1,8 @@
 package io.tensorhold.client;
 
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
+import org.jspecify.annotations.Nullable;
 
 /**
  * The limit on the bytes of a session that are not acknowledged. One thread at a time waits for it.
@@ -17,7 +19,9 @@ final class InFlightWindow {
   private boolean stalled;
 
   /** When the limit is exceeded if nothing is acknowledged until then. */
-  private long stalls;
+  private volatile long stalls;
+
+  private @Nullable Thread waiting;
 
   InFlightWindow(long limit) {
     this.limit = limit;
@@ -28,26 +32,26 @@ final class InFlightWindow {
    *
    * @param soft whether its acknowledgement waits for other ranks
    */
-  synchronized void take(long bytes, boolean soft) {
+  void take(long bytes, boolean soft) {
     boolean interrupted = false;
-    stalls = System.nanoTime() + STALL_NANOS;
-    while (taken > 0 && taken + bytes > limit && !(soft && stalled)) {
-      try {
-        if (soft) {
-          long left = stalls - System.nanoTime();
-          stalled = left <= 0;
-          TimeUnit.NANOSECONDS.timedWait(this, left);
-        } else {
-          wait();
-        }
-      } catch (InterruptedException e) {
-        interrupted = true; // the message is sent all the same
-      }
+    synchronized (this) {
+      stalls = System.nanoTime() + STALL_NANOS;
     }
-    taken += bytes;
+    while (!tryTake(bytes, soft)) {
+      LockSupport.parkNanos(soft ? stalls - System.nanoTime() : STALL_NANOS);
+      interrupted |= Thread.interrupted(); // the message is sent all the same
+    }
     if (interrupted) {
       Thread.currentThread().interrupt();
     }
+  }
+
+  private synchronized boolean tryTake(long bytes, boolean soft) {
+    stalled |= soft && System.nanoTime() - stalls >= 0;
+    boolean fits = taken == 0 || taken + bytes <= limit || (soft && stalled);
+    taken += fits ? bytes : 0;
+    waiting = fits ? null : Thread.currentThread();
+    return fits;
   }
 
   /** Gives the bytes of a message back that has ended. */
@@ -55,6 +59,8 @@ final class InFlightWindow {
     taken -= bytes;
     stalled = false;
     stalls = System.nanoTime() + STALL_NANOS;
-    notifyAll();
+    if (waiting != null) {
+      LockSupport.unpark(waiting);
+    }
   }
 }
