@@ -70,7 +70,10 @@ final class OverlayWriter implements PushSink {
 
   /** A push, held in memory, and its answer. */
   private record Waiting(
-      Push push, Supplier<CompletableFuture<PushAck>> work, CompletableFuture<PushAck> done) {}
+      Push push,
+      @Nullable StepPart stepPart,
+      Supplier<CompletableFuture<PushAck>> work,
+      CompletableFuture<PushAck> done) {}
 
   /**
    * The writer of a shard that logs by a queue.
@@ -180,7 +183,7 @@ final class OverlayWriter implements PushSink {
           requireLead(term);
           return applied(term, model, push, stepPart, parameters);
         };
-    waiting.add(new Waiting(push, work, later));
+    waiting.add(new Waiting(push, stepPart, work, later));
     return later;
   }
 
@@ -321,10 +324,19 @@ final class OverlayWriter implements PushSink {
     CompletableFuture<PushAck> sealed = new CompletableFuture<>();
     Supplier<CompletableFuture<PushAck>> seal = () -> seal(parameters, term, version);
     synchronized (gate) {
-      long begun = together ? begunStep(version.first()) : 0;
+      long begun = together ? latestStep(version.first()) : 0;
       gate.hold(version, together, begun, new Delayed(this, Set.of(), null, seal, sealed), sealed);
       return begun;
     }
+  }
+
+  /** The latest step of which something is applied, or has passed the gate and waits for room. */
+  private long latestStep(long model) {
+    return waiting.stream()
+        .map(Waiting::stepPart)
+        .filter(step -> step != null && step.together() && step.model() == model)
+        .mapToLong(StepPart::step)
+        .reduce(begunStep(model), Math::max);
   }
 
   /**

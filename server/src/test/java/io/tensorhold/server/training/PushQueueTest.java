@@ -10,6 +10,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.AppendResult;
 import io.tensorhold.server.raft.ConsistencyStatus;
@@ -341,5 +342,37 @@ class PushQueueTest {
     applyAll(checkpoint);
     assertThat(checkpoint).isCompleted();
     assertThat(sealed).isNotDone();
+  }
+
+  @Test
+  void versionEndsWithAStepOfWhichAPartWaitsForRoom() {
+    CompletableFuture<Void> room = new CompletableFuture<>();
+    OverlayWriter overlay = new OverlayWriter(new Log(), queue, () -> shard.nanos, room::join);
+    int elements = 1 << 18;
+    ParameterRecord large = new ParameterRecord(3, DType.F32, Codec.F32, 1L << 30, elements, null);
+    RefCountedMemory zeros = RefCountedMemory.allocate(0, 4L * elements);
+    zeros.content().fill((byte) 0);
+    CompletableFuture<PushAck> filling;
+    int block = 0;
+    do {
+      BlockPush.Part part = new BlockPush.Part(3, block++, Codec.F32, 4 * elements, new int[0]);
+      BlockPush push = new BlockPush(List.of(), Push.Operation.ADD, List.of(part), zeros);
+      filling = overlay.append(1, 3, null, push, Set.of(large));
+    } while (filling.isDone());
+    BlockPush nothing =
+        new BlockPush(
+            List.of(new Push.Tag(5, 1, 1)),
+            Push.Operation.GRADIENT,
+            List.of(),
+            RefCountedMemory.allocate(0, 0));
+    CompletableFuture<PushAck> half =
+        overlay.append(1, 1, StepParts.numbered(1, 1, 0, 2, true, 0, 0), nothing, Set.of());
+    zeros.release();
+    nothing.release();
+
+    long step = overlay.hold(RECORDS, 1, VersionChange.seal(1, 1, 2), true);
+    room.complete(null);
+    half.join();
+    assertThat(step).isEqualTo(shard.state.overlay().begunStep(1));
   }
 }
