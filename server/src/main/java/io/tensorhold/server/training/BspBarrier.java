@@ -33,6 +33,8 @@ import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongSupplier;
 import java.util.function.Predicate;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -299,8 +301,7 @@ final class BspBarrier {
    * have gone on: later steps would wait for it for ever.
    */
   private void removeUnscaled(BspStep.Key later, List<ClientPush> removed) {
-    BspStep.Key first = new BspStep.Key(later.term(), later.model(), 0);
-    for (BspStep step : List.copyOf(steps.subMap(first, later).values())) {
+    for (BspStep step : List.copyOf(steps.subMap(later.at(0), later).values())) {
       Set<Integer> goneOn = givenUpBy(step.key);
       if (step.arrivals.stream()
           .allMatch(
@@ -361,27 +362,30 @@ final class BspBarrier {
 
   /** The lowest step of a model that has pushes here; null if there is none. */
   private @Nullable BspStep first(BspStep.Key of) {
-    Map.Entry<BspStep.Key, BspStep> first =
-        steps.ceilingEntry(new BspStep.Key(of.term(), of.model(), 0));
+    Map.Entry<BspStep.Key, BspStep> first = steps.ceilingEntry(of.at(0));
     return first == null || first.getKey().model() != of.model() ? null : first.getValue();
   }
 
   /**
-   * The ranks that have yet to complete an earlier step, of which the shard has a part, and still
-   * take part in it.
+   * The ranks that have yet to complete an earlier step, and still take part in it. The shard has a
+   * part of that step, or they have sent this one ahead of it: it may have been refused for all.
    */
   private Set<Integer> unfinished(BspStep step) {
     long begun = sink.begunStep(step.key.model());
-    boolean closed = begun == sink.closedStep(step.key.model());
-    Set<Integer> members =
-        closed || begun >= step.key.number() ? null : sink.members(step.key.model(), begun);
-    if (members == null) {
+    long closed = sink.closedStep(step.key.model());
+    long before = step.key.number() - 1;
+    if (begun > before || closed == before) {
       return Set.of();
     }
-    Set<Integer> unfinished = new TreeSet<>(members);
+    Set<Integer> unfinished = step.sentAhead();
+    unfinished.removeAll(givenUpBy(step.key.at(before)));
+    Set<Integer> members = sink.members(step.key.model(), begun);
+    if (members != null) {
+      Set<Integer> goneOn = givenUpBy(step.key.at(begun));
+      members.stream().filter(rank -> !goneOn.contains(rank)).forEach(unfinished::add);
+    }
     unfinished.removeAll(roster.gone(step.modelId, step.spec));
     unfinished.removeAll(step.without);
-    unfinished.removeAll(givenUpBy(new BspStep.Key(step.key.term(), step.key.model(), begun)));
     return unfinished;
   }
 
@@ -672,17 +676,34 @@ final class BspBarrier {
     ended.forEach(push -> refuse(push, PushRefusals.ended(push.session())));
   }
 
+  /**
+   * By session, its last push that waits or was dropped. That tells which steps the session has
+   * given up: it does not send their gradients again, and others must not wait behind these.
+   */
+  private synchronized Map<Long, ClientPush> latestPushes() {
+    Stream<ClientPush> waiting =
+        steps.values().stream().flatMap(step -> step.arrivals.stream()).map(one -> one.push);
+    return Stream.concat(waiting, dropped.stream())
+        .collect(
+            Collectors.toMap(
+                ClientPush::session,
+                push -> push,
+                (one, other) -> one.tag().seq() > other.tag().seq() ? one : other));
+  }
+
   /** Applies straggler policies to the steps whose ranks are late. */
   void sweep() {
     removeEnded();
     synchronized (this) {
       memory.forget(steps.keySet());
     }
+    Map<Long, ClientPush> latest = latestPushes();
     buffer.forget(
         push ->
             push.shard() == shard
                 && (roster.ended(push.session())
-                    || sink.closedStep(push.stepModel()) >= push.ofStep().number()));
+                    || sink.closedStep(push.stepModel()) >= push.ofStep().number()
+                    || latest.getOrDefault(push.session(), push).givesUp(push.ofStep().number())));
     // The buffer's lock is taken before this one.
     Map<SendPosition, ClientPush> deferred = buffer.deferred(shard);
     long now = nanos.getAsLong();

@@ -31,6 +31,11 @@ import org.jspecify.annotations.Nullable;
 final class BspStep {
   /** The identity of a step: the leader's term, the model and the step's number. */
   record Key(long term, long model, long number) implements Comparable<Key> {
+    /** Another step of the same term and model. */
+    Key at(long other) {
+      return new Key(term, model, other);
+    }
+
     @Override
     public int compareTo(Key other) {
       int order = Long.compare(term, other.term);
@@ -483,6 +488,18 @@ final class BspStep {
                     .setPart(one.part())
                     .addMissing(one.rank()))
         .toList();
+  }
+
+  /** The ranks that have sent it while they still took part in an earlier step. */
+  Set<Integer> sentAhead() {
+    Set<Integer> ranks = new TreeSet<>();
+    for (Arrival arrival : arrivals) {
+      long open = arrival.push.ofStep().open();
+      if (open != 0 && open < key.number()) {
+        ranks.add(arrival.push.rank());
+      }
+    }
+    return ranks;
   }
 
   /** The ranks that take no part in an earlier step any more. */

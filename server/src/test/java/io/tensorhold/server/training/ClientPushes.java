@@ -40,6 +40,21 @@ final class ClientPushes {
       Message message,
       @Nullable ScaleFactors factors,
       boolean withoutPayload) {
+    return of(push, step, 0, message, factors, withoutPayload);
+  }
+
+  /** A push that names the lowest step that its worker takes part in. */
+  ClientPush of(Push push, long step, long open, Message message) {
+    return of(push, step, open, message, null, false);
+  }
+
+  private ClientPush of(
+      Push push,
+      long step,
+      long open,
+      Message message,
+      @Nullable ScaleFactors factors,
+      boolean withoutPayload) {
     RowShards places = RowShards.of(1, 0, 1);
     ClientPush.RowPieces all = new ClientPush.RowPieces(0, List.of(places.range(0, 0, 1, 1)));
     return new ClientPush(
@@ -48,7 +63,7 @@ final class ClientPushes {
         push,
         parameters,
         new ClientPush.Step(
-            step, 0, 0, message, message.crc(), all, factors, withoutPayload, ModelHyper.NONE),
+            step, open, 0, message, message.crc(), all, factors, withoutPayload, ModelHyper.NONE),
         0,
         0,
         new CompletableFuture<>());
