@@ -32,6 +32,10 @@ from tensorhold.v1 import data_pb2, types_pb2
 STALL_SECONDS = 1.0
 """How long the window holds back a bsp step while nothing is answered: other ranks may need it."""
 
+WINDOW_MESSAGES = 1 << 14
+"""Most messages in the window. A shard refuses a session for good once it has applied 65,536 of its
+messages above `acked_below`, and the sockets hold more small ones than that."""
+
 END_SECONDS = 1.0
 """Timeout for telling the shards that a session has ended."""
 
@@ -248,7 +252,7 @@ class SessionCore:
         try:
             if again:
                 for push in () if self.closed else pushes:
-                    self._in_flight += push.nbytes
+                    self._in_flight += self._share(push.nbytes)
                     begin(push)
             else:
                 async with self._turn:
@@ -286,6 +290,7 @@ class SessionCore:
             patience: seconds without an answer after which the window is exceeded, by this push and
                 the next ones, until there is an answer.
         """
+        size = self._share(size)
         while self._in_flight and self._in_flight + size > self._window:
             if self._stalled and patience is not None:
                 break
@@ -296,8 +301,12 @@ class SessionCore:
                 self._stalled = True
         self._in_flight += size
 
+    def _share(self, size: int) -> int:
+        """The bytes of the window that a message takes, given those of its payload."""
+        return max(size, -(-self._window // WINDOW_MESSAGES))
+
     def _give_window(self, size: int) -> None:
-        self._in_flight -= size
+        self._in_flight -= self._share(size)
         self._stalled = False
         self._acknowledged.set()
 

@@ -36,6 +36,12 @@ final class PushSender {
   /** Most failures that are kept; the first are enough to report one. */
   private static final int MAX_UNSEEN = 64;
 
+  /**
+   * Most messages in the window. A shard refuses a session for good once it has applied 65,536 of
+   * its messages above {@code acked_below}, and the sockets hold more small ones than that.
+   */
+  private static final int WINDOW_MESSAGES = 1 << 14;
+
   /** Set while a thread runs what callers have chained to a push. */
   private static final ThreadLocal<Boolean> IN_CALLBACK = ThreadLocal.withInitial(() -> false);
 
@@ -45,6 +51,10 @@ final class PushSender {
   private final OverlayTerms terms;
   private final ReentrantLock turn = new ReentrantLock(true);
   private final InFlightWindow window;
+
+  /** What a message takes of the window however small it is. */
+  private final long leastBytes;
+
   private final Map<Target, PushStream> streams = new ConcurrentHashMap<>();
 
   /** In place of a shard: numbers of no message, which count for all. */
@@ -88,6 +98,7 @@ final class PushSender {
     this.terms = new OverlayTerms(cluster.unsaved());
     this.timeoutNanos = cluster.options().deadline().toNanos();
     this.window = new InFlightWindow(cluster.options().maxInFlightBytes());
+    this.leastBytes = Math.ceilDiv(cluster.options().maxInFlightBytes(), WINDOW_MESSAGES);
   }
 
   /** Terms of the leaders whose memory holds what this session has pushed. */
@@ -180,7 +191,7 @@ final class PushSender {
 
   /** Numbers a message and gives it to its stream, when the window has room for it. */
   private CompletableFuture<PushResponse> submit(PushMessage message) {
-    return submit(message, message.bytes);
+    return submit(message, Math.max(message.bytes, leastBytes));
   }
 
   /**
