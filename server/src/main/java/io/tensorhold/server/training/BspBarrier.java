@@ -702,7 +702,8 @@ final class BspBarrier {
         push ->
             push.shard() == shard
                 && (roster.ended(push.session())
-                    || sink.closedStep(push.stepModel()) >= push.ofStep().number()
+                    || (push.done().isDone()
+                        && sink.closedStep(push.stepModel()) >= push.ofStep().number())
                     || latest.getOrDefault(push.session(), push).givesUp(push.ofStep().number())));
     // The buffer's lock is taken before this one.
     Map<SendPosition, ClientPush> deferred = buffer.deferred(shard);

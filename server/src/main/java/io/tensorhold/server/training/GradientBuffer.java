@@ -148,9 +148,8 @@ final class GradientBuffer {
         .entrySet()
         .removeIf(
             other ->
-                other.getValue().push.rank() == push.rank()
-                    && (other.getKey().compareMessage(place) == 0
-                        || isGivenUp(other.getValue().push, push))
+                other.getKey().compareMessage(place) == 0
+                    && other.getValue().push.rank() == push.rank()
                     && former.add(other.getValue().push));
     makeSpace(place, bytes);
     boolean fits = taken + bytes <= limit;
@@ -169,17 +168,6 @@ final class GradientBuffer {
     push.push().release();
     dropped.put(place, new Dropped(push));
     return false;
-  }
-
-  /**
-   * Whether a later push of its rank says that a dropped one will not come again. Memory that was
-   * reserved for it would be unused, and others would wait.
-   */
-  private static boolean isGivenUp(ClientPush former, ClientPush later) {
-    return former.stepModel() == later.stepModel()
-        && Long.compareUnsigned(former.session(), later.session()) <= 0
-        && (later.ofStep().open() != 0 || former.shard() == later.shard())
-        && later.givesUp(former.ofStep().number());
   }
 
   /** Whether its session still has to send a part of an earlier step again. */
@@ -375,14 +363,16 @@ final class GradientBuffer {
         }
       }
     }
-    for (ClientPush next : wanted) {
-      next.done()
-          .completeExceptionally(
-              new Refusal(
-                      Reason.UNAVAILABLE,
-                      "training.bsp-buffer was full, and has space for this gradient now: send it again")
-                  .with(ClientPush.SEND_AGAIN, true));
-    }
+    wanted.forEach(GradientBuffer::askFor);
+  }
+
+  private static void askFor(ClientPush push) {
+    push.done()
+        .completeExceptionally(
+            new Refusal(
+                    Reason.UNAVAILABLE,
+                    "training.bsp-buffer was full, and has space for this gradient now: send it again")
+                .with(ClientPush.SEND_AGAIN, true));
   }
 
   /**
@@ -407,17 +397,21 @@ final class GradientBuffer {
     return taken;
   }
 
-  /** Forgets dropped pushes that do not come again, of those that were asked for. */
+  /**
+   * Forgets dropped pushes that are not expected again, so that no memory is reserved for them.
+   * Those without an answer are asked for: a client that still waits then learns what became of it.
+   */
   void forget(Predicate<ClientPush> ended) {
     Map<SendPosition, Dropped> over;
     synchronized (this) {
       over = new TreeMap<>(dropped);
     }
     // Outside of the lock, since the condition may take others.
-    over.values().removeIf(one -> !one.asked || !ended.test(one.push));
+    over.values().removeIf(one -> !ended.test(one.push));
     synchronized (this) {
       dropped.keySet().removeAll(over.keySet());
     }
+    over.values().forEach(one -> askFor(one.push));
   }
 
   /** By place, a shard's pushes that have come, and wait for memory to come again. */
