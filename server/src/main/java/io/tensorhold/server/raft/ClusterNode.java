@@ -7,6 +7,7 @@ import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.log.ExternalPayloads;
 import io.tensorhold.server.raft.log.GroupLogs;
+import io.tensorhold.server.raft.log.LogHeap;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor.Misaddressed;
 import io.tensorhold.server.raft.snapshot.PeerReplicas;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
@@ -120,10 +121,12 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
             diskFull);
     this.memory =
         new MemoryBudget(memoryBudget - memoryBudget / HELD_SHARE, shardCount, this::memoryUsage);
+    LogHeap heap = new LogHeap(Runtime.getRuntime().maxMemory(), memory::shards);
     ShardResources resources =
         new ShardResources(
             rocks,
             memory,
+            heap,
             new FlushPolicy(settings.flushLogBytes(), settings.keepLogBytes(), diskSpace),
             flusher,
             flushDurations,
@@ -131,7 +134,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
             fetcher,
             () ->
                 new ExternalPayloads(
-                    settings.fsync(), settings.fsyncInterval(), settings.externalPayloads()));
+                    settings.fsync(), settings.fsyncInterval(), settings.externalPayloads(), heap));
     for (int i = 0; i < shardCount; i++) {
       int shard = i;
       RaftGroupId group = RaftGroups.shardId(clusterId, shard);

@@ -154,7 +154,8 @@ public record RaftSettings(
     // Acknowledges before its own fsync, which then runs in the background.
     RaftServerConfigKeys.Log.setUnsafeFlushEnabled(p, fsync != FsyncPolicy.ALWAYS);
     RaftServerConfigKeys.Log.setWriteBufferSize(p, SizeInBytes.valueOf(entry.getSize() + 64));
-    RaftServerConfigKeys.Log.setSegmentCacheNumMax(p, externalPayloads ? 4 : 1);
+    // A cached segment of short entries takes a MiB of the heap, in each group.
+    RaftServerConfigKeys.Log.setSegmentCacheNumMax(p, 1);
     RaftServerConfigKeys.Log.setSegmentCacheSizeMax(p, entry);
     RaftServerConfigKeys.Log.setQueueByteLimit(p, SizeInBytes.valueOf("64MB"));
     RaftServerConfigKeys.Log.setPurgeUptoSnapshotIndex(p, true);

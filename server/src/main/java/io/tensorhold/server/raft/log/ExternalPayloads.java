@@ -25,8 +25,8 @@ import org.jspecify.annotations.Nullable;
  * PayloadLog}, and Ratis's own log has a {@link PayloadReference} to each.
  *
  * <p>Ratis writes a payload and the entry that refers to it in parallel, and acknowledges both
- * together. Until an entry is applied, its transaction holds the payload; after that it is read
- * from its segment, for a follower that is behind or when a log is replayed.
+ * together. Until an entry is applied, the leader's transaction holds the payload, and a follower
+ * may have it in {@link ReceivedPayloads}. Otherwise it is read from its segment.
  *
  * <p>Entries that this server appends are backed by reference-counted memory outside the heap. It
  * is freed once they are applied here and written, so a later reader has to hold it.
@@ -36,6 +36,7 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
   private final Duration interval;
   private final PayloadLog.Forcer forcer;
   private final boolean enabled;
+  private final ReceivedPayloads received;
   private volatile @Nullable PayloadLog log;
   private volatile @Nullable GroupLog written;
   private volatile StateMachine.DataApi segments = StateMachine.DataApi.DEFAULT;
@@ -47,16 +48,21 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
    * @param enabled whether large entries are written to the payload log; those in it are read
    *     either way
    */
-  public ExternalPayloads(FsyncPolicy fsync, Duration interval, boolean enabled) {
-    this(fsync, interval, PayloadLog.Forcer.DISK, enabled);
+  public ExternalPayloads(FsyncPolicy fsync, Duration interval, boolean enabled, LogHeap heap) {
+    this(fsync, interval, PayloadLog.Forcer.DISK, enabled, heap);
   }
 
   ExternalPayloads(
-      FsyncPolicy fsync, Duration interval, PayloadLog.Forcer forcer, boolean enabled) {
+      FsyncPolicy fsync,
+      Duration interval,
+      PayloadLog.Forcer forcer,
+      boolean enabled,
+      LogHeap heap) {
     this.fsync = fsync;
     this.interval = interval;
     this.forcer = forcer;
     this.enabled = enabled;
+    this.received = new ReceivedPayloads(heap);
   }
 
   /** Opens the payload log in a group's directory; does nothing if it is open. */
@@ -126,16 +132,14 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
       return own.content().asReadOnlyByteBufferList();
     }
     LogEntryProto entry = transaction.getLogEntry();
+    ByteString cached = received.take(entry.getTerm(), entry.getIndex());
     ByteString bytes = entry.getStateMachineLogEntry().getLogData();
     PayloadReference reference = PayloadReference.of(bytes);
     if (reference != null) {
-      bytes = payload(entry);
-      if (bytes.isEmpty()) {
-        try {
-          bytes = log().read(entry.getTerm(), entry.getIndex(), reference);
-        } catch (IOException e) {
-          throw new UncheckedIOException(e);
-        }
+      try {
+        bytes = cached != null ? cached : log().read(entry.getTerm(), entry.getIndex(), reference);
+      } catch (IOException e) {
+        throw new UncheckedIOException(e);
       }
     }
     return List.of(bytes.asReadOnlyByteBuffer());
@@ -180,6 +184,9 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
 
   @Override
   public CompletableFuture<?> write(LogEntryProto entry, @Nullable TransactionContext transaction) {
+    if (transaction == null || transaction.getClientRequest() == null) {
+      received.add(entry.getTerm(), entry.getIndex(), payload(entry));
+    }
     return log()
         .write(
             entry.getTerm(),
@@ -219,6 +226,7 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
 
   @Override
   public void close() {
+    received.close();
     PayloadLog closing = log;
     if (closing != null) {
       closing.close();

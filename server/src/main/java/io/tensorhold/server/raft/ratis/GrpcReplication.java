@@ -1,10 +1,12 @@
 package io.tensorhold.server.raft.ratis;
 
+import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import java.io.IOException;
 import java.lang.reflect.Field;
 import java.lang.reflect.Method;
 import java.time.Duration;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.LongSupplier;
 import org.apache.ratis.conf.Parameters;
 import org.apache.ratis.grpc.GrpcFactory;
 import org.apache.ratis.grpc.server.GrpcLogAppender;
@@ -79,8 +81,16 @@ public final class GrpcReplication implements RpcType {
     /** Null if the last read has succeeded. Only the sender's thread uses it. */
     private @Nullable Unreadable unreadable;
 
+    private final AppendWindow window;
+
     Appender(RaftServer.Division server, LeaderState leader, FollowerInfo follower) {
       super(server, leader, follower);
+      // The follower is taken to have as much heap as this server, and as many shards.
+      LongSupplier limit =
+          server.getStateMachine() instanceof ShardStateMachine shard
+              ? shard.heap()::messageBytes
+              : () -> Long.MAX_VALUE;
+      window = new AppendWindow(limit, this::hasPendingDataRequests);
     }
 
     @Override
@@ -145,6 +155,7 @@ public final class GrpcReplication implements RpcType {
           AppendEntriesRequestProto request = super.newAppendEntriesRequest(callId, false);
           if (request != null && request.getEntriesCount() > 0) {
             unreadable = null;
+            window.add(request.getSerializedSize());
           }
           return request;
         } catch (RaftLogIOException e) {
@@ -169,7 +180,8 @@ public final class GrpcReplication implements RpcType {
 
     private boolean pausesAt(long index) {
       Unreadable failures = failuresAt(index);
-      return failures != null && System.nanoTime() - failures.last < REREAD_NANOS;
+      return window.isFull()
+          || (failures != null && System.nanoTime() - failures.last < REREAD_NANOS);
     }
 
     private void failedAt(long index, RaftLogIOException failure) {

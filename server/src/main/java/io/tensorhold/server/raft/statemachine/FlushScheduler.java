@@ -2,6 +2,7 @@ package io.tensorhold.server.raft.statemachine;
 
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.raft.log.LogHeap;
 import io.tensorhold.server.shard.ShardFlush;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -26,9 +27,10 @@ import org.slf4j.LoggerFactory;
 
 /**
  * The flushes of one replica. They run in the background when its log is long enough ({@link
- * FlushPolicy}) or its memory fills up; apply waits for one only when dirty blocks have filled the
- * memory. After each flush the log is purged. A failed flush is retried until it succeeds. What is
- * deleted is flushed soon after, since only then is its disk space freed.
+ * FlushPolicy}), has too many entries ({@link LogHeap}), or its memory fills up; apply waits for
+ * one only when dirty blocks have filled the memory. After each flush the log is purged. A failed
+ * flush is retried until it succeeds. What is deleted is flushed soon after, since only then is its
+ * disk space freed.
  */
 final class FlushScheduler {
   private static final Logger log = LoggerFactory.getLogger(FlushScheduler.class);
@@ -49,6 +51,7 @@ final class FlushScheduler {
   private final int shard;
   private final FlushPolicy policy;
   private final MemoryBudget memory;
+  private final LogHeap heap;
   private final Executor flusher;
   private final Executor background;
   private final Supplier<@Nullable ShardState> state;
@@ -99,6 +102,7 @@ final class FlushScheduler {
     this.shard = shard;
     this.policy = resources.flushPolicy();
     this.memory = resources.memory();
+    this.heap = resources.heap();
     this.flusher = resources.flusher();
     this.background = resources.background();
     this.state = state;
@@ -180,6 +184,7 @@ final class FlushScheduler {
 
   private boolean due(ShardState target) {
     return (target.flushedIndex() < wantedIndex.get() && !freeing.get())
+        || target.flushedIndex() < target.appliedIndex() - heap.entries()
         || policy.flushDue(logBytes.get(), target.dirtyBytes())
         || pressure(target) != FlushPressure.NONE;
   }

@@ -48,6 +48,11 @@ final class LogRetention {
     scarceSince = System.nanoTime();
   }
 
+  /** Keeps no entry up to an index once it is flushed, however few bytes follow it. */
+  synchronized void releaseUpTo(long index) {
+    purgeable = Math.max(purgeable, index);
+  }
+
   /**
    * Index up to which the log can be purged; negative if it is to stay.
    *
@@ -61,7 +66,7 @@ final class LogRetention {
     }
     scarce = scarce && System.nanoTime() - scarceSince < SCARCE_NANOS;
     while (!flushes.isEmpty() && (scarce || logged - flushes.getFirst().logged >= kept)) {
-      purgeable = flushes.removeFirst().index;
+      releaseUpTo(flushes.removeFirst().index);
     }
     return Math.min(purgeable, flushed); // a copy of the database may end before the former one
   }

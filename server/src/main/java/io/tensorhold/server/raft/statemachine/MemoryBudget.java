@@ -20,6 +20,7 @@ public final class MemoryBudget {
   private final long bytes;
   private final Supplier<long[]> usage;
   private volatile long[] shares;
+  private volatile int held;
 
   /**
    * A budget in equal shares.
@@ -31,6 +32,12 @@ public final class MemoryBudget {
     this.usage = usage;
     this.shares = new long[shards];
     Arrays.fill(shares, bytes / shards);
+    this.held = shards;
+  }
+
+  /** Number of shards among which the budget was divided last; at least 1. */
+  public int shards() {
+    return held;
   }
 
   /**
@@ -47,6 +54,7 @@ public final class MemoryBudget {
   }
 
   private synchronized void divide(long[] used) {
+    held = Math.max(1, (int) Arrays.stream(used).filter(own -> own >= 0).count());
     long[] wanted = wanted(used);
     long[] next = new long[used.length];
     long free = bytes;
@@ -68,7 +76,6 @@ public final class MemoryBudget {
 
   /** Shares that would be right if all memory could be moved at once. */
   private long[] wanted(long[] used) {
-    int held = Math.max(1, (int) Arrays.stream(used).filter(own -> own >= 0).count());
     long[] needs = new long[used.length];
     for (int i = 0; i < used.length; i++) {
       boolean more = used[i] > FULL * shares[i];

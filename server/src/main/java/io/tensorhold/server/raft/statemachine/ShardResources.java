@@ -2,6 +2,7 @@ package io.tensorhold.server.raft.statemachine;
 
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.raft.log.ExternalPayloads;
+import io.tensorhold.server.raft.log.LogHeap;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import io.tensorhold.server.store.RocksDbResources;
 import java.util.concurrent.Executor;
@@ -18,6 +19,7 @@ import java.util.function.Supplier;
 public record ShardResources(
     RocksDbResources rocks,
     MemoryBudget memory,
+    LogHeap heap,
     FlushPolicy flushPolicy,
     Executor flusher,
     DurationHistogram flushDurations,

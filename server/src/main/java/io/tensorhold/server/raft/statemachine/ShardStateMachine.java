@@ -8,6 +8,8 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.log.ExternalPayloads;
 import io.tensorhold.server.raft.log.GroupLogs;
+import io.tensorhold.server.raft.log.HeldTransactions;
+import io.tensorhold.server.raft.log.LogHeap;
 import io.tensorhold.server.raft.log.WriteBuffer;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -27,6 +29,7 @@ import java.util.concurrent.CompletionException;
 import java.util.function.Predicate;
 import java.util.function.ToLongFunction;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
+import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
 import org.apache.ratis.protocol.Message;
 import org.apache.ratis.protocol.RaftClientRequest;
 import org.apache.ratis.protocol.RaftGroupId;
@@ -51,6 +54,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
 
   private final RocksDbResources rocks;
   private final MemoryBudget memory;
+  private final LogHeap heap;
   private final Predicate<String> onDamage;
   private final DatabaseReplacement replacement;
   private final ReplicaChecksums checksums;
@@ -62,6 +66,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   private volatile @Nullable String damage;
   private volatile @Nullable ShardStore store;
   private volatile RaftServer.@Nullable Division member;
+  private volatile @Nullable HeldTransactions transactions;
 
   /**
    * A replica that is not opened yet.
@@ -79,6 +84,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     super(shard, files, resources.fetcher());
     this.rocks = resources.rocks();
     this.memory = resources.memory();
+    this.heap = resources.heap();
     this.onDamage = onDamage;
     this.replacement = new DatabaseReplacement(files, rocks);
     this.checksums = new ReplicaChecksums(shard, resources.background());
@@ -100,6 +106,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
       throws IOException {
     super.initialize(server, group, storage);
     member = server.getDivision(group);
+    transactions = new HeldTransactions(server.getDivision(group));
     Path log = storage.getStorageDir().getRoot().toPath();
     retention.open(GroupLogs.bytes(new GroupLog(log)));
     payloads.open(server, group, log);
@@ -258,6 +265,12 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   }
 
   @Override
+  public TransactionContext startTransaction(LogEntryProto entry, RaftPeerRole role) {
+    Objects.requireNonNull(transactions).remove(entry);
+    return super.startTransaction(entry, role);
+  }
+
+  @Override
   public DataApi data() {
     return payloads;
   }
@@ -360,7 +373,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     return end == null || end.index() < 0 ? null : TermIndex.valueOf(end.term(), end.index());
   }
 
-  /** Without the log that is kept for servers that were away. */
+  /** Without the log that is kept for servers that were away, as far as the heap allows that. */
   @Override
   public long purgeableIndex() throws IOException {
     long flushed = super.purgeableIndex();
@@ -368,6 +381,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
       return -1;
     }
     long kept = hasOthers() ? policy.keptLogBytes(measure(ShardStore::bytes)) : 0;
+    retention.releaseUpTo(getLastAppliedTermIndex().getIndex() - heap.entries());
     return retention.purgeable(flushed, kept);
   }
 
@@ -410,6 +424,11 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   @Override
   void snapshotLost(String what) {
     markDamaged(what);
+  }
+
+  /** What the logs of this server may take of its heap. */
+  public LogHeap heap() {
+    return heap;
   }
 
   /** Bytes of blocks and rows in memory. */

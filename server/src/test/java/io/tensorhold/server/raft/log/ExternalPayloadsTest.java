@@ -14,10 +14,14 @@ import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
+import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
 import org.apache.ratis.proto.RaftProtos.StateMachineEntryProto;
 import org.apache.ratis.proto.RaftProtos.StateMachineLogEntryProto;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.RaftServer;
+import org.apache.ratis.server.raftlog.LogProtoUtils;
+import org.apache.ratis.statemachine.TransactionContext;
+import org.apache.ratis.statemachine.impl.BaseStateMachine;
 import org.apache.ratis.thirdparty.com.google.protobuf.ByteString;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -26,6 +30,9 @@ import org.junit.jupiter.api.io.TempDir;
 @Timeout(30) // A payload that is never forced would hold up the end of a failed test.
 class ExternalPayloadsTest {
   private static final ByteString PAYLOAD = ByteString.copyFrom(new byte[5000]);
+
+  /** It has space for two payloads. */
+  private final LogHeap heap = new LogHeap(8 * 2L * PAYLOAD.size(), () -> 1);
 
   @TempDir private Path group;
 
@@ -41,6 +48,13 @@ class ExternalPayloadsTest {
         .build();
   }
 
+  /** The transaction that Ratis starts to apply an entry of its log. */
+  private static TransactionContext applied(long index) {
+    return new BaseStateMachine()
+        .startTransaction(
+            LogProtoUtils.removeStateMachineData(entry(index)), RaftPeerRole.FOLLOWER);
+  }
+
   private static RaftServer starting() {
     return (RaftServer)
         Proxy.newProxyInstance(
@@ -51,11 +65,44 @@ class ExternalPayloadsTest {
             });
   }
 
+  @Test
+  void aFollowerReadsThosePayloadsFromDiskThatDoNotFitTheHeap() throws Exception {
+    try (ExternalPayloads payloads =
+        new ExternalPayloads(FsyncPolicy.NEVER, Duration.ofHours(1), true, heap)) {
+      payloads.open(starting(), RaftGroupId.randomId(), group);
+      for (int index = 1; index <= 4; index++) {
+        payloads.write(entry(index), null).join();
+      }
+      for (int index = 1; index <= 3; index++) {
+        assertThat(payloads.entryOf(applied(index)))
+            .containsExactly(PAYLOAD.asReadOnlyByteBuffer());
+      }
+      FileUtil.delete(group);
+      assertThatThrownBy(() -> payloads.entryOf(applied(4)))
+          .isInstanceOf(UncheckedIOException.class);
+    }
+  }
+
+  @Test
+  void payloadsThatAreTruncatedSkippedOrLeftGiveTheirMemoryBack() {
+    ReceivedPayloads received = new ReceivedPayloads(heap);
+    received.add(1, 1, PAYLOAD);
+    received.add(1, 2, PAYLOAD);
+    received.add(2, 2, PAYLOAD);
+    assertThat(received.take(2, 2)).isSameAs(PAYLOAD);
+    received.add(2, 3, PAYLOAD);
+    assertThat(received.take(3, 3)).as("of another leader's entry").isNull();
+    received.add(3, 4, PAYLOAD);
+    received.close();
+    received.add(3, 5, PAYLOAD);
+    assertThat(heap.tryReserve(2 * PAYLOAD.size())).isTrue();
+  }
+
   /** A flush that waits for the log must not wait for ever. */
   @Test
   void aLogCanBeFsyncedUntilItsReplicaHasLeft() throws Exception {
     try (ExternalPayloads payloads =
-        new ExternalPayloads(FsyncPolicy.NEVER, Duration.ofHours(1), true)) {
+        new ExternalPayloads(FsyncPolicy.NEVER, Duration.ofHours(1), true, heap)) {
       Files.createDirectories(new GroupLog(group).segments());
       payloads.open(starting(), RaftGroupId.randomId(), group);
       payloads.write(entry(1), null).join();
@@ -78,7 +125,7 @@ class ExternalPayloadsTest {
           }
         };
     try (ExternalPayloads payloads =
-        new ExternalPayloads(FsyncPolicy.ALWAYS, Duration.ofHours(1), forcer, true)) {
+        new ExternalPayloads(FsyncPolicy.ALWAYS, Duration.ofHours(1), forcer, true, heap)) {
       Files.createDirectories(new GroupLog(group).segments());
       payloads.open(starting(), RaftGroupId.randomId(), group);
       assertThat(payloads.flush(0)).as("nothing is written").isCompleted();

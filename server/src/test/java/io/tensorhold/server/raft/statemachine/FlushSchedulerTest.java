@@ -10,6 +10,7 @@ import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.raft.log.LogHeap;
 import io.tensorhold.server.raft.snapshot.NoPeers;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import io.tensorhold.server.shard.ShardState;
@@ -48,6 +49,8 @@ class FlushSchedulerTest {
   /** The applied index at each fsync of the log. */
   private final List<Long> synced = new CopyOnWriteArrayList<>();
 
+  private final LogHeap heap = new LogHeap(1 << 20, () -> 1);
+
   private FlushScheduler scheduler(
       RocksDbResources rocks,
       SnapshotFetcher fetches,
@@ -58,6 +61,7 @@ class FlushSchedulerTest {
         new ShardResources(
             rocks,
             new MemoryBudget(1 << 20, 1, () -> new long[1]),
+            heap,
             new FlushPolicy(64L << 20, 0, () -> 0),
             flusher,
             new DurationHistogram(),
@@ -169,6 +173,27 @@ class FlushSchedulerTest {
       var _ = flushes.apply(state, 1, 3, entry(EntryFormat.take(8, 1, 0, 1)));
       var _ = flushes.apply(state, 1, 4, entry(EntryFormat.drop(7, 7)));
       assertThat(synced).containsExactly(1L, 2L, 3L);
+    }
+  }
+
+  /** Ratis has each entry in the heap until it is purged, however short it is. */
+  @Test
+  void logOfManyShortEntriesIsFlushed(@TempDir Path directory) {
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ShardStore store =
+            new ShardStore(directory.resolve("db"), directory.resolve("staging"), rocks);
+        ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
+        SnapshotFetcher fetches =
+            new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
+      AtomicInteger purges = new AtomicInteger();
+      FlushScheduler flushes =
+          scheduler(rocks, fetches, state, Runnable::run, purges::incrementAndGet);
+      for (long index = 0; index < 3 * heap.entries(); index++) {
+        var _ = flushes.apply(state, 1, index, entry(EntryFormat.time(0)));
+        flushes.afterEntry(state, 14);
+        assertThat(index - state.flushedIndex()).isLessThanOrEqualTo(heap.entries());
+      }
+      assertThat(purges).hasValue(2);
     }
   }
 

@@ -30,6 +30,17 @@ class LogRetentionTest {
     assertThat(retention.purgeable(10, 250)).isEqualTo(10);
   }
 
+  /** Ratis has each entry in the heap, however short it is. */
+  @Test
+  void entriesThatAreTooManyGoOnceTheyAreFlushed() {
+    retention.add(100);
+    retention.releaseUpTo(7);
+    assertThat(retention.purgeable(10, 250)).isEqualTo(7);
+    retention.releaseUpTo(12);
+    assertThat(retention.purgeable(10, 250)).isEqualTo(10);
+    assertThat(retention.purgeable(30, 250)).isEqualTo(12);
+  }
+
   /** Otherwise the log would grow with each restart. */
   @Test
   void logOfFormerStartsCounts() {
