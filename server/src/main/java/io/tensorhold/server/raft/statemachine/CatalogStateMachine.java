@@ -9,7 +9,6 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.raft.log.SegmentNames;
-import io.tensorhold.server.raft.log.WriteBuffer;
 import io.tensorhold.server.raft.snapshot.ReplicaSnapshot;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import java.io.IOException;
@@ -23,7 +22,6 @@ import org.apache.ratis.protocol.Message;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.RaftServer;
 import org.apache.ratis.server.protocol.TermIndex;
-import org.apache.ratis.server.storage.RaftStorage;
 import org.apache.ratis.statemachine.TransactionContext;
 import org.apache.ratis.thirdparty.com.google.protobuf.ByteString;
 import org.jspecify.annotations.Nullable;
@@ -63,14 +61,10 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   }
 
   @Override
-  public void initialize(RaftServer server, RaftGroupId group, RaftStorage storage)
-      throws IOException {
-    super.initialize(server, group, storage);
-    Path logFiles = storage.getStorageDir().getRoot().toPath();
+  void start(RaftServer server, RaftGroupId group, Path logFiles) throws IOException {
     log = new SegmentNames(new DataFiles.GroupLog(logFiles));
     snapshots().clear();
     getLifeCycle().startAndTransition(this::load);
-    WriteBuffer.replace(server, group);
   }
 
   @Override

@@ -87,17 +87,30 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
     return snapshots;
   }
 
-  /** Also makes the directories durable that Ratis has made for a new group. */
+  /**
+   * Also makes the directories durable that Ratis has made for a new group. After a failure the log
+   * is unlocked: Ratis would keep the lock, and refuse each further start in this process.
+   */
   @Override
-  public void initialize(RaftServer server, RaftGroupId group, RaftStorage storage)
+  public final void initialize(RaftServer server, RaftGroupId group, RaftStorage storage)
       throws IOException {
     super.initialize(server, group, storage);
     Path log = storage.getStorageDir().getRoot().toPath();
-    if (!Files.exists(new DataFiles.GroupLog(log).members())) {
-      FileUtil.force(log);
-      FileUtil.force(log.toAbsolutePath().getParent());
+    try {
+      if (!Files.exists(new DataFiles.GroupLog(log).members())) {
+        FileUtil.force(log);
+        FileUtil.force(log.toAbsolutePath().getParent());
+      }
+      start(server, group, log);
+    } catch (IOException | RuntimeException e) {
+      storage.close();
+      throw e;
     }
+    WriteBuffer.replace(server, group);
   }
+
+  /** Opens the replica of a group that starts, whose log is in a directory. */
+  abstract void start(RaftServer server, RaftGroupId group, Path logFiles) throws IOException;
 
   /**
    * An entry could not be written, or not be read. After a failed write Ratis writes nothing more,

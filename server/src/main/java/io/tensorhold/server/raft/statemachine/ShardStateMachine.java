@@ -10,7 +10,6 @@ import io.tensorhold.server.raft.log.ExternalPayloads;
 import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.raft.log.HeldTransactions;
 import io.tensorhold.server.raft.log.LogHeap;
-import io.tensorhold.server.raft.log.WriteBuffer;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.store.RocksDbResources;
@@ -38,7 +37,6 @@ import org.apache.ratis.protocol.RaftPeerId;
 import org.apache.ratis.server.RaftConfiguration;
 import org.apache.ratis.server.RaftServer;
 import org.apache.ratis.server.protocol.TermIndex;
-import org.apache.ratis.server.storage.RaftStorage;
 import org.apache.ratis.statemachine.TransactionContext;
 import org.apache.ratis.thirdparty.com.google.protobuf.UnsafeByteOperations;
 import org.jspecify.annotations.Nullable;
@@ -102,16 +100,12 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   }
 
   @Override
-  public void initialize(RaftServer server, RaftGroupId group, RaftStorage storage)
-      throws IOException {
-    super.initialize(server, group, storage);
+  void start(RaftServer server, RaftGroupId group, Path log) throws IOException {
     member = server.getDivision(group);
     transactions = new HeldTransactions(server.getDivision(group));
-    Path log = storage.getStorageDir().getRoot().toPath();
     retention.open(GroupLogs.bytes(new GroupLog(log)));
     payloads.open(server, group, log);
     getLifeCycle().startAndTransition(this::open);
-    WriteBuffer.replace(server, group);
   }
 
   private void open() throws IOException {

@@ -1,0 +1,48 @@
+package io.tensorhold.server.raft;
+
+import static io.tensorhold.server.raft.SingleServerNode.until;
+
+import io.tensorhold.server.base.DataFiles;
+import io.tensorhold.server.catalog.log.CatalogCommand;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** A server that has lost its logs joins as a new one, with the databases that it had. */
+class DamagedNewReplicaTest {
+  @Test
+  @Tag("long")
+  void joinsItsGroupAfterTheRepair(@TempDir Path directory) throws IOException {
+    Path database = new DataFiles(directory.resolve("d")).shard(0).database();
+    Files.createDirectories(database);
+    Files.writeString(database.resolve("CURRENT"), "damaged");
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode a = nodes.node("a");
+      long last = a.shard(0).append(Tensors.register()).join().index();
+      nodes.join("d");
+      ClusterNode d = nodes.node("d");
+      until(
+          "a listener",
+          () ->
+              a.align(any -> true, any -> true).isEmpty()
+                  && d.catalog().state().map().getShardsCount() > 0);
+
+      List<String> holders = List.of("a", "b", "d");
+      CatalogCommand.Builder place = CatalogCommand.newBuilder();
+      place.getPlaceBuilder().addAllReplicas(List.of("a", "b", "c"));
+      place.getPlaceBuilder().addShardsBuilder().addAllServers(holders);
+      a.catalog().append(place.build()).join();
+
+      until(
+          "the move",
+          () ->
+              a.align(any -> true, any -> true).isEmpty() && a.shard(0).members().equals(holders));
+
+      until("the new replica", () -> d.shard(0).state().appliedIndex() > last);
+    }
+  }
+}
