@@ -79,6 +79,9 @@ public final class SimulationLoader extends ClassLoader {
           entry("io/tensorhold/server/base/OffHeap.free", "SimulatedMemory"),
           entry("java/nio/channels/FileChannel.open", "SimulatedNatives"),
           entry("org/rocksdb/RocksDB.open", "SimulatedNatives"),
+          entry(
+              "io/tensorhold/server/raft/log/HeldTransactions.transactionsOf",
+              "raft/SimulatedRaft"),
           entry("org/apache/ratis/server/RaftServer$Builder.build", "raft/SimulatedRaft"),
           entry("org/apache/ratis/client/RaftClient$Builder.build", "raft/SimulatedRaft"));
 

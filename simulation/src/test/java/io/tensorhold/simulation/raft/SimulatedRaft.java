@@ -65,6 +65,11 @@ public final class SimulatedRaft {
     return over;
   }
 
+  /** Replaces the lookup of what Ratis holds of received entries: these members hold nothing. */
+  public static Map<?, ?> transactionsOf(RaftServer.Division member) {
+    return new HashMap<>();
+  }
+
   void appended() {
     entries++;
   }

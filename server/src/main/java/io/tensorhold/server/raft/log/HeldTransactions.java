@@ -19,7 +19,11 @@ public final class HeldTransactions {
 
   /** Those of a member of a group. */
   public HeldTransactions(RaftServer.Division member) {
-    byEntry = (Map<?, ?>) field(field(member, "transactionManager"), "contexts");
+    byEntry = transactionsOf(member);
+  }
+
+  private static Map<?, ?> transactionsOf(RaftServer.Division member) {
+    return (Map<?, ?>) field(field(member, "transactionManager"), "contexts");
   }
 
   /** A private field of an object of Ratis, which has no method for it. */
