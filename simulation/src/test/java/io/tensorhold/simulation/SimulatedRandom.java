@@ -1,16 +1,32 @@
 package io.tensorhold.simulation;
 
+import java.util.SplittableRandom;
 import java.util.UUID;
+import java.util.function.Supplier;
 
 /** Replaces {@link java.util.concurrent.ThreadLocalRandom} in simulated code. */
 public final class SimulatedRandom {
-  private static final SimulatedRandom ONLY = new SimulatedRandom();
+  private static final SimulatedRandom ONLY =
+      new SimulatedRandom(() -> Simulation.current().random());
 
-  private SimulatedRandom() {}
+  private final Supplier<SplittableRandom> source;
 
-  /** The only instance. */
+  private SimulatedRandom(Supplier<SplittableRandom> source) {
+    this.source = source;
+  }
+
+  /** The numbers of the current simulation. */
   public static SimulatedRandom current() {
     return ONLY;
+  }
+
+  /**
+   * Replaces {@link #current} in the initializer of a class. That runs in the first schedule alone,
+   * which would otherwise draw more numbers than it does after another.
+   */
+  public static SimulatedRandom fixed() {
+    SplittableRandom own = new SplittableRandom(1);
+    return new SimulatedRandom(() -> own);
   }
 
   /** Replaces {@link UUID#randomUUID}. */
@@ -20,21 +36,21 @@ public final class SimulatedRandom {
 
   /** As of the class that it replaces. */
   public long nextLong() {
-    return Simulation.current().random().nextLong();
+    return source.get().nextLong();
   }
 
   /** As of the class that it replaces. */
   public long nextLong(long bound) {
-    return Simulation.current().random().nextLong(bound);
+    return source.get().nextLong(bound);
   }
 
   /** As of the class that it replaces. */
   public int nextInt() {
-    return Simulation.current().random().nextInt();
+    return source.get().nextInt();
   }
 
   /** As of the class that it replaces. */
   public int nextInt(int bound) {
-    return Simulation.current().random().nextInt(bound);
+    return source.get().nextInt(bound);
   }
 }

@@ -10,6 +10,8 @@ import java.io.InputStream;
 import java.lang.classfile.ClassFile;
 import java.lang.classfile.ClassHierarchyResolver;
 import java.lang.classfile.ClassTransform;
+import java.lang.classfile.CodeBuilder;
+import java.lang.classfile.CodeElement;
 import java.lang.classfile.CodeTransform;
 import java.lang.classfile.Opcode;
 import java.lang.classfile.instruction.InvokeInstruction;
@@ -216,8 +218,23 @@ public final class SimulationLoader extends ClassLoader {
           }
           code.with(element);
         };
-    return file.transformClass(
-        file.parse(classFile), ClassTransform.transformingMethodBodies(calls));
+    ClassTransform initializers =
+        ClassTransform.transformingMethodBodies(
+            method -> method.methodName().equalsString(ConstantDescs.CLASS_INIT_NAME),
+            SimulationLoader::withFixedRandom);
+    byte[] redirected =
+        file.transformClass(file.parse(classFile), ClassTransform.transformingMethodBodies(calls));
+    return file.transformClass(file.parse(redirected), initializers);
+  }
+
+  private static void withFixedRandom(CodeBuilder code, CodeElement element) {
+    if (element instanceof InvokeInstruction call
+        && call.owner().asInternalName().equals(HERE + "SimulatedRandom")
+        && call.name().equalsString("current")) {
+      code.invokestatic(call.owner().asSymbol(), "fixed", call.typeSymbol());
+    } else {
+      code.with(element);
+    }
   }
 
   /**

@@ -48,15 +48,16 @@ class SimulationTest {
     for (String jobs : List.of("", "-any-", "restored")) {
       System.setProperty(JOBS, jobs);
       try {
-        assertThat(trace(1)).describedAs("jobs \"%s\"", jobs).isEqualTo(trace(1));
+        Schedules schedules = new Schedules(System.out); // only its first one initializes classes
+        assertThat(trace(schedules)).describedAs("jobs \"%s\"", jobs).isEqualTo(trace(schedules));
       } finally {
         System.setProperty(JOBS, before);
       }
     }
   }
 
-  private static long trace(long seed) {
-    new Schedules(System.out).run(seed);
+  private static long trace(Schedules schedules) {
+    assertThat(schedules.run(1)).isEmpty();
     return Simulation.current().trace();
   }
 }
