@@ -19,10 +19,11 @@ import java.net.ServerSocket;
 import java.net.Socket;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.TimeUnit;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -42,30 +43,48 @@ class CancelledPushTest {
   /** Nothing is passed on until it is open. */
   private volatile CountDownLatch jam = new CountDownLatch(0);
 
+  /** Pushes a value to all small tensors. */
+  private interface SmallPush {
+    CompletableFuture<?> push(Session session, ModelHandle model, float value);
+  }
+
   @Test
   void pushesBehindItAreSentAgain(@TempDir Path data) throws Exception {
+    assertThat(afterCancelled(data, CancelledPushTest::pushSmall)).containsExactly(2);
+  }
+
+  /** It takes another stream, which waits for that of the cancelled push. */
+  @Test
+  void stepThatPullsIsSentBehindIt(@TempDir Path data) throws Exception {
+    assertThat(afterCancelled(data, CancelledPushTest::stepSmall)).containsExactly(-3);
+  }
+
+  /** A small tensor after a push of 1, and one of 2 behind a large push that is cancelled. */
+  private float[] afterCancelled(Path data, SmallPush small) throws Exception {
     try (ServerSocket wire = new ServerSocket(0, 50, InetAddress.getLoopbackAddress())) {
       wire.setReceiveBufferSize(1 << 16);
       String address = "127.0.0.1:" + wire.getLocalPort();
       try (LocalServer server = LocalServer.behind(address, data);
           TensorholdClient client = connect(wire, server, address)) {
-        NewModel spec = new NewModel("m").tensor("large", ELEMENTS);
+        NewModel spec =
+            new NewModel("m").tensor("large", ELEMENTS).optimizer("sgd", Map.of("lr", 1.0));
         for (int i = 0; i < SMALL_TENSORS; i++) {
           spec.tensor("small" + i, 1);
         }
         ModelHandle model = client.create(spec);
         try (Arena memory = Arena.ofShared();
             Session session = client.openSession("s")) {
-          pushSmall(session, model, 1).join(); // opens the streams
+          pushSmall(session, model, 0).join(); // these open the streams
+          small.push(session, model, 1).join();
           jam = new CountDownLatch(1);
           MemorySegment values = memory.allocate(4L * ELEMENTS); // is sent without being copied
           CompletableFuture<PushResult> large = push(session, model.parameter("large"), values);
-          CompletableFuture<Void> behind = pushSmall(session, model, 2);
+          CompletableFuture<?> behind = small.push(session, model, 2);
           large.cancel(true);
           jam.countDown();
-          var _ = behind.get(DEADLINE.toSeconds() / 2, TimeUnit.SECONDS);
+          behind.join();
         }
-        assertThat(client.pullFloats(model.parameter("small0"))).containsExactly(2);
+        return client.pullFloats(model.parameter("small0"));
       }
     }
   }
@@ -77,6 +96,14 @@ class CancelledPushTest {
         IntStream.range(0, SMALL_TENSORS)
             .mapToObj(i -> push(session, model.parameter("small" + i), values))
             .toArray(CompletableFuture[]::new));
+  }
+
+  private static CompletableFuture<?> stepSmall(Session session, ModelHandle model, float value) {
+    Map<Parameter, MemorySegment> gradients = new HashMap<>();
+    for (int i = 0; i < SMALL_TENSORS; i++) {
+      gradients.put(model.parameter("small" + i), MemorySegment.ofArray(new float[] {value}));
+    }
+    return session.stepAndPull(model, 1, 0, gradients, Map.of());
   }
 
   private TensorholdClient connect(ServerSocket wire, LocalServer server, String address) {

@@ -159,6 +159,9 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
       }
       if (failure != null && remove(next.seq(), true) != null) {
         next.acknowledged.completeExceptionally(failure);
+        if (paired != null) {
+          cluster.later(this::sendBoth); // or the two would recurse for each cancelled message
+        }
       }
     }
   }
