@@ -346,18 +346,18 @@ final class BspBarrier {
     } catch (RuntimeException e) {
       sent = CompletableFuture.failedFuture(e);
     }
-    var _ =
-        sent.whenComplete(
-            (done, failure) -> {
-              if (done == null) {
-                refuse(push, failure);
-              } else {
-                PushAck ack = new PushAck(done.logIndex(), done.term(), true);
-                push.done().complete(ack.with(sink.factors(key.model(), key.number())));
-                buffer.release(push);
-              }
-              proceedNext(key);
-            });
+    Trampoline.whenComplete(
+        sent,
+        (done, failure) -> {
+          if (done == null) {
+            refuse(push, failure);
+          } else {
+            PushAck ack = new PushAck(done.logIndex(), done.term(), true);
+            push.done().complete(ack.with(sink.factors(key.model(), key.number())));
+            buffer.release(push);
+          }
+          proceedNext(key);
+        });
   }
 
   /** The lowest step of a model that has pushes here; null if there is none. */
@@ -552,10 +552,10 @@ final class BspBarrier {
     } catch (RuntimeException | OutOfMemoryError e) {
       sent = CompletableFuture.failedFuture(e);
     }
-    var _ =
-        sent.whenComplete(
-            (done, failure) ->
-                settle(batch, done == null ? null : done.with(batch.factors()), failure));
+    Trampoline.whenComplete(
+        sent,
+        (done, failure) ->
+            settle(batch, done == null ? null : done.with(batch.factors()), failure));
   }
 
   /** Handles the answer of the log: pushes are acknowledged, or looked at again. */

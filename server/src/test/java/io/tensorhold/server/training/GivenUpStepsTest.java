@@ -21,6 +21,7 @@ import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.wire.StepNeeds;
 import java.nio.file.Path;
 import java.util.ArrayList;
+import java.util.IntSummaryStatistics;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -145,6 +146,24 @@ class GivenUpStepsTest {
     assertThat(applied).containsExactly(1L);
     step(2, 2);
     assertThat(applied).containsExactly(1L, 2L, 3L);
+  }
+
+  @Test
+  void stackDoesNotGrowWithTheStepsThatAnOverlayMakesInARow() {
+    holdAtMost(50);
+    IntSummaryStatistics depths = new IntSummaryStatistics();
+    shard.afterAppend =
+        () -> {
+          depths.accept(Thread.currentThread().getStackTrace().length);
+          shard.commit(true);
+        };
+    for (int step = 1; step <= 50; step++) {
+      var _ = push(0, step, 1, 0, 1);
+    }
+    shard.gone.add(1);
+    barrier.sweep();
+    assertThat(applied).hasSize(50).isSorted();
+    assertThat(depths.getMax() - depths.getMin()).isLessThan(50);
   }
 
   @Test

@@ -47,6 +47,9 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
   /** Entries of steps that changed nothing. */
   int refused;
 
+  /** Runs before an entry's future is returned: the overlay has answered by then. */
+  Runnable afterAppend = () -> {};
+
   private long index;
 
   SimulatedShard(Path folder, BiConsumer<StepPart, Push> applied) {
@@ -70,6 +73,7 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
     InFlight entry =
         new InFlight(stepPart, push, LogEntry.of(stepPart, push), new CompletableFuture<>());
     inFlight.add(entry);
+    afterAppend.run();
     return entry.done;
   }
 
