@@ -60,9 +60,13 @@ public final class CatalogCache {
     }
   }
 
-  /** A session that exists, and its worker at a catalog index. */
-  private record Session(
-      long number, boolean ended, @Nullable WorkerSession worker, long validAt) {}
+  /**
+   * A session that exists, at a catalog index.
+   *
+   * @param ended whether it was a worker's and has ended
+   * @param worker its live worker; null if there is none
+   */
+  public record Session(long number, boolean ended, @Nullable WorkerSession worker, long validAt) {}
 
   private final CatalogLog catalog;
   private final CatalogState state;
@@ -198,24 +202,19 @@ public final class CatalogCache {
     sessions.set(slot(session), new Session(session, false, null, -1));
   }
 
-  /** Whether a session was a worker's and has ended, as far as this server's catalog knows. */
-  public boolean hasEnded(long session) {
-    return current(session).ended;
-  }
-
-  /** The live worker with a session's number; null if there is none. */
-  public @Nullable WorkerSession worker(long session) {
-    return current(session).worker;
-  }
-
-  private Session current(long session) {
+  /**
+   * A session as far as this server's catalog knows it. That of a worker has its worker or has
+   * ended, also while the catalog changes: it is never taken for one without a rank.
+   */
+  public Session session(long session) {
     long now = state.appliedIndex();
     Session known = sessions.get(slot(session));
     boolean verified = known != null && known.number == session;
     if (verified && known.validAt == now) {
       return known;
     }
-    Session current = new Session(session, state.ended(session), state.worker(session), now);
+    WorkerSession worker = state.worker(session); // first: a session that has ended remains so
+    Session current = new Session(session, worker == null && state.ended(session), worker, now);
     if (verified) {
       sessions.set(slot(session), current);
     }

@@ -149,12 +149,12 @@ public final class WritePath implements AutoCloseable {
   /** Applies a push that was checked against its model; completes with its answer. */
   public CompletableFuture<PushAck> push(ClientPush push) {
     long term = node.shard(push.shard()).leadership().requireLeads().term();
-    CatalogCache catalog = node.catalogCache();
-    if (catalog.hasEnded(push.session())) {
+    CatalogCache.Session session = node.catalogCache().session(push.session());
+    if (session.ended()) {
       throw PushRefusals.ended(push.session());
     }
     Model model = push.model().model();
-    WorkerSession worker = catalog.worker(push.session());
+    WorkerSession worker = session.worker();
     if (worker != null && worker.getModelId() != model.getId()) {
       worker = null;
     }

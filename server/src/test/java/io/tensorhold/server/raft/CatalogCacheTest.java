@@ -13,6 +13,7 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
@@ -128,13 +129,38 @@ class CatalogCacheTest {
     join.getJoinModelBuilder().setModelId(apply(create).getModel().getId());
     long session = apply(join).getJoined().getSession();
     cache.requireSession(session);
-    assertThat(cache.worker(session)).isSameAs(cache.worker(session)).isNotNull();
-    assertThat(cache.hasEnded(session)).isFalse();
+    assertThat(cache.session(session).worker())
+        .isSameAs(cache.session(session).worker())
+        .isNotNull();
+    assertThat(cache.session(session).ended()).isFalse();
 
     CatalogCommand.Builder end = CatalogCommand.newBuilder();
     end.getEndSessionBuilder().setSession(session);
     apply(end);
-    assertThat(cache.worker(session)).isNull();
-    assertThat(cache.hasEnded(session)).isTrue();
+    assertThat(cache.session(session).worker()).isNull();
+    assertThat(cache.session(session).ended()).isTrue();
+  }
+
+  @Test
+  void workerWhoseRankIsTakenOverNeverSeemsASessionWithoutARank() {
+    CatalogCommand.Builder create = CatalogCommand.newBuilder();
+    create.getCreateBuilder().getSpecBuilder().setName("m");
+    CatalogCommand.Builder join = CatalogCommand.newBuilder();
+    join.getJoinModelBuilder().setModelId(apply(create).getModel().getId()).setRank(0);
+    AtomicLong holder = new AtomicLong(apply(join).getJoined().getSession());
+    CompletableFuture<Void> takingOver =
+        CompletableFuture.runAsync(
+            () -> {
+              for (int i = 0; i < 4000; i++) {
+                holder.set(apply(join).getJoined().getSession());
+              }
+            });
+    while (!takingOver.isDone()) {
+      CatalogCache.Session seen = cache.session(holder.get());
+      if (seen.worker() == null) {
+        assertThat(seen.ended()).isTrue();
+      }
+    }
+    takingOver.join();
   }
 }
