@@ -23,7 +23,13 @@ from tensorhold._push import Push, Updated
 from tensorhold._push_check import check_rows, require_optimizer
 from tensorhold._rows import RowMessage, RowPush, row_messages, step_grid
 from tensorhold._session import SessionCore
-from tensorhold._two_phase import PartsAgain, SecondPhase, clips_alone, is_two_phase, own_factors
+from tensorhold._two_phase import (
+    PartsAgain,
+    SecondPhase,
+    clips_alone,
+    own_factors,
+    relies_on_leaders,
+)
 from tensorhold._waits import StepWaits
 from tensorhold.codecs import Codec
 from tensorhold.errors import error
@@ -315,8 +321,8 @@ class StepCore:
         if self._rows:  # last, in the same order on all ranks
             self._start([RowPush(*one, own, pieces=self._pieces) for one in self._rows])
         with self._session.notice.during(self._waits, self._session.cluster.deadline):
-            if is_two_phase(self._model):
-                await self._two_phases(messages)
+            if relies_on_leaders(self._model):
+                await self._watched(messages)
             else:
                 await self._catch_up(messages, await self._answers())
         fill_aliases(self._model, self._receivers)
@@ -341,7 +347,8 @@ class StepCore:
                 self._start(self._pushes_of(late))
                 await self._answers()
 
-    async def _two_phases(self, of_blocks: Sequence[Message]) -> None:
+    async def _watched(self, of_blocks: Sequence[Message]) -> None:
+        """Makes the step, in two phases if shards answer with sums, and renews what they lose."""
         messages = [*of_blocks, *(Message(one.shard, (), one.part) for one, _ in self._rows)]
 
         async def exchange(
@@ -362,7 +369,8 @@ class StepCore:
             await SecondPhase(self._model, messages, answers, parts.exchange).run()
 
         cluster = self._session.cluster
-        await first_ended(both(), parts.renew(cluster, self._header, messages, self._pushes))
+        renewing = parts.renew(cluster, self._model, self._header, messages, self._pushes)
+        await first_ended(both(), renewing)
 
     async def _answers(self) -> list[data_pb2.PushResponse]:
         """Waits for the answers to all messages; gives up the rest after a failure."""

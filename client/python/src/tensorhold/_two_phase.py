@@ -46,6 +46,11 @@ def is_two_phase(model: Model) -> bool:
     return model.consistency == "bsp" and (model.clip_norm > 0 or has_trust(model))
 
 
+def relies_on_leaders(model: Model) -> bool:
+    """Whether a step waits for other ranks while answered parts are in a leader's memory alone."""
+    return is_two_phase(model) or (model.consistency == "bsp" and model.checkpointed)
+
+
 def clips_alone(model: Model) -> bool:
     """Whether workers clip their gradients before they push them."""
     return model.consistency != "bsp" and model.clip_norm > 0
@@ -114,6 +119,10 @@ class PartsAgain:
     also while this rank waits for other shards: the ranks that it waits for may themselves wait for
     that part. So is a part that the leader has dropped for lack of memory and needs again, which
     its status says.
+
+    A part that a shard of a CHECKPOINTED model has made is lost with the leader, too. It is sent
+    again to be refused with OVERLAY_LOST: ranks that have joined again wait on that shard for this
+    one, which may wait for them on another.
     """
 
     def __init__(self, exchange: Exchange) -> None:
@@ -129,6 +138,7 @@ class PartsAgain:
     async def renew(
         self,
         cluster: Cluster,
+        model: Model,
         header: data_pb2.PushHeader,
         messages: Sequence[Message],
         pushes: Sequence[Push],
@@ -149,14 +159,14 @@ class PartsAgain:
                     renewals.remove(renewal)
                     renewal.result()  # the step can't be made
                 before, answered = answered, sum(push.answer is not None for push in pushes)
-                stands_still = 0 < answered == before
+                stands_still = 0 < answered == before and is_two_phase(model)
                 wanted = await _wanted_again(cluster, header) if stands_still else set()
                 last = {(push.shard, push.header.part): push.answer for push in pushes}
                 for i, message in enumerate(messages):
                     answer = last.get((message.shard, message.part))
                     if (
                         isinstance(answer, data_pb2.PushResponse)
-                        and answer.HasField("sums")
+                        and (answer.HasField("sums") or model.checkpointed)
                         and not self._turns[i].locked()
                         and (
                             (message.shard, message.part) in wanted

@@ -10,6 +10,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
 import io.tensorhold.proto.v1.Consistency;
@@ -17,6 +18,7 @@ import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ServerStatus;
+import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.util.List;
 import java.util.Map;
@@ -69,10 +71,13 @@ class KilledLeaderTest {
   private Worker worker;
   private ModelHandle shared;
   private List<Worker> ranks;
+  private List<Worker> apart;
+  private CompletableFuture<?> halfMade;
 
   @BeforeAll
   void kill() throws Exception {
     SharedCluster.ready();
+    separateLeaders();
     refetched = refetched();
     LongConsumer wait = this::waitAfterTheSecond;
     norms = CompletableFuture.supplyAsync(() -> norms(client, wait), threads);
@@ -86,9 +91,18 @@ class KilledLeaderTest {
     CompletableFuture<Object> ended = CompletableFuture.anyOf(norms, regression, hyper);
     Replicas.until("two steps of all", () -> waiting.get() == RANKS || ended.isDone());
     victim = SharedCluster.leader(0);
+    makeAStepOnTheVictimAlone();
     killing.complete(null);
     SharedCluster.processes().kill(victim);
     untilMore(20);
+  }
+
+  /** One shard is to keep its leader. */
+  private void separateLeaders() throws Exception {
+    String first = client.map().getShards(0).getLeader();
+    String servers = SharedCluster.processes().servers();
+    var _ = RanCommand.of("move-leaders", first, "--shards", "1", "--servers", servers);
+    SharedCluster.ready();
   }
 
   /** Called by each rank after each step, so that the third is under way when the leader dies. */
@@ -205,6 +219,26 @@ class KilledLeaderTest {
         .containsOnly(-6f);
     client.checkpoint(shared);
     again.forEach(Worker::close);
+  }
+
+  /** Rank 0 reaches the first shard only, and rank 1 waits for it on the other. */
+  private void makeAStepOnTheVictimAlone() {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("apart");
+    ModelHandle model =
+        CheckpointedStepsTest.create(client, spec.setConsistency(Consistency.BSP).setWorkers(2));
+    apart = joinBoth(client, model);
+    together(apart, 1, 1);
+    Parameter w = model.parameter("w");
+    float[] zeros = new float[(int) w.elements()];
+    halfMade = apart.get(1).step(2, Map.of(w, MemorySegment.ofArray(zeros)));
+    String address = SharedCluster.processes().address(victim);
+    StepPieces.pushShard(address, apart.get(0), w, 2, zeros, 0, client.map().getShardCount());
+  }
+
+  @Test
+  void rankThatWaitsOnAnotherShardLearnsOfTheLoss() {
+    assertThat(catchThrowable(halfMade::join)).hasMessageContaining("step 0 of rank 1 survived");
+    apart.forEach(Worker::abandon);
   }
 
   @Test

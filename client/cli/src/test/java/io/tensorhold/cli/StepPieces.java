@@ -36,13 +36,24 @@ final class StepPieces {
    */
   static int pushOneShard(
       String address, Worker worker, Parameter parameter, long step, float[] values) {
-    int shard = shard(parameter, 0);
+    pushShard(address, worker, parameter, step, values, shard(parameter, 0), 4);
+    return 1;
+  }
+
+  /** The same for any shard, in a cluster of so many. */
+  static void pushShard(
+      String address,
+      Worker worker,
+      Parameter parameter,
+      long step,
+      float[] values,
+      int shard,
+      int shards) {
     int[] blocks =
         IntStream.range(0, parameter.blocks())
-            .filter(block -> shard(parameter, block) == shard)
+            .filter(block -> ShardHash.shard(parameter.id(), block, shards) == shard)
             .toArray();
-    push(address, worker, parameter, step, values, blocks, 1);
-    return 1;
+    push(address, worker, parameter, step, values, shard, blocks, 1);
   }
 
   /** Pushes the first of two parts for the lowest shard: a block of a parameter. */
@@ -53,7 +64,7 @@ final class StepPieces {
             .boxed()
             .min(Comparator.comparingInt(one -> shard(parameter, one)))
             .orElseThrow();
-    push(address, worker, parameter, step, values, new int[] {block}, 2);
+    push(address, worker, parameter, step, values, shard(parameter, block), new int[] {block}, 2);
   }
 
   private static int shard(Parameter parameter, int block) {
@@ -66,6 +77,7 @@ final class StepPieces {
       Parameter parameter,
       long step,
       float[] values,
+      int shard,
       int[] blocks,
       int parts) {
     PushHeader.Builder header =
@@ -74,7 +86,7 @@ final class StepPieces {
             .setSeq(1000 + step)
             .setAckedBelow(1)
             .setModelId(parameter.model().id())
-            .setShard(shard(parameter, blocks[0]))
+            .setShard(shard)
             .setOperation(Operation.GRADIENT)
             .setStep(step)
             .setParts(parts)

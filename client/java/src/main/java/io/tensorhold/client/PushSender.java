@@ -11,10 +11,12 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableSet;
+import java.util.Queue;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Supplier;
 import java.util.stream.Collectors;
@@ -82,8 +84,8 @@ final class PushSender {
   private final Deque<Failed> unseen = new ArrayDeque<>();
   private @Nullable Throwable firstFailure;
 
-  /** The step in two phases that is under way; null: none is. */
-  private volatile @Nullable TwoPhaseStep twoPhases;
+  /** Sweeps of the steps under way that rely on the memory of leaders, oldest first. */
+  private final Queue<Runnable> attended = new ConcurrentLinkedQueue<>();
 
   private boolean muted;
   private boolean closed;
@@ -283,9 +285,10 @@ final class PushSender {
     return new TensorholdException("CANCELLED", "the session is closed");
   }
 
-  /** Looks after a step in two phases, of which there is one at a time; null: it has ended. */
-  void attend(@Nullable TwoPhaseStep step) {
-    twoPhases = step;
+  /** Looks after a step until it has ended. Only the oldest is swept: the others wait for it. */
+  CompletableFuture<PushResult> attend(Runnable sweep, CompletableFuture<PushResult> step) {
+    attended.add(sweep);
+    return step.whenComplete((done, failure) -> attended.remove(sweep));
   }
 
   /** A number of no message: {@link #ackedBelow} does not pass it until it is released. */
@@ -423,9 +426,9 @@ final class PushSender {
     TensorholdException why = new TensorholdException("DEADLINE_EXCEEDED", "no answer came");
     streams.values().forEach(stream -> stream.failExpired(why));
     streams.values().forEach(PushStream::leaveSilentLeader);
-    TwoPhaseStep step = twoPhases;
+    Runnable step = attended.peek();
     if (step != null) {
-      step.sweep();
+      step.run();
     }
   }
 

@@ -8,6 +8,7 @@ import io.tensorhold.numerics.Slice;
 import io.tensorhold.proto.v1.BlocksGrpc;
 import io.tensorhold.proto.v1.EndSessionRequest;
 import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.proto.v1.StepFactors;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
@@ -53,6 +54,9 @@ public final class Session implements AutoCloseable {
 
   /** Whether it accepts no more pushes; those in flight fail at {@link #closesBy}. */
   private volatile boolean closing;
+
+  /** Whether shards may have only a part of the last step of {@link #submitOwnStep}. */
+  private volatile boolean unfinishedStep;
 
   /**
    * A session that the cluster has opened.
@@ -250,14 +254,50 @@ public final class Session implements AutoCloseable {
     return sender.step(
         twoPhases || !model.tables().isEmpty(),
         step.updated() != null,
-        () ->
-            twoPhases ? TwoPhaseStep.send(model, messages, sender, cluster) : submitStep(messages));
+        () -> {
+          if (twoPhases) {
+            return TwoPhaseStep.send(model, messages, sender, cluster);
+          }
+          boolean bsp = step.attempt() != null;
+          return bsp || model.tables().isEmpty()
+              ? submitStep(messages, bsp && model.checkpointed())
+              : submitOwnStep(messages, ofBlocks.size());
+        });
   }
 
-  private CompletableFuture<PushResult> submitStep(List<PushMessage> messages) {
+  /**
+   * Submits a step of one phase.
+   *
+   * @param attended whether it has to learn of shards that lose their part while it waits
+   */
+  private CompletableFuture<PushResult> submitStep(List<PushMessage> messages, boolean attended) {
     StepMessages step = new StepMessages(sender, messages);
     messages.forEach(step::add);
-    return sender.submit(messages).thenCompose(answers -> step.catchUp(messages, answers));
+    CompletableFuture<PushResult> made =
+        sender.submit(messages).thenCompose(answers -> step.catchUp(messages, answers));
+    return attended ? sender.attend(() -> step.sweep(cluster), made) : made;
+  }
+
+  /**
+   * Submits an ASP or SSP step of a model with tables, when the one before has ended. If that has
+   * failed, this blocks until its blocks are acknowledged, and sends its rows then: a shard leaves
+   * out the rest of a step only for a message that has overtaken no other.
+   *
+   * @param ofBlocks number of the messages with blocks, which come first
+   */
+  private CompletableFuture<PushResult> submitOwnStep(List<PushMessage> messages, int ofBlocks) {
+    messages.forEach(new StepMessages(sender, messages)::add);
+    int first = unfinishedStep ? ofBlocks : 0;
+    unfinishedStep = true;
+    List<PushResponse> answers = new ArrayList<>(sender.submit(messages.subList(0, first)).join());
+    return sender
+        .submit(messages.subList(first, messages.size()))
+        .thenApply(
+            rest -> {
+              unfinishedStep = false;
+              answers.addAll(rest);
+              return PushResult.of(answers);
+            });
   }
 
   private CompletableFuture<PushResult> send(

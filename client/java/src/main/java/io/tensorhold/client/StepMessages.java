@@ -4,6 +4,8 @@ import io.tensorhold.proto.v1.PushResponse;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -14,6 +16,8 @@ final class StepMessages {
   private final PushSender sender;
   private final List<PushMessage> messages = new ArrayList<>();
   private final StepProgress.@Nullable Attempt attempt;
+  private final long began = System.nanoTime();
+  private final AtomicBoolean probing = new AtomicBoolean();
   private @Nullable Throwable failure;
 
   /** Of a step that has these messages at first. */
@@ -64,6 +68,37 @@ final class StepMessages {
                     ? CompletableFuture.completedFuture(null)
                     : CompletableFuture.failedFuture(why))
         .thenApply(done -> PushResult.of(answers));
+  }
+
+  /**
+   * Looks on another thread whether a shard of a CHECKPOINTED model has lost what it has made of
+   * the step; a quick step is left alone. Ranks that have joined again wait on that shard for this
+   * one, which may wait for them on another, and has no message open that could be refused.
+   */
+  void sweep(ClusterConnection cluster) {
+    if (System.nanoTime() - began > ReopenedStream.SILENCE.toNanos()
+        && probing.compareAndSet(false, true)) {
+      cluster.later(() -> probing.set(probe(cluster.cachedMap())));
+    }
+  }
+
+  /** Sends a lost message again, which ends the step with OVERLAY_LOST; false if none is lost. */
+  private boolean probe(CachedMap map) {
+    List<PushMessage> all;
+    synchronized (this) {
+      all = List.copyOf(messages);
+    }
+    for (PushMessage message : all) {
+      if (message.model.checkpointed()
+          && message.acknowledged.state() == Future.State.SUCCESS
+          && map.hasLaterTerm(message.shard, message.acknowledged.resultNow().getTerm())) {
+        PushMessage again = message.with(null, true);
+        add(again);
+        var _ = sender.submitAgain(again);
+        return true;
+      }
+    }
+    return false;
   }
 
   private void ended(@Nullable Throwable why) {

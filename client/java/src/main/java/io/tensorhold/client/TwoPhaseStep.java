@@ -94,26 +94,24 @@ final class TwoPhaseStep {
       ModelHandle model, List<PushMessage> messages, PushSender sender, ClusterConnection cluster) {
     TwoPhaseStep step = new TwoPhaseStep(model, messages, sender, cluster);
     long reserved = sender.reserve(); // acked_below stays below the messages of this step
-    sender.attend(step);
     messages.forEach(step::watch);
-    return sender
-        .submit(messages)
-        .thenComposeAsync(
-            first -> {
-              first.toArray(step.answers);
-              step.answered = System.nanoTime();
-              return step.next();
-            },
-            cluster.executor())
-        .whenComplete(
-            (done, failure) -> {
-              sender.attend(null);
-              sender.release(reserved);
-            });
+    CompletableFuture<PushResult> made =
+        sender
+            .submit(messages)
+            .thenComposeAsync(
+                first -> {
+                  first.toArray(step.answers);
+                  step.answered = System.nanoTime();
+                  return step.next();
+                },
+                cluster.executor())
+            .whenComplete((done, failure) -> sender.release(reserved));
+    return sender.attend(step::sweep, made);
   }
 
   /** Looks on another thread whether leaders lack a part; a quick step is left alone. */
-  void sweep() {
+  private void sweep() {
+    submitted.sweep(cluster);
     if (System.nanoTime() - began > ReopenedStream.SILENCE.toNanos()
         && renewing.compareAndSet(false, true)) {
       cluster.later(this::renew);

@@ -1,0 +1,48 @@
+package io.tensorhold.cli;
+
+import static org.assertj.core.api.Assertions.assertThatCode;
+
+import io.tensorhold.client.NewModel;
+import io.tensorhold.client.Parameter;
+import io.tensorhold.client.RowGradients;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.Worker;
+import java.lang.foreign.MemorySegment;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.stream.LongStream;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+/** A worker of an ASP model goes on after a step that it has cancelled, wherever that was. */
+@Timeout(600)
+@ExtendWith(SharedServer.class)
+class CancelledStepsTest {
+  private static final int ELEMENTS = 2 << 20;
+  private static final int ROWS = 32;
+
+  @Test
+  void nextStepOfBlocksAndRowsIsMade() {
+    TensorholdClient client = SharedServer.client();
+    NewModel model = new NewModel("cancelled").tensor("w", ELEMENTS).tensor("small", 1);
+    client.create(model.table("t", 1).optimizer("sgd", Map.of("lr", 1.0)));
+    try (Worker worker = client.joinModel("cancelled", 0, 0)) {
+      Map<Parameter, MemorySegment> gradients =
+          Map.of(worker.model().parameter("w"), MemorySegment.ofArray(new float[ELEMENTS]));
+      long[] keys = LongStream.range(0, ROWS).toArray();
+      List<RowGradients> rows =
+          List.of(new RowGradients(worker.model().table("t"), keys, new float[ROWS]));
+      for (int round = 0; round < 12; round++) {
+        CompletableFuture<?> cancelled = worker.step(2L * round + 1, gradients, rows);
+        for (int pulls = 0; pulls <= round % 4; pulls++) { // the step gets a little further
+          var _ = client.pullFloats(worker.model().parameter("small"));
+        }
+        cancelled.cancel(true);
+        CompletableFuture<?> next = worker.step(2L * round + 2, gradients, rows);
+        assertThatCode(next::join).doesNotThrowAnyException();
+      }
+    }
+  }
+}
