@@ -292,30 +292,7 @@ final class BspBarrier {
       return () -> end(key, push);
     }
     steps.put(key, step);
-    removeUnscaled(key, replaced);
     return () -> proceed(step, List.of(arrival), push.ofStep().factors());
-  }
-
-  /**
-   * Removes what waits of earlier steps for scale factors alone, if all ranks that could bring them
-   * have gone on: later steps would wait for it for ever.
-   */
-  private void removeUnscaled(BspStep.Key later, List<ClientPush> removed) {
-    for (BspStep step : List.copyOf(steps.subMap(later.at(0), later).values())) {
-      Set<Integer> goneOn = givenUpBy(step.key);
-      if (step.arrivals.stream()
-          .allMatch(
-              one ->
-                  one.push.done().isDone()
-                      && !one.underWay()
-                      && goneOn.contains(one.push.rank()))) {
-        for (Arrival one : List.copyOf(step.arrivals)) {
-          step.remove(one);
-          removed.add(one.push);
-        }
-        removeIfEmpty(step);
-      }
-    }
   }
 
   private static Refusal replacement(ClientPush former, ClientPush push) {
@@ -677,6 +654,29 @@ final class BspBarrier {
   }
 
   /**
+   * Frees the gradients of steps that wait for scale factors alone, if all ranks that could bring
+   * them have gone on: later steps would wait for them for ever. This can become true after the
+   * last push has come, when a session ends or a late gradient is measured.
+   */
+  private void removeUnscaled() {
+    List<ClientPush> answered = new ArrayList<>();
+    synchronized (this) {
+      for (BspStep step : List.copyOf(steps.values())) {
+        if (step.arrivals.stream().allMatch(one -> one.push.done().isDone() && !one.underWay())
+            && givenUpBy(step.key)
+                .containsAll(step.arrivals.stream().map(one -> one.push.rank()).toList())) {
+          for (Arrival one : List.copyOf(step.arrivals)) {
+            step.remove(one);
+            answered.add(one.push);
+          }
+          removeIfEmpty(step);
+        }
+      }
+    }
+    answered.forEach(buffer::release);
+  }
+
+  /**
    * By session, its last push that waits or was dropped. That tells which steps the session has
    * given up: it does not send their gradients again, and others must not wait behind these.
    */
@@ -694,6 +694,7 @@ final class BspBarrier {
   /** Applies straggler policies to the steps whose ranks are late. */
   void sweep() {
     removeEnded();
+    removeUnscaled();
     synchronized (this) {
       memory.forget(steps.keySet());
     }
