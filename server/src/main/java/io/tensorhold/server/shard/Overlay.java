@@ -3,6 +3,8 @@ package io.tensorhold.server.shard;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.block.BlockOverlay;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.Command;
@@ -76,8 +78,20 @@ public final class Overlay {
     return term == otherTerm;
   }
 
-  /** Begins a term: changes of any other term are dropped. */
+  /**
+   * Begins a term: changes of an earlier term are dropped.
+   *
+   * @param newTerm negative if another server leads
+   * @throws Refusal UNAVAILABLE if a later term has begun: its pushes are acknowledged, and nobody
+   *     would learn of their loss
+   */
   void enter(long newTerm) {
+    if (newTerm >= 0 && newTerm < term) {
+      throw new Refusal(
+          Reason.UNAVAILABLE,
+          "the request began in term %d of the shard, which is in term %d now: try again"
+              .formatted(newTerm, term));
+    }
     if (newTerm != term) {
       clear();
       sessions.clear();

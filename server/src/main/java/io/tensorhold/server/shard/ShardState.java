@@ -346,6 +346,9 @@ public final class ShardState implements ShardLock, AutoCloseable {
   /**
    * Drops the overlay unless it belongs to this term: leadership has changed. Every pull asks for
    * it, on event loops too, so it does not wait for the lock if there is nothing to drop.
+   *
+   * @param unlessTerm negative if another server leads
+   * @throws Refusal UNAVAILABLE if the overlay belongs to a later term
    */
   public void dropOverlay(long unlessTerm) {
     if (overlay.isOf(unlessTerm)) {

@@ -1,6 +1,7 @@
 package io.tensorhold.server.shard;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
@@ -175,6 +176,17 @@ class RowOverlayTest {
     seal(); // with nothing new
     logSealed(sealed(), 0, 3);
     assertThat(read(follower, 1, 2, 3)).containsExactly(1, 2, 1);
+  }
+
+  @Test
+  void lateCallsOfAnEarlierTermAreRefusedAndDropNothing() {
+    push(TERM + 1, 1);
+    assertThatThrownBy(() -> push(TERM, 1)).hasMessageContaining("try again");
+    assertThatThrownBy(() -> leader.dropOverlay(TERM)).hasMessageContaining("try again");
+    assertThatThrownBy(this::seal).hasMessageContaining("try again");
+    assertThat(read(leader, 1)).containsExactly(1);
+    leader.dropOverlay(-1);
+    assertThat(read(leader, 1)).containsExactly(0);
   }
 
   @Test
