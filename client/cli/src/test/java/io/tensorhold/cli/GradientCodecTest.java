@@ -80,6 +80,13 @@ class GradientCodecTest {
     return client.create(spec.build());
   }
 
+  /** The tensor of an ASP model whose clipping leaves small gradients as they are. */
+  private Parameter createClipped() {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName(name).addParameters(tensor("w", 0));
+    spec.getOptimizerBuilder().setKind("sgd").putHyper("lr", 1).setClipNorm(1000);
+    return client.create(spec.build()).parameter("w");
+  }
+
   private float[] gaussian() {
     float[] x = new float[ELEMENTS];
     for (int i = 0; i < x.length; i++) {
@@ -270,6 +277,32 @@ class GradientCodecTest {
       session.step(w.model(), 1, 0, Map.of(w, MemorySegment.ofArray(gradient))).join();
       assertThat(client.pullFloats(w)[699]).isEqualTo(-3);
     }
+  }
+
+  @Test
+  void stepWhoseNormIsRefusedLeavesNothingInTheResidual() {
+    Parameter w = createClipped();
+    float[] gradient = gaussian();
+    gradient[0] = 1e9f; // the scale of its group is infinite, and the others become NaN
+    try (Worker worker = client.joinModel(name, 0, 0)) {
+      worker.session().encodeGradients(GradientCodec.of(Codec.Q8_0).withErrorFeedback());
+      assertThatThrownBy(() -> worker.step(1, Map.of(w, MemorySegment.ofArray(gradient))).join())
+          .hasMessageContaining("a norm of the step");
+      client.saveResidual(worker);
+    }
+    assertThat(client.pullFloats(client.model(name + ".residual.rank0").parameter("w")))
+        .containsOnly(new float[] {0}, within(1e-9f));
+  }
+
+  @Test
+  void stepZeroOfRankZeroIsClippedLikeAnyOther() {
+    Parameter w = createClipped();
+    float[] gradient = new float[ELEMENTS];
+    gradient[0] = 2000;
+    try (Session session = client.openSession("from zero")) {
+      session.step(w.model(), 0, 0, Map.of(w, MemorySegment.ofArray(gradient))).join();
+    }
+    assertThat(client.pullFloats(w)[0]).isCloseTo(-1000, within(0.01f));
   }
 
   @Test

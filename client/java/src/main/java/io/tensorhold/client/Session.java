@@ -21,6 +21,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.Consumer;
+import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -105,8 +106,7 @@ public final class Session implements AutoCloseable {
   /** Pushes a whole tensor: its elements under a codec, row-major. */
   public CompletableFuture<PushResult> push(
       Parameter parameter, Operation operation, Codec codec, MemorySegment source) {
-    return push(
-        parameter.model(), operation, BlockPart.ofTensor(parameter, codec, source), Step.NONE);
+    return push(parameter.model(), operation, BlockPart.ofTensor(parameter, codec, source));
   }
 
   /** Pushes a slice: its elements as f32, f16 or bf16, row-major. */
@@ -116,13 +116,13 @@ public final class Session implements AutoCloseable {
     if (operation != Operation.GRADIENT) {
       blocks = blocks.stream().flatMap(BlockPart::withFewRuns).toList();
     }
-    return push(parameter.model(), operation, blocks, Step.NONE);
+    return push(parameter.model(), operation, blocks);
   }
 
   /** Pushes whole blocks, of one parameter or of several. */
   public CompletableFuture<PushResult> pushBlocks(
       ModelHandle model, Operation operation, List<BlockPayload> blocks) {
-    return push(model, operation, BlockPart.ofBlocks(blocks), Step.NONE);
+    return push(model, operation, BlockPart.ofBlocks(blocks));
   }
 
   /**
@@ -130,7 +130,7 @@ public final class Session implements AutoCloseable {
    * reads them from a tensor of the same shape and codecs.
    */
   public CompletableFuture<PushResult> restoreBlocks(ModelHandle model, List<BlockPayload> blocks) {
-    return push(model, Operation.RESTORE, BlockPart.ofStored(blocks), Step.NONE);
+    return push(model, Operation.RESTORE, BlockPart.ofStored(blocks));
   }
 
   /**
@@ -158,13 +158,29 @@ public final class Session implements AutoCloseable {
 
   private CompletableFuture<PushResult> step(
       ModelHandle model, Map<Parameter, @Nullable MemorySegment> values, Step step) {
+    return withMemory(
+        memory -> {
+          List<BlockPart> blocks = gradients.encode(values, memory);
+          StepFactors factors = TwoPhaseStep.ofOneWorker(model, blocks, List.of());
+          return push(model, Operation.GRADIENT, blocks, step, factors, memory);
+        });
+  }
+
+  /** Begins a step. If that throws, its memory is closed, which restores the residuals. */
+  private CompletableFuture<PushResult> withMemory(
+      Function<CallerMemory, CompletableFuture<PushResult>> step) {
     CallerMemory memory = new CallerMemory();
-    return push(model, Operation.GRADIENT, gradients.encode(values, memory), step, memory);
+    try {
+      return step.apply(memory);
+    } catch (RuntimeException e) {
+      memory.close(() -> {}, cluster::later);
+      throw e;
+    }
   }
 
   private CompletableFuture<PushResult> push(
-      ModelHandle model, Operation operation, List<BlockPart> blocks, Step step) {
-    return push(model, operation, blocks, step, new CallerMemory());
+      ModelHandle model, Operation operation, List<BlockPart> blocks) {
+    return push(model, operation, blocks, Step.NONE, null, new CallerMemory());
   }
 
   private CompletableFuture<PushResult> push(
@@ -172,12 +188,9 @@ public final class Session implements AutoCloseable {
       Operation operation,
       List<BlockPart> blocks,
       Step step,
+      @Nullable StepFactors factors,
       CallerMemory memory) {
     requireOpen();
-    StepFactors factors =
-        operation == Operation.GRADIENT && !step.equals(Step.NONE)
-            ? TwoPhaseStep.ofOneWorker(model, blocks, List.of())
-            : null;
     List<BlockMessage> messages =
         BlockMessage.of(model, operation, step, factors, blocks, shards, Set.of(), memory);
     TensorholdException wrong =
@@ -199,24 +212,25 @@ public final class Session implements AutoCloseable {
       List<RowGradients> rows,
       @Nullable Map<Parameter, MemorySegment> updated) {
     requireOpen();
-    CallerMemory memory = new CallerMemory();
     UpdatedValues values =
         updated == null ? null : new UpdatedValues(worker.model(), updated, pulled);
-    CompletableFuture<PushResult> made =
-        worker
-            .progress()
-            .make(
-                number,
-                memory,
-                attempt ->
-                    make(
-                        worker.model(),
-                        worker.describe(number, attempt, values),
-                        gradients,
-                        rows,
-                        memory))
-            .whenComplete((done, failure) -> sender.renewSteps(worker.progress().afterGap()));
-    return sender.track(worker.explained(number, made), memory);
+    StepProgress progress = worker.progress();
+    return withMemory(
+        memory -> {
+          Function<StepProgress.Attempt, CompletableFuture<PushResult>> send =
+              attempt ->
+                  make(
+                      worker.model(),
+                      worker.describe(number, attempt, values),
+                      gradients,
+                      rows,
+                      memory);
+          CompletableFuture<PushResult> made =
+              progress
+                  .make(number, memory, send)
+                  .whenComplete((done, failure) -> sender.renewSteps(progress.afterGap()));
+          return sender.track(worker.explained(number, made), memory);
+        });
   }
 
   /** Sends a worker's step. */
