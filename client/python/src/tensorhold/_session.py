@@ -360,7 +360,6 @@ class SessionCore:
         def place(header: data_pb2.PushPullHeader) -> Sequence[memoryview]:
             places = []
             for block in header.blocks:
-                model.pulled(block)
                 parameter = model.by_id(block.parameter_id)
                 start = width * block.block * parameter.block_elements
                 size = width * parameter.elements_in(block.block)
@@ -371,9 +370,11 @@ class SessionCore:
                         f"expected={size}",
                     )
                 target = targets.get(block.parameter_id)
-                places.append(
-                    memoryview(bytearray(size)) if target is None else target[start : start + size]
-                )
+                if target is None:
+                    places.append(memoryview(bytearray(size)))
+                else:
+                    model.pulled(block)
+                    places.append(target[start : start + size])
             return places
 
         return place

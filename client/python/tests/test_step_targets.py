@@ -1,0 +1,24 @@
+"""Steps that bring back the values of some of their tensors."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from tensorhold import Optimizer
+
+ONES = np.ones(4, np.float32)
+
+
+def test_a_tensor_without_a_target_does_not_count_as_pulled(client, name):
+    tensors = {"w": 0 * ONES, "v": 0 * ONES}
+    sgd = Optimizer("sgd", {"lr": 1})
+    client.create_model(name, tensors, optimizer=sgd, staleness_aware_rate=True)
+    with client.join(name) as worker:
+        model = worker.model
+        client.pull(model)
+        plan = worker.plan([[model["w"], model["v"]]])
+        for _ in range(2):
+            worker.finish(worker.begin(plan, {"w": 0 * ONES}), {"w": ONES, "v": ONES})
+    values = client.pull(name)
+    assert (values["w"] == -2).all()
+    assert (values["v"] == -1.5).all()  # its second gradient is one step old
