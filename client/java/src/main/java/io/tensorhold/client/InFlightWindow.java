@@ -38,7 +38,11 @@ final class InFlightWindow {
       stalls = System.nanoTime() + STALL_NANOS;
     }
     while (!tryTake(bytes, soft)) {
-      LockSupport.parkNanos(soft ? stalls - System.nanoTime() : STALL_NANOS);
+      if (soft) {
+        LockSupport.parkNanos(stalls - System.nanoTime());
+      } else {
+        LockSupport.park();
+      }
       interrupted |= Thread.interrupted(); // the message is sent all the same
     }
     if (interrupted) {
