@@ -251,7 +251,8 @@ class PushStream:
             except Exception as raised:
                 failure = as_error(raised)
                 self._why = str(failure)
-                if not failure.retryable and failure.reason != "INTERNAL":
+                # A damaged answer may be that of a push that was applied: it is asked for again.
+                if not failure.retryable and failure.reason not in ("INTERNAL", "CHECKSUM"):
                     for seq in list(self._unacked):
                         self._answer(seq, failure)
 

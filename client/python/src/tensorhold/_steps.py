@@ -290,8 +290,10 @@ class StepCore:
                 self._positions[message] = self._started
                 self._started += push.contents
             push.header.position = self._positions[message]
-        self._sends.append(asyncio.get_running_loop().create_task(self._send(pushes)))
-        return self._sends[-1]
+        task = asyncio.get_running_loop().create_task(self._send(pushes))
+        task.add_done_callback(_retrieve)  # the worker may be closed before the step is awaited
+        self._sends.append(task)
+        return task
 
     def _send(
         self, pushes: Sequence[Push], *, again: bool = False
@@ -394,8 +396,7 @@ class StepCore:
             if tasks:
                 await uninterrupted(asyncio.wait(tasks))
             for task in tasks:
-                if not task.cancelled():
-                    task.exception()  # retrieved, so that asyncio does not log it
+                _retrieve(task)
 
     def _warn_of_dropped(self, replaced: bool) -> None:
         """Warns once of gradients that do not count, although all shards have acknowledged.
@@ -445,6 +446,12 @@ class StepCore:
         if not self._clips:
             for bucket in self._buckets:
                 self._start(self._pushes_of(bucket))
+
+
+def _retrieve(task: asyncio.Task[Any]) -> None:
+    """Marks the exception of a task as seen, so that asyncio does not log it."""
+    if not task.cancelled():
+        task.exception()
 
 
 def _quick(codec: GradientCodec) -> int:

@@ -88,9 +88,11 @@ class StepWaits:
     async def more(self, shard: int) -> float:
         """Seconds that a push to a shard may still take after its deadline; 0: none."""
         async with self._asking:
-            if time.monotonic() >= self._until:
+            left = self._until - time.monotonic()  # read once: it may run out at any moment
+            if left <= 0:
                 await self._ask()
-        return max(0.0, self._until - time.monotonic()) if shard in self._shards else 0.0
+                left = self._cluster.deadline
+        return left if shard in self._shards else 0.0
 
     async def log(self) -> training_pb2.TrainingStatus:
         """Asks the servers whom the step waits for, and logs it."""

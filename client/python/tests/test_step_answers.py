@@ -1,0 +1,65 @@
+"""Steps whose answers arrive damaged, late, or after their worker was closed."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import itertools
+from types import SimpleNamespace
+
+import numpy as np
+
+from tensorhold import Optimizer, _push, _waits
+from tensorhold.errors import error
+from tensorhold.v1 import training_pb2
+
+SGD = Optimizer("sgd", {"lr": 1.0})
+
+
+def weights(value: float) -> dict[str, np.ndarray]:
+    return {"w": np.full(3, value, np.float32)}
+
+
+def test_damaged_answer_is_asked_for_again_and_each_gradient_counts_once(client, name, monkeypatch):
+    model = client.create_model(name, weights(0), optimizer=SGD)
+    fill_block = _push.fill_block
+
+    def damaged_once(block, target, fill) -> None:
+        monkeypatch.setattr(_push, "fill_block", fill_block)
+        fill(target)
+        target[0] ^= 1
+        raise error("CHECKSUM", "a block arrived damaged")
+
+    monkeypatch.setattr(_push, "fill_block", damaged_once)
+    with client.join(model, lease=600) as worker:
+        assert worker.step_and_pull(weights(-1))["w"].tolist() == [1, 1, 1]
+        assert worker.step_and_pull(weights(-10))["w"].tolist() == [11, 11, 11]
+
+
+def test_step_waits_on_however_close_to_its_next_deadline_it_is_looked_at(monkeypatch):
+    async def rank_1_is_missing(*_: object) -> training_pb2.TrainingStatus:
+        wait = training_pb2.StepWait(step=1, waiting=[0], missing=[1])
+        return training_pb2.TrainingStatus(shards=[training_pb2.ShardSteps(waits=[wait])])
+
+    async def extensions(deadline: int) -> list[float]:
+        waits = _waits.StepWaits(SimpleNamespace(deadline=deadline), 1, "model", 0)
+        return [await waits.more(0) for _ in range(10)]
+
+    monkeypatch.setattr(_waits, "training_status", rank_1_is_missing)
+    monkeypatch.setattr(_waits, "time", SimpleNamespace(monotonic=itertools.count().__next__))
+    for deadline in 4, 5:
+        assert all(asyncio.run(extensions(deadline)))
+
+
+def test_step_of_an_abandoned_worker_logs_no_traceback(client, name, caplog):
+    gc.collect()  # what other tests have left
+    caplog.clear()
+    model = client.create_model(name, weights(0), optimizer=SGD, consistency="bsp", workers=2)
+    worker = client.join(model, 0, 2, lease=600)
+    step = worker.begin(worker.plan([[model["w"]]]))
+    worker.send(step, 0, weights(1))
+    worker.abandon()
+    client.pull(model)  # the step's tasks have ended, and the loop has gone on
+    step = worker.core._begun = None  # as at the end of the program
+    gc.collect()
+    assert "never retrieved" not in caplog.text
