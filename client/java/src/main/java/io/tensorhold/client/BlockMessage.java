@@ -40,7 +40,8 @@ final class BlockMessage extends PushMessage {
    * The messages that carry blocks, shard by shard.
    *
    * @param factors of the step, if it has any
-   * @param others shards that get a message without blocks if they get none with
+   * @param others shards that get a message without blocks if they get none with; all of the model
+   *     do for a step that {@link Step#skips}, whose rows may follow later
    * @param memory that the blocks' bytes lie in
    */
   static List<BlockMessage> of(
@@ -57,7 +58,9 @@ final class BlockMessage extends PushMessage {
       int shard = block.parameter().shard(block.block(), shards);
       byShard.computeIfAbsent(shard, s -> new ArrayList<>()).add(block);
     }
-    others.forEach(shard -> byShard.putIfAbsent(shard, List.of()));
+    for (int shard : step.skips() ? model.shards(shards) : others) {
+      byShard.putIfAbsent(shard, List.of());
+    }
     PushHeader.Builder common = PushHeader.newBuilder().setOperation(operation);
     if (factors != null) {
       common.setFactors(factors);

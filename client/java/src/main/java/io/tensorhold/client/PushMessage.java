@@ -31,6 +31,9 @@ abstract class PushMessage {
    * @param hyper hyper-parameters of the step; empty: those of the model
    * @param waits of a worker whose steps wait for other ranks; null: they do not
    * @param attempt at a step that waits for all ranks (BSP); null: it does not
+   * @param skips whether its SSP worker has left out the step before it. Each shard then has to get
+   *     a message of it without waiting for an answer: until it does, it holds up the ranks that
+   *     the step waits for on the others
    * @param work that its gradients stand for
    */
   record Step(
@@ -41,12 +44,13 @@ abstract class PushMessage {
       List<HyperGroup> hyper,
       @Nullable StepWaits waits,
       StepProgress.@Nullable Attempt attempt,
+      boolean skips,
       Work work) {
     static final Step NONE = new Step(0, 0, null);
 
     /** A step that no worker makes. */
     Step(long step, int rank, @Nullable Consumer<Frame<PushPullHeader>> updated) {
-      this(step, rank, 0, updated, List.of(), null, null, Work.NOT_SAID);
+      this(step, rank, 0, updated, List.of(), null, null, false, Work.NOT_SAID);
     }
 
     /** The lowest step that its worker still takes part in; 0: not known. */
@@ -120,6 +124,11 @@ abstract class PushMessage {
     for (PushMessage message : messages) {
       message.parts = count[message.shard];
     }
+  }
+
+  /** Whether its answer may wait for ranks that wait for later messages of its step. */
+  final boolean mayWaitForLater() {
+    return step.attempt != null || step.skips || (!ordered && model.hasRounds());
   }
 
   /** Its number among the messages that its shard gets of a push. */

@@ -210,9 +210,7 @@ final class PushSender {
       return message.acknowledged;
     }
     if (inFlight > 0) {
-      window.take(
-          inFlight,
-          message.step.attempt() != null || (!message.ordered && message.model.hasRounds()));
+      window.take(inFlight, message.mayWaitForLater());
     }
     PushStream stream;
     boolean taken;

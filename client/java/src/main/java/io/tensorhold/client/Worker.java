@@ -207,9 +207,20 @@ public final class Worker implements AutoCloseable {
    */
   PushMessage.Step describe(
       long step, StepProgress.Attempt attempt, @Nullable UpdatedValues updated) {
-    boolean bsp = model.model().getSpec().getConsistency() == Consistency.BSP;
+    Consistency consistency = model.model().getSpec().getConsistency();
+    boolean bsp = consistency == Consistency.BSP;
+    boolean skips =
+        consistency == Consistency.SSP && step > lastStep + 1 && step == progress.afterGap();
     return new PushMessage.Step(
-        step, rank(), joined.getCatalogIndex(), updated, hyper, waits, bsp ? attempt : null, work);
+        step,
+        rank(),
+        joined.getCatalogIndex(),
+        updated,
+        hyper,
+        waits,
+        bsp ? attempt : null,
+        skips,
+        work);
   }
 
   /**
