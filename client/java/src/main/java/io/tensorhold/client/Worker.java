@@ -392,7 +392,7 @@ public final class Worker implements AutoCloseable {
       return;
     }
     long deadline = cluster.deadlineNanos();
-    if (session.inFlight() > 0 && model.synchronous() && !model.hasRounds()) {
+    if (!progress.finished() && model.synchronous() && !model.hasRounds()) {
       cluster.execute(this::leaveStepBehind);
     }
     try {
