@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
+from test_joining_midway import wait_until
 
 import tensorhold
 from tensorhold import Optimizer
@@ -37,8 +37,7 @@ def test_rank_that_waits_on_another_shard_learns_of_the_loss(client, name, monke
         plan = killed.plan([there, [model[one] for one in gradients if one not in names]])
         killed.send(killed.begin(plan), 0, gradients)
         step = thread.submit(waiting.step, gradients)
-        while not (is_made_there() or step.done()):
-            time.sleep(0.01)
+        wait_until(lambda: is_made_there() or step.done())
 
         # To the worker, this is how a new leader of that shard alone looks.
         waiting.core.session.terms[model.id, lost] += 1
