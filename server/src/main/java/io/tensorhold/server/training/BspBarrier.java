@@ -1,10 +1,7 @@
 package io.tensorhold.server.training;
 
 import io.tensorhold.numerics.Kernels;
-import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.StepWait;
-import io.tensorhold.proto.v1.StragglerPolicy;
-import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
@@ -26,18 +23,13 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.TreeMap;
-import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongSupplier;
 import java.util.function.Predicate;
-import java.util.stream.Collectors;
-import java.util.stream.Stream;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /**
  * The barrier at which the gradients of a bulk synchronous step wait for each other, on one shard.
@@ -64,8 +56,6 @@ import org.slf4j.LoggerFactory;
  * one of its ranks had been taken over.
  */
 final class BspBarrier {
-  private static final Logger logger = LoggerFactory.getLogger(BspBarrier.class);
-
   /**
    * How long ranks that give different hyper-parameters have to replace them: one may wait here
    * that its worker has given up.
@@ -81,16 +71,10 @@ final class BspBarrier {
   /** Whether entries must be readable by servers that know messages by their numbers alone. */
   private final BooleanSupplier numbered;
 
-  private final TreeMap<BspStep.Key, BspStep> steps = new TreeMap<>();
+  private final WaitingSteps steps;
 
   /** Of steps, apart from the pushes that wait. */
   private final StepMemory memory;
-
-  /**
-   * The pushes that waited for memory at the last sweep. A step that fills the memory may learn
-   * only from these that a rank has gone on to the next one.
-   */
-  private List<ClientPush> dropped = List.of();
 
   /** Of its pushes; the replica can't be asked once it has moved to another server. */
   private volatile int shard = -1;
@@ -105,6 +89,7 @@ final class BspBarrier {
     this.buffer = buffer;
     this.kernels = kernels;
     this.sink = sink;
+    this.steps = new WaitingSteps(sink, roster);
     this.memory = new StepMemory(sink, roster);
     this.roster = roster;
     this.nanos = nanos;
@@ -151,28 +136,8 @@ final class BspBarrier {
     return push.done();
   }
 
-  /** Removes a push that is not under way; see {@link GradientBuffer.Holder}. */
   private synchronized @Nullable ClientPush giveBack(RefCountedMemory payload, boolean answered) {
-    for (BspStep step : steps.values()) {
-      for (Arrival arrival : step.arrivals) {
-        if (arrival.push.push().memory() == payload) {
-          if (arrival.underWay() || (answered && !arrival.push.done().isDone())) {
-            return null;
-          }
-          step.remove(arrival);
-          removeIfEmpty(step);
-          return arrival.push;
-        }
-      }
-      for (ClientPush late : step.late) {
-        if (!answered && late.push().memory() == payload) {
-          step.late.remove(late);
-          removeIfEmpty(step);
-          return late;
-        }
-      }
-    }
-    return null;
+    return steps.giveBack(payload, answered);
   }
 
   /** Refuses a push whose payload is held. */
@@ -283,7 +248,7 @@ final class BspBarrier {
     }
     if (late) {
       step.late.add(push);
-      steps.put(key, step);
+      steps.add(step);
       return () -> {};
     }
     memory.begin(key, push);
@@ -291,7 +256,7 @@ final class BspBarrier {
     if (arrival == null) {
       return () -> end(key, push);
     }
-    steps.put(key, step);
+    steps.add(step);
     return () -> proceed(step, List.of(arrival), push.ofStep().factors());
   }
 
@@ -337,69 +302,6 @@ final class BspBarrier {
         });
   }
 
-  /** The lowest step of a model that has pushes here; null if there is none. */
-  private @Nullable BspStep first(BspStep.Key of) {
-    Map.Entry<BspStep.Key, BspStep> first = steps.ceilingEntry(of.at(0));
-    return first == null || first.getKey().model() != of.model() ? null : first.getValue();
-  }
-
-  /**
-   * The ranks that have yet to complete an earlier step, and still take part in it. The shard has a
-   * part of that step, or they have sent this one ahead of it: it may have been refused for all.
-   */
-  private Set<Integer> unfinished(BspStep step) {
-    long begun = sink.begunStep(step.key.model());
-    long closed = sink.closedStep(step.key.model());
-    long before = step.key.number() - 1;
-    if (begun > before || closed == before) {
-      return Set.of();
-    }
-    Set<Integer> unfinished = step.sentAhead();
-    unfinished.removeAll(givenUpBy(step.key.at(before)));
-    Set<Integer> members = sink.members(step.key.model(), begun);
-    if (members != null) {
-      Set<Integer> goneOn = givenUpBy(step.key.at(begun));
-      members.stream().filter(rank -> !goneOn.contains(rank)).forEach(unfinished::add);
-    }
-    unfinished.removeAll(roster.gone(step.modelId, step.spec));
-    unfinished.removeAll(step.without);
-    return unfinished;
-  }
-
-  /**
-   * The ranks that have gone on to a later step, and make no more of this one. Other shards may
-   * have made it without them, or their workers have failed.
-   */
-  private Set<Integer> givenUpBy(BspStep.Key earlier) {
-    Set<Integer> ranks = new TreeSet<>();
-    for (BspStep later : steps.tailMap(earlier, false).values()) {
-      if (later.key.term() != earlier.term() || later.key.model() != earlier.model()) {
-        break;
-      }
-      ranks.addAll(later.without(earlier.number()));
-    }
-    for (ClientPush push : dropped) {
-      if (push.stepModel() == earlier.model() && push.givesUp(earlier.number())) {
-        ranks.add(push.rank());
-      }
-    }
-    return ranks;
-  }
-
-  /** The ranks that a step is made without, if they do not come all the same. */
-  private Set<Integer> excluded(BspStep step) {
-    Set<Integer> excluded = new TreeSet<>(roster.gone(step.modelId, step.spec));
-    excluded.addAll(step.without);
-    excluded.addAll(givenUpBy(step.key));
-    Set<Integer> members = sink.members(step.key.model(), step.key.number());
-    for (int rank = 0; members != null && rank < step.spec.getWorkers(); rank++) {
-      if (!members.contains(rank)) {
-        excluded.add(rank);
-      }
-    }
-    return excluded;
-  }
-
   /**
    * Applies what some arrivals have that is complete, or measures it and answers their ranks with
    * the squared norms.
@@ -411,10 +313,10 @@ final class BspBarrier {
     Map<Arrival, PushAck> measured = new LinkedHashMap<>();
     Map<Arrival, Throwable> failed = new LinkedHashMap<>();
     synchronized (this) {
-      if (first(step.key) != step || !unfinished(step).isEmpty()) {
+      if (steps.first(step.key) != step || !steps.unfinished(step).isEmpty()) {
         return;
       }
-      Set<Integer> excluded = excluded(step);
+      Set<Integer> excluded = steps.excluded(step);
       Set<Item> seen = new HashSet<>();
       for (Arrival arrival : List.copyOf(some)) {
         for (List<Item> items : step.ready(arrival, excluded, seen)) {
@@ -444,18 +346,12 @@ final class BspBarrier {
           measure(step, arrival, excluded, measured);
         }
       }
-      removeIfEmpty(step);
+      steps.removeIfEmpty(step);
     }
     failed.forEach((arrival, why) -> refuse(arrival.push, why));
     measured.keySet().forEach(arrival -> buffer.measured(arrival.push));
     measured.forEach((arrival, sums) -> arrival.push.done().complete(sums));
     batches.forEach(this::send);
-  }
-
-  private void removeIfEmpty(BspStep step) {
-    if (step.isEmpty()) {
-      steps.remove(step.key, step);
-    }
   }
 
   /** Marks complete items as sent; null if they can't be sent now. */
@@ -567,7 +463,7 @@ final class BspBarrier {
       step.late.clear();
       again = step.deferred;
       step.deferred = false;
-      removeIfEmpty(step);
+      steps.removeIfEmpty(step);
     }
     for (Arrival arrival : over) {
       arrival.push.done().complete(done);
@@ -592,7 +488,7 @@ final class BspBarrier {
   private void proceedNext(BspStep.Key made) {
     BspStep next;
     synchronized (this) {
-      next = first(made);
+      next = steps.first(made);
       if (next != null && next.key.number() > made.number()) {
         next.progressed(nanos.getAsLong()); // until now it waited for others, and not for ranks
       }
@@ -606,99 +502,35 @@ final class BspBarrier {
   void drop(Leadership now, Refusal refusal) {
     synchronized (this) {
       memory.drop(now);
-      dropped = now.leads() ? dropped : List.of();
+      if (!now.leads()) {
+        steps.setDropped(List.of());
+      }
     }
-    removeIf(step -> !now.leads() || step.key.term() != now.term(), refusal);
+    refuseAll(step -> !now.leads() || step.key.term() != now.term(), refusal);
     if (!now.leads()) {
       buffer.forget(push -> push.shard() == shard); // they are sent to the next leader
     }
   }
 
   /** Refuses the pushes of steps, except those that are under way. */
-  private void removeIf(Predicate<BspStep> filter, Refusal refusal) {
-    List<ClientPush> removed = new ArrayList<>();
-    synchronized (this) {
-      for (BspStep step : List.copyOf(steps.values())) {
-        if (filter.test(step)) {
-          for (Arrival arrival : List.copyOf(step.arrivals)) {
-            if (!arrival.underWay()) {
-              step.remove(arrival);
-              removed.add(arrival.push);
-            }
-          }
-          removed.addAll(step.late);
-          step.late.clear();
-          removeIfEmpty(step);
-        }
-      }
-    }
-    removed.forEach(push -> refuse(push, refusal));
+  private void refuseAll(Predicate<BspStep> filter, Refusal refusal) {
+    locked(() -> steps.remove(filter, _ -> true)).forEach(push -> refuse(push, refusal));
   }
 
-  /** Refuses the pushes of sessions that have ended, such as those of a deleted model. */
-  private void removeEnded() {
-    List<ClientPush> ended = new ArrayList<>();
-    synchronized (this) {
-      for (BspStep step : List.copyOf(steps.values())) {
-        for (Arrival arrival : List.copyOf(step.arrivals)) {
-          if (!arrival.underWay() && roster.ended(arrival.push.session())) {
-            step.remove(arrival);
-            ended.add(arrival.push);
-          }
-        }
-        step.late.removeIf(push -> roster.ended(push.session()) && ended.add(push));
-        removeIfEmpty(step);
-      }
-    }
-    ended.forEach(push -> refuse(push, PushRefusals.ended(push.session())));
+  /** Runs work under the lock. Pushes are answered outside of it. */
+  private synchronized <T> T locked(Supplier<T> work) {
+    return work.get();
   }
 
-  /**
-   * Frees the gradients of steps that wait for scale factors alone, if all ranks that could bring
-   * them have gone on: later steps would wait for them for ever. This can become true after the
-   * last push has come, when a session ends or a late gradient is measured.
-   */
-  private void removeUnscaled() {
-    List<ClientPush> answered = new ArrayList<>();
+  /** Frees the gradients of sessions that have ended, and of steps that nobody makes any more. */
+  private void freeUnused() {
+    locked(() -> steps.remove(_ -> true, push -> roster.ended(push.session())))
+        .forEach(push -> refuse(push, PushRefusals.ended(push.session())));
+    locked(steps::removeAbandoned).forEach(buffer::release);
     synchronized (this) {
-      for (BspStep step : List.copyOf(steps.values())) {
-        if (step.arrivals.stream().allMatch(one -> one.push.done().isDone() && !one.underWay())
-            && givenUpBy(step.key)
-                .containsAll(step.arrivals.stream().map(one -> one.push.rank()).toList())) {
-          for (Arrival one : List.copyOf(step.arrivals)) {
-            step.remove(one);
-            answered.add(one.push);
-          }
-          removeIfEmpty(step);
-        }
-      }
+      memory.forget(steps.keys());
     }
-    answered.forEach(buffer::release);
-  }
-
-  /**
-   * By session, its last push that waits or was dropped. That tells which steps the session has
-   * given up: it does not send their gradients again, and others must not wait behind these.
-   */
-  private synchronized Map<Long, ClientPush> latestPushes() {
-    Stream<ClientPush> waiting =
-        steps.values().stream().flatMap(step -> step.arrivals.stream()).map(one -> one.push);
-    return Stream.concat(waiting, dropped.stream())
-        .collect(
-            Collectors.toMap(
-                ClientPush::session,
-                push -> push,
-                (one, other) -> one.tag().seq() > other.tag().seq() ? one : other));
-  }
-
-  /** Applies straggler policies to the steps whose ranks are late. */
-  void sweep() {
-    removeEnded();
-    removeUnscaled();
-    synchronized (this) {
-      memory.forget(steps.keySet());
-    }
-    Map<Long, ClientPush> latest = latestPushes();
+    Map<Long, ClientPush> latest = locked(steps::latestPushes);
     buffer.forget(
         push ->
             push.shard() == shard
@@ -706,78 +538,31 @@ final class BspBarrier {
                     || (push.done().isDone()
                         && sink.closedStep(push.stepModel()) >= push.ofStep().number())
                     || latest.getOrDefault(push.session(), push).givesUp(push.ofStep().number())));
+  }
+
+  /** Applies straggler policies to the steps whose ranks are late. */
+  void sweep() {
+    freeUnused();
     // The buffer's lock is taken before this one.
     Map<SendPosition, ClientPush> deferred = buffer.deferred(shard);
     long now = nanos.getAsLong();
-    List<Overdue> overdue = new ArrayList<>();
+    List<Stragglers> overdue = new ArrayList<>();
     Map<ClientPush, BspStep.Key> reopened = new LinkedHashMap<>();
     List<BspStep> all;
     synchronized (this) {
-      dropped = deferred.values().stream().filter(push -> !roster.ended(push.session())).toList();
-      all = List.copyOf(steps.values());
+      steps.setDropped(deferred.values());
+      all = steps.all();
       for (BspStep step : all) {
-        if (first(step.key) != step) {
-          continue;
-        }
-        Set<Integer> excluded = excluded(step);
-        Set<Integer> before = unfinished(step);
-        Set<Integer> missing = step.stragglers(before, excluded, deferred.keySet());
-        boolean timedOut = now - step.since >= patience(step.spec);
-        if (missing.isEmpty()
-            && (step.late.isEmpty() || !step.stragglers(before, excluded, Set.of()).isEmpty())) {
-          step.progressed(now); // it waits for memory or for other shards, and for no rank
-        } else if (timedOut && !missing.isEmpty() && !step.reported) {
-          step.reported = true;
-          overdue.add(new Overdue(step, missing));
-          if (step.spec.getOnStraggler() == StragglerPolicy.PROCEED) {
-            step.without.addAll(missing);
-            step.progressed(now); // others may be late with what follows, such as the factors
-          }
-        } else if (timedOut && missing.isEmpty()) {
-          // Nobody brings the factors: the ranks in it may be dead, those that are late are not.
-          step.without.clear();
-          step.late.forEach(push -> reopened.put(push, step.key));
-          step.late.clear();
-          step.progressed(now);
+        if (steps.first(step.key) == step) {
+          Stragglers.of(step, steps, deferred.keySet(), now, reopened).ifPresent(overdue::add);
         }
       }
     }
     reopened.forEach((push, key) -> admit(key, push));
-    overdue.forEach(this::late);
-    all.forEach(step -> proceed(step, step.arrivals, null));
-  }
-
-  /** Nanoseconds until a rank that is missing is late. */
-  static long patience(ModelSpec spec) {
-    int millis = spec.getStragglerTimeoutMs();
-    return TimeUnit.MILLISECONDS.toNanos(millis == 0 ? Limits.STRAGGLER_DEFAULT_MS : millis);
-  }
-
-  /** A step, and its late ranks as they were under the lock. */
-  private record Overdue(BspStep step, Set<Integer> missing) {}
-
-  /** Applies the straggler policy of the model. */
-  private void late(Overdue overdue) {
-    BspStep step = overdue.step;
-    String what =
-        "step %d of model \"%s\" lacks %s after %d ms"
-            .formatted(
-                step.key.number(),
-                step.spec.getName(),
-                roster.describe(step.modelId, overdue.missing),
-                TimeUnit.NANOSECONDS.toMillis(patience(step.spec)));
-    switch (step.spec.getOnStraggler()) {
-      case PROCEED -> logger.warn("{}: it is made without", what);
-      case FAIL -> {
-        logger.warn("{}: it fails", what);
-        Refusal refusal =
-            new Refusal(Reason.STEP_FAILED, what)
-                .with("step", step.key.number())
-                .with("missing-ranks", overdue.missing.toString());
-        removeIf(step::equals, refusal);
-      }
-      default -> logger.warn("{}: it waits", what);
+    for (Stragglers late : overdue) {
+      late.report(roster).ifPresent(failed -> refuseAll(late.step()::equals, failed));
     }
+    all.forEach(step -> proceed(step, step.arrivals, null));
   }
 
   /**
@@ -785,19 +570,7 @@ final class BspBarrier {
    * has to be patient; so all are here that wait for something but the log.
    */
   List<StepWait> waits(long model) {
-    List<StepWait.Builder> waits = new ArrayList<>();
-    synchronized (this) {
-      Set<Integer> before = new TreeSet<>();
-      for (BspStep step : steps.values()) {
-        if (step.key.model() == model) {
-          Set<Integer> excluded = excluded(step);
-          before.addAll(unfinished(step));
-          waits.addAll(StepStatus.of(step, excluded, before, nanos.getAsLong()));
-          waits.addAll(step.wantedAgain(excluded));
-          before.addAll(step.missing(excluded));
-        }
-      }
-    }
+    List<StepWait.Builder> waits = locked(() -> steps.waits(model, nanos.getAsLong()));
     buffer
         .dropped(model, shard)
         .forEach(

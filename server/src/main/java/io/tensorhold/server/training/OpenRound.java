@@ -123,7 +123,7 @@ final class OpenRound {
       return true;
     }
     if (!hasQuorum(live, now)) {
-      return !answers.isEmpty() && now - answers.getFirst().since >= BspBarrier.patience(spec());
+      return !answers.isEmpty() && now - answers.getFirst().since >= Stragglers.patience(spec());
     }
     return awaited(live, now).isEmpty()
         || now - quorumSince >= TimeUnit.MILLISECONDS.toNanos(spec().getQuorum().getGraceMs());

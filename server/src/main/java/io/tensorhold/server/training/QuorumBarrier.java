@@ -253,7 +253,7 @@ final class QuorumBarrier {
           roster.describe(overdue.modelId(), overdue.awaited(live, now).stream().boxed().toList()),
           overdue.deadlocked
               ? "while all workers wait, at different tensors or blocks"
-              : "after %d ms".formatted(BspBarrier.patience(overdue.spec()) / 1_000_000));
+              : "after %d ms".formatted(Stragglers.patience(overdue.spec()) / 1_000_000));
     }
     for (List<OpenRound> some : pushes) {
       List<Part> parts = some.stream().map(OpenRound::closingPart).toList();

@@ -25,7 +25,7 @@ interface Roster {
   /** The ranks that a step of a model is made without, by its straggler policy. */
   default Set<Integer> gone(long modelId, ModelSpec spec) {
     boolean lost = spec.getOnStraggler() == StragglerPolicy.PROCEED;
-    return gone(modelId, lost, BspBarrier.patience(spec));
+    return gone(modelId, lost, Stragglers.patience(spec));
   }
 
   /** Whether a worker's session was opened and has ended, so that nobody waits for its answers. */

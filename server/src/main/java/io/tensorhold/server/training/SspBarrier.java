@@ -310,7 +310,7 @@ final class SspBarrier {
     long now = nanos.getAsLong();
     synchronized (this) {
       for (Held one : held) {
-        if (!one.reported && now - one.since >= patience(one.push.spec())) {
+        if (!one.reported && now - one.since >= Stragglers.patience(one.push.spec())) {
           one.reported = true;
           overdue.add(one);
         }
@@ -322,14 +322,10 @@ final class SspBarrier {
           "rank {} of model \"{}\" waits since {} ms at step {} for {}",
           push.rank(),
           push.spec().getName(),
-          patience(push.spec()) / 1_000_000,
+          Stragglers.patience(push.spec()) / 1_000_000,
           push.ofStep().number(),
           roster.describe(push.modelId(), behind(push, one.step)));
     }
-  }
-
-  private static long patience(ModelSpec spec) {
-    return BspBarrier.patience(spec);
   }
 
   /** The steps of a model that wait now. */

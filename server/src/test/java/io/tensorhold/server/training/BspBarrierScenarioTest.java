@@ -305,7 +305,7 @@ class BspBarrierScenarioTest {
     }
     CompletableFuture<PushAck> first = push(1, 0, 10, 1);
     var _ = push(1, 1, 11, 1);
-    shard.nanos += BspBarrier.patience(spec);
+    shard.nanos += Stragglers.patience(spec);
     gate.sweep();
     assertThat(first).isCompletedWithValueMatching(done -> done.norms() != null);
 
@@ -313,7 +313,7 @@ class BspBarrierScenarioTest {
     gate.sweep();
     CompletableFuture<PushAck> second = push(1, 0, 10, 2, ScaleFactors.scale(0.5f), true);
     assertThat(second).isNotDone();
-    shard.nanos += BspBarrier.patience(spec);
+    shard.nanos += Stragglers.patience(spec);
     gate.sweep();
     assertThat(second).isCompletedWithValueMatching(done -> done.norms() != null);
     var _ = push(1, 0, 10, 3, ScaleFactors.scale(0.5f), true);
@@ -537,7 +537,7 @@ class BspBarrierScenarioTest {
     join(1, 1, 11);
     CompletableFuture<PushAck> next =
         push(1, 2, new Message(1, 0, 1, 11), new Tag(11, 1, 1), null, false);
-    shard.nanos += BspBarrier.patience(spec) - 1;
+    shard.nanos += Stragglers.patience(spec) - 1;
     gate.sweep();
     assertThat(next).isNotDone();
     assertThat(shard.idle()).isTrue();

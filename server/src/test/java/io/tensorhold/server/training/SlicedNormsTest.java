@@ -177,7 +177,7 @@ class SlicedNormsTest {
   void normsHaveEachSliceOnceIfThatRankIsLateWithTheRest() {
     CompletableFuture<PushAck> again = factorsAfterAJoin();
     pushSlices(0, 1, 4);
-    shard.nanos += BspBarrier.patience(SPEC);
+    shard.nanos += Stragglers.patience(SPEC);
     barrier.sweep();
     assertThat(squares(again)).isEqualTo(9 + (SQUARES - 1) * 4);
   }
@@ -187,7 +187,7 @@ class SlicedNormsTest {
     join(1);
     CompletableFuture<PushAck> first = pushAll(null);
     for (int slice = 0; slice < SLICES; slice++) {
-      shard.nanos += BspBarrier.patience(SPEC) / 2;
+      shard.nanos += Stragglers.patience(SPEC) / 2;
       barrier.sweep();
       pushSlices(slice, slice + 1, 4);
     }
@@ -199,7 +199,7 @@ class SlicedNormsTest {
     shard.gone.add(1);
     assertThat(squares(pushAll(null))).isEqualTo(SQUARES * 4);
     join(1);
-    shard.nanos += BspBarrier.patience(SPEC);
+    shard.nanos += Stragglers.patience(SPEC);
     barrier.sweep();
     CompletableFuture<PushAck> again = pushAll(ScaleFactors.scale(0.5f));
     barrier.sweep();
@@ -237,7 +237,7 @@ class SlicedNormsTest {
     join(1);
     pushSlices(3, 4, 4);
     CompletableFuture<PushAck> first = pushAll(null);
-    shard.nanos += BspBarrier.patience(SPEC);
+    shard.nanos += Stragglers.patience(SPEC);
     barrier.sweep();
     assertThat(squares(first)).isEqualTo(16 * 9 + (SQUARES - 16) * 4);
   }

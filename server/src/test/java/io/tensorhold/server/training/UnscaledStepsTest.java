@@ -107,7 +107,7 @@ class UnscaledStepsTest {
 
   /** Lets the straggler timeout pass. */
   private void timeOut() {
-    shard.nanos += BspBarrier.patience(SPEC);
+    shard.nanos += Stragglers.patience(SPEC);
     sweep();
   }
 
