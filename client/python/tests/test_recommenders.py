@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import concurrent.futures
+from functools import partial
 
 import numpy as np
 import pytest
@@ -67,6 +68,25 @@ def test_prefetched_rows_lack_one_step_at_most_and_lose_none(client, name):
             worker.step({}, {"rows": ([7], np.ones((1, 1), np.float32))})
             break
         assert rows(batches[0]).tolist() == [[-7], [-1]]
+
+
+@pytest.mark.parametrize("consistency", ["asp", "bsp"])
+def test_exact_prefetching_pulls_all_tables_at_once_and_lacks_no_step(client, name, consistency):
+    tables = {"users": TableSpec(1), "items": TableSpec(1)}
+    model = client.create_model(name, tables, optimizer=SGD, consistency=consistency, workers=1)
+    with client.join(name, 0, 1) as worker:
+        joined = worker if consistency == "bsp" else None
+        both = [RemoteEmbedding(client, model.table(one), worker=joined) for one in tables]
+        batches = prefetched([torch.tensor([7])] * 5, partial(dict.fromkeys, both), exact=True)
+        for step, ids in enumerate(batches):
+            assert all(one._fetched for one in both)
+            values = torch.cat([one(ids) for one in both])
+            assert values.tolist() == [[-step], [-step]]
+            values.sum().backward()
+            if joined:
+                worker.step({})
+    for one in both:
+        one.close()
 
 
 def test_prefetched_rows_of_an_asp_model_lack_one_step_at_most(client, name):

@@ -85,13 +85,14 @@ def trainer(rank, workers, servers, server, sizes, rows, turn, results):
             remote = [RemoteEmbedding(client, model.table(one), worker=worker) for one in tables]
             optimizer = RemoteOptimizer(net, worker)
 
-            def ahead(some):
-                return prefetched(some, lambda batch: dict(zip(remote, batch[1], strict=True)))
+            def ids(batch):
+                return dict(zip(remote, batch[1], strict=True))
 
             sides = {
                 "local": lambda some: train(plain, local, adagrad, some),
                 "store": lambda some: train(net, remote, optimizer, some),
-                "prefetched": lambda some: train(net, remote, optimizer, ahead(some)),
+                "exact": lambda some: sides["store"](prefetched(some, ids, exact=True)),
+                "prefetched": lambda some: sides["store"](prefetched(some, ids)),
             }
             sides["store"](batches(rng, 512, rows, WARM))
             for size in sizes:
@@ -124,8 +125,7 @@ def figures(taken, cpu):
 
     return {
         **{f"{side}_ms": ms(side) for side in taken},
-        "store_to_local": round(ms("store") / ms("local"), 1),
-        "prefetched_to_local": round(ms("prefetched") / ms("local"), 1),
+        **{f"{one}_to_local": round(ms(one) / ms("local"), 1) for one in taken if one != "local"},
         "lookups_ms": ms("store", 1),
         "optimizer_ms": ms("store", 2),
         "worker_cpu_ms": round(1000 * cpu[0] / (ROUNDS * STEPS), 1),

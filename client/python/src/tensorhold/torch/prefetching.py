@@ -9,7 +9,7 @@ Batch = TypeVar("Batch")
 
 
 def prefetched(
-    batches: Iterable[Batch], ids: Callable[[Batch], Mapping[Any, Any]]
+    batches: Iterable[Batch], ids: Callable[[Batch], Mapping[Any, Any]], *, exact: bool = False
 ) -> Iterator[Batch]:
     """The same batches; the rows of each are pulled while the one before is computed.
 
@@ -20,6 +20,8 @@ def prefetched(
     Args:
         batches: such as a DataLoader. It is read one ahead, so it must not reuse their memory.
         ids: of a batch, by the RemoteEmbedding or RemoteEmbeddingBag that they will be given to.
+        exact: rows lack no step, and the loader is not read ahead. The pulls of all tables begin
+            together when their batch is taken, where each `forward` would wait for its own.
 
     Example:
         for users, items, clicks in prefetched(loader, lambda b: {of_users: b[0], of_items: b[1]}):
@@ -39,7 +41,7 @@ def prefetched(
 
     for batch in batches:
         ahead.append((batch, {one: _pull(one, some) for one, some in ids(batch).items()}))
-        if len(ahead) > 1:
+        if exact or len(ahead) > 1:
             yield from take()
     while ahead:
         yield from take()
