@@ -25,6 +25,7 @@ from tensorhold.torch._scaling import (
     stepping_scaler,
     take_tables,
 )
+from tensorhold.torch.embedding import hand_over
 from tensorhold.worker import Worker
 
 
@@ -95,6 +96,7 @@ class DiLoCo:
         self._take_turn()
         add_holder(worker, parts)
         worker.core.before_leaving = parts
+        hand_over(self._module, worker)
 
     def _take_turn(self) -> None:
         """Begins at the model's values, in place of other optimizers of its tensors."""

@@ -377,7 +377,13 @@ class _Rows(torch.nn.Module):
                 self.scaler.unscale_(self._for_scaler[finite])
             if not finite:
                 return
-        if self._worker is not None:
+        if self._worker is not None and self._worker.core.closed:
+            warnings.warn(
+                f"gradients of rows of {self.table.name} are dropped, since their embedding's "
+                f"worker is closed: make it anew with the worker that has joined since",
+                stacklevel=1,
+            )
+        elif self._worker is not None:
             self._worker.core.keep_rows(self.table, keys, gradients)
         elif len(keys):
             hyper = present(self.client, self.table)
@@ -398,6 +404,30 @@ class _Rows(torch.nn.Module):
 
     def extra_repr(self) -> str:
         return f"{self.table!r} of {self.table.model.name}"
+
+
+def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
+    """Gives a worker those of a module's embeddings whose own is closed or was replaced by it.
+
+    Warns of those that train the table of a related model instead, as after a rollback.
+    """
+    cluster = worker.core.cluster.map.latest.cluster_id
+    for one in module.modules() if module is not None else ():
+        if not isinstance(one, _Rows) or one.client.core.cluster.map.latest.cluster_id != cluster:
+            continue
+        own, former = worker.model.tables.get(one.table.name), one._worker
+        if own is None or own.placed_as != one.table.placed_as:
+            continue
+        if own.id != one.table.id:
+            if one.training and not one._frozen:
+                warnings.warn(
+                    f"an embedding trains {own.name} of another model than the worker's "
+                    f'"{worker.model.name}", as after a fork or rollback: make it anew of '
+                    f"worker.model.table(…)",
+                    stacklevel=3,
+                )
+        elif former is not None and (former.core.closed or former.rank == worker.rank):
+            one._worker = worker
 
 
 class RemoteEmbedding(_Rows):

@@ -47,6 +47,7 @@ from tensorhold.torch._parts import as_said, require_place, unwrapped
 from tensorhold.torch._refused import Attempt
 from tensorhold.torch._scaling import leaves_step_to, stepping_scaler, take_tables
 from tensorhold.torch._schedules import offer
+from tensorhold.torch.embedding import hand_over
 from tensorhold.worker import Worker
 
 BUCKET_BYTES = 4 << 20
@@ -199,6 +200,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Until the first step: autograd's counters of tensors that took the model's values."""
         keep_freed_memory(self._exchange.tensors.values())
         offer(worker, self)
+        hand_over(module, worker)
 
     def _in_diloco(self) -> bool:
         """Whether a DiLoCo has taken its turn with any of its tensors."""

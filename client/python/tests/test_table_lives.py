@@ -1,0 +1,51 @@
+"""Tables over many days: workers that join again, warm-ups, admission, and versions."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+import torch
+
+from tensorhold import Optimizer, TableSpec
+from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
+
+SGD = Optimizer("sgd", {"lr": 1.0})
+BSP = {"consistency": "bsp", "workers": 1}
+
+
+@pytest.mark.parametrize("outer", [False, True])
+@pytest.mark.parametrize("closed", [False, True])
+def test_embeddings_go_on_with_the_worker_that_joins_again(client, name, closed, outer):
+    net = torch.nn.Linear(1, 1)
+    model = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD, **BSP)
+    with client.join(name, 0, 1) as former:
+        net.rows = RemoteEmbedding(client, model.table("t"), worker=former)
+        if closed:
+            former.close()
+        with client.join(name, 0, 1) as worker:
+            if outer:
+                optimizer = DiLoCo(net, torch.optim.SGD(net.parameters()), worker, every=1)
+            else:
+                optimizer = RemoteOptimizer(net, worker)
+            (net.rows([7]) + net.bias).sum().backward()
+            optimizer.step()
+    assert client.pull_rows(model.table("t"), [7]) == -1
+
+
+def test_gradients_for_a_closed_worker_are_told(client, name):
+    table = client.create_model(name, {"t": TableSpec(1)}, optimizer=SGD, **BSP).table("t")
+    with client.join(name, 0, 1) as worker:
+        rows = RemoteEmbedding(client, table, worker=worker)
+    looked_up = rows([7])
+    with pytest.warns(UserWarning, match="gradients of rows of t are dropped"):
+        looked_up.sum().backward()
+
+
+def test_an_embedding_over_the_model_before_a_rollback_is_told(client, name):
+    net = torch.nn.Linear(1, 1)
+    model = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD)
+    net.rows = RemoteEmbedding(client, model.table("t"))
+    client.versions(name).seal("good")
+    client.roll_back(name, "good", aside=f"{name}-bad")
+    with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="another model"):
+        RemoteOptimizer(net, worker)
