@@ -49,3 +49,34 @@ def test_an_embedding_over_the_model_before_a_rollback_is_told(client, name):
     client.roll_back(name, "good", aside=f"{name}-bad")
     with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="another model"):
         RemoteOptimizer(net, worker)
+
+
+@pytest.mark.parametrize("start", [0.0, 0.25])
+def test_a_table_does_not_keep_the_rate_at_which_a_warm_up_begins(client, name, start):
+    net, own = torch.nn.Linear(1, 1), Optimizer("sgd", {"weight_decay": 0})
+    local = torch.optim.SGD(net.parameters(), lr=1, weight_decay=0.5)
+    torch.optim.lr_scheduler.LambdaLR(local, lambda step: 1 if step else start)
+    tables = {"t": TableSpec(1, optimizer=own)}
+    table = create_from_module(client, name, net, tables=tables, optimizer=local, **BSP).table("t")
+    with client.join(name, 0, 1) as worker:
+        rows, remote = RemoteEmbedding(client, table, worker=worker), RemoteOptimizer(net, worker)
+        schedule = torch.optim.lr_scheduler.LambdaLR(remote, lambda step: 1 if step else start)
+        for key in range(2):
+            rows([key]).sum().backward()
+            remote.step()
+            schedule.step()
+    assert client.pull_rows(table, [0, 1]).tolist() == [[-start], [-1]]
+
+
+def test_an_added_tensor_does_not_keep_the_rate_at_which_a_warm_up_begins(client, name):
+    net = torch.nn.Linear(1, 1)
+    local = torch.optim.SGD(net.parameters(), lr=1)
+    torch.optim.lr_scheduler.LambdaLR(local, lambda step: step / 10)
+    create_from_module(client, name, net, optimizer=local, **BSP)
+    client.versions(name).seal("before")
+    client.change_model(name, "before", f"{name}-before", {"head": np.zeros(1, np.float32)})
+    net.head = torch.nn.Parameter(torch.zeros(1))
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        torch.optim.lr_scheduler.LambdaLR(remote, lambda _: 1)
+        assert [group["lr"] for group in remote.param_groups] == [1, 1]

@@ -166,6 +166,10 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
         if "initial_lr" in one and "lr" not in group
         for name in one["params"]
     }
+    if created and "initial_lr" in created[0] and "lr" not in group:
+        for name in json.loads(model.metadata.get(ADDED, "[]")):
+            if model[name].hyper is model.hyper:  # which are those of the first group
+                begun[name] = {"initial_lr": created[0]["initial_lr"]}
     own = {
         name: torch_options(kind, model[name].hyper) | begun.get(name, {})
         for name, _ in members
