@@ -80,3 +80,25 @@ def test_an_added_tensor_does_not_keep_the_rate_at_which_a_warm_up_begins(client
         remote = RemoteOptimizer(net, worker)
         torch.optim.lr_scheduler.LambdaLR(remote, lambda _: 1)
         assert [group["lr"] for group in remote.param_groups] == [1, 1]
+
+
+def test_texts_of_all_lookups_of_a_batch_are_kept_once_admitted(client, name):
+    tables = {"t": TableSpec(1, texts=True, admit_count=2)}
+    table = client.create_model(name, tables, optimizer=SGD).table("t")
+    rows = RemoteEmbedding(client, table)
+    for _ in range(2):
+        (rows(["liked"]) - rows(["other"])).sum().backward()
+    rows.close()
+    assert client.pull_texts(table, ["liked", "other"]) == ["liked", "other"]
+
+
+def test_max_norm_admits_no_row(client, name):
+    tables = {"t": TableSpec(1, "constant", {"value": 4}, admit_count=3)}
+    table = client.create_model(name, tables, optimizer=SGD).table("t")
+    client.push_rows(table, [2], np.full((1, 1), 8, np.float32))
+    rows = RemoteEmbedding(client, table, max_norm=1)
+    assert rows([1, 2]).flatten().tolist() == pytest.approx([1, 1])
+    rows.close()
+    values, written = client.pull_written_rows(table, [1, 2])
+    assert written.tolist() == [False, True]
+    assert values[1, 0] == pytest.approx(1)

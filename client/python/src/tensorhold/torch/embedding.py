@@ -90,6 +90,8 @@ class _Backward:
     def __init__(self) -> None:
         self.ended = False
         self._tables: dict[tuple[object, int], list[tuple[_Rows, Keys, Values]]] = {}
+        self._texts: list[tuple[_Rows, list[str]]] = []
+        """Of ids that these gradients may admit."""
 
     @classmethod
     def current(cls) -> _Backward | None:
@@ -105,15 +107,18 @@ class _Backward:
                 engine.queue_callback(found._end)
         return found
 
-    def add(self, embedding: _Rows, keys: Keys, gradients: Values) -> None:
+    def add(self, embedding: _Rows, keys: Keys, gradients: Values, texts: list[str]) -> None:
         of = (embedding._worker or embedding.client, embedding.table.id)
         self._tables.setdefault(of, []).append((embedding, keys, gradients))
+        self._texts.append((embedding, texts))
 
     def _end(self) -> None:
         self.ended = True
         for parts in self._tables.values():
             embeddings, keys, gradients = zip(*parts, strict=True)
             embeddings[0]._send(np.concatenate(keys), np.concatenate(gradients), set(embeddings))
+        for embedding, texts in self._texts:
+            embedding._noted.update(dict.fromkeys(texts, embedding._steps()))
 
 
 class _Rows(torch.nn.Module):
@@ -307,8 +312,6 @@ class _Rows(torch.nn.Module):
             self._pushes.append(self._own_session()._keep_texts(self.table, texts))
         fetched = self._fetched.pop(keys.tobytes(), None)
         values = self._latest(keys) if fetched is None else torch.from_numpy(fetched.result())
-        if self.table._admits:  # after those of the last batch were looked at
-            self._noted.update(dict.fromkeys(texts, self._steps()))
         if self.max_norm is not None:
             values = self._renormalized(keys, values, fetched is not None)
         values = values.to(places.device)
@@ -318,7 +321,8 @@ class _Rows(torch.nn.Module):
             values[padding] = 0
         if trained:
             values.requires_grad_()
-            values.register_post_accumulate_grad_hook(self._collector(keys, padding))  # type: ignore[no-untyped-call]
+            collect = self._collector(keys, padding, texts if self.table._admits else [])
+            values.register_post_accumulate_grad_hook(collect)  # type: ignore[no-untyped-call]
         return values.to(self._like.dtype), places, padding
 
     def _begin_latest(self, keys: Keys) -> concurrent.futures.Future[Any]:
@@ -342,10 +346,12 @@ class _Rows(torch.nn.Module):
         places = long.nonzero().reshape(-1)
         torch.embedding_renorm_(values, places, self.max_norm, self.norm_type)
         if self.training:
-            self._push(keys[long.numpy()], values[places].numpy(), "assign").result()
+            if self.table._admits:  # an assignment would create the rows of all ids
+                long &= torch.from_numpy(self.client.pull_written_rows(self.table, keys)[1])
+            self._push(keys[long.numpy()], values[long].numpy(), "assign").result()
         return values
 
-    def _collector(self, keys: Keys, padding: int | None) -> Any:
+    def _collector(self, keys: Keys, padding: int | None, texts: list[str]) -> Any:
         # Not None if this forward is a part of a backward pass: that of a checkpoint, which runs a
         # pass of its own within. The gradients belong to the whole.
         around = _Backward.current()
@@ -359,7 +365,7 @@ class _Rows(torch.nn.Module):
                 kept, gradient = np.delete(keys, padding), np.delete(gradient, padding, axis=0)
             backward = _Backward.current() if around is None or around.ended else around
             assert backward is not None
-            backward.add(self, kept, gradient)
+            backward.add(self, kept, gradient, texts)
 
         return collect
 
