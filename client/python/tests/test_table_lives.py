@@ -102,3 +102,18 @@ def test_max_norm_admits_no_row(client, name):
     values, written = client.pull_written_rows(table, [1, 2])
     assert written.tolist() == [False, True]
     assert values[1, 0] == pytest.approx(1)
+
+
+@pytest.mark.parametrize("of_module", [False, True])
+def test_other_settings_of_a_table_that_exists_are_told(client, name, of_module):
+    def create(**settings):
+        tables, options = {"t": TableSpec(1, **settings)}, {"optimizer": SGD, "exist_ok": True}
+        if of_module:
+            return create_from_module(client, name, torch.nn.Linear(1, 1), tables=tables, **options)
+        return client.create_model(name, tables, **options)
+
+    for _ in range(2):
+        create(admit_probability=0.1, evict_below_norm=0.1, max_rows=5)
+    for other in {"max_rows": 9}, {"admit_count": 3}, {"optimizer": Optimizer("", {"lr": 2})}:
+        with pytest.warns(UserWarning, match="of t=.*, and keeps it"):
+            create(**other)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from tensorhold.errors import error
@@ -79,6 +79,29 @@ def warn_of_hyper(name: str, of: str, asked: Mapping[str, float], has: Mapping[s
             )
 
 
+def _settings(table: types_pb2.ParameterSpec) -> dict[str, float]:
+    """Admission and eviction as `TableSpec` names them, and the table's own hyper-parameters."""
+    admission, eviction = table.table.admission, table.table.eviction
+    settings = {
+        "admit_probability": admission.probability, "admit_count": admission.count,
+        "admit_window": admission.window, "evict_after": eviction.ttl_seconds,
+        "evict_below_norm": eviction.min_norm, "max_rows": eviction.max_rows,
+        "keep_rows": eviction.keep_rows, "tell_evictions": eviction.tombstone_seconds,
+    }  # fmt: skip
+    return {key: one for key, one in settings.items() if one} | dict(table.optimizer.hyper)
+
+
+def warn_of_tables(
+    wanted: Iterable[types_pb2.ParameterSpec], existing: types_pb2.ModelSpec
+) -> None:
+    """Warns of settings that were given for tables, and that these have otherwise."""
+    tables = {one.name: one for one in existing.parameters if one.HasField("table")}
+    for one in wanted:
+        if (table := tables.get(one.name)) is not None:
+            has = {**existing.optimizer.hyper, **_settings(table)}
+            warn_of_hyper(existing.name, one.name, _settings(one), has)
+
+
 def require_same(wanted: types_pb2.ModelSpec, existing: types_pb2.ModelSpec) -> None:
     """Compares parameters, and how the model is trained and kept.
 
@@ -89,3 +112,4 @@ def require_same(wanted: types_pb2.ModelSpec, existing: types_pb2.ModelSpec) -> 
     warn_of_hyper(wanted.name, "", wanted.optimizer.hyper, existing.optimizer.hyper)
     warn_of_hyper(wanted.name, "", clipping(wanted.optimizer), clipping(existing.optimizer))
     warn_of_hyper(wanted.name, "", timing(wanted.quorum), timing(existing.quorum))
+    warn_of_tables(wanted.parameters, existing)

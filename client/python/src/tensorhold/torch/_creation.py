@@ -8,7 +8,14 @@ from typing import Any
 
 import torch
 
-from tensorhold._existing import clipping, quorum_traits, require_traits, timing, warn_of_hyper
+from tensorhold._existing import (
+    clipping,
+    quorum_traits,
+    require_traits,
+    timing,
+    warn_of_hyper,
+    warn_of_tables,
+)
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model, Optimizer, Quorum
@@ -167,6 +174,7 @@ def existing(
         wanted |= {"its consistency": "quorum", **quorum_traits(rounds)}
         has |= quorum_traits(model.spec.quorum)
     require_traits(name, wanted, has)
+    warn_of_tables([one.to_proto(key) for key, one in tables.items()], model.spec)
     warn_of_hyper(name, "", timing(rounds), timing(model.spec.quorum))
     if optimizer:
         warn_of_hyper(name, "", clipping(optimizer.to_proto()), clipping(model.spec.optimizer))
