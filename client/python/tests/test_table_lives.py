@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from tensorhold import Optimizer, TableSpec
-from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
+from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module, follow
 
 SGD = Optimizer("sgd", {"lr": 1.0})
 BSP = {"consistency": "bsp", "workers": 1}
@@ -117,3 +117,12 @@ def test_other_settings_of_a_table_that_exists_are_told(client, name, of_module)
     for other in {"max_rows": 9}, {"admit_count": 3}, {"optimizer": Optimizer("", {"lr": 2})}:
         with pytest.warns(UserWarning, match="of t=.*, and keeps it"):
             create(**other)
+
+
+def test_a_module_that_follows_versions_is_told_that_its_rows_do_not(client, name):
+    net = torch.nn.Linear(1, 1)
+    model = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD)
+    net.rows = RemoteEmbedding(client, model.table("t"))
+    client.versions(name).seal("first")
+    with pytest.warns(UserWarning, match="present rows of t"):
+        next(follow(client, name, net))

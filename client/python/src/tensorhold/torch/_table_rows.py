@@ -63,16 +63,17 @@ def push(client: Client, model: Model, rows: Mapping[str, torch.Tensor]) -> None
                 client.push_rows(table, keys[at : at + portion].cpu().numpy(), some)
 
 
+def looked_up(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> set[str]:
+    """The names of a model's tables that a module has embeddings over."""
+    inner = into.modules() if isinstance(into, torch.nn.Module) else ()
+    return {
+        one.table.name for one in inner if isinstance(one, _Rows) and one.table.model.id == model.id
+    }
+
+
 def warn_left_out(model: Model, into: torch.nn.Module | Mapping[str, Any] | None) -> None:
     """Warns if a state dict lacks rows that its module or model has."""
-    missing = set(model.tables)
-    if into is not None:
-        inner = into.modules() if isinstance(into, torch.nn.Module) else ()
-        missing = {
-            one.table.name
-            for one in inner
-            if isinstance(one, _Rows) and one.table.model.id == model.id
-        }
+    missing = set(model.tables) if into is None else looked_up(model, into)
     if missing:
         named = ", ".join(sorted(missing))
         warnings.warn(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterator, Mapping
 
 import torch
@@ -10,6 +11,7 @@ from tensorhold.client import Client
 from tensorhold.model import Model
 from tensorhold.torch._holders import place_of
 from tensorhold.torch._loading import copies_in
+from tensorhold.torch._table_rows import looked_up
 from tensorhold.torch.state import _Destination
 from tensorhold.versions import Version
 
@@ -39,6 +41,12 @@ def follow(
     """
     known = client.model(model) if isinstance(model, str) else model
     _Destination(known, into, strict, None)  # what does not fit is refused before the wait
+    if tables := ", ".join(sorted(looked_up(known, into))):
+        warnings.warn(
+            f"the module's embeddings look up the present rows of {tables}, not those of the "
+            f"version that its weights are of: client.serve has both of one version",
+            stacklevel=2,
+        )
     versions = client.versions(known)
     version = next(versions.watch(tag=tag, latest=True))
     new = versions.watch(version, tag)
