@@ -39,6 +39,7 @@ import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.call.SharedMemories;
 import io.tensorhold.server.rpc.call.UnaryResponses;
 import io.tensorhold.server.rpc.guard.CallGuard;
+import io.tensorhold.server.rpc.peer.CatalogSync;
 import io.tensorhold.server.rpc.peer.ClusterClient;
 import io.tensorhold.server.rpc.peer.PeerCalls;
 import io.tensorhold.server.rpc.peer.ReplicationService;
@@ -140,7 +141,7 @@ public final class ApiServer implements AutoCloseable {
     localPull = new LocalPull(context);
     List<BindableService> services =
         List.of(
-            new CatalogService(context),
+            new CatalogService(context, new CatalogSync(context, survey, calls)),
             new BlocksService(context),
             new RowsService(context),
             new TrainingService(context),

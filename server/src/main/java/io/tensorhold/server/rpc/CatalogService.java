@@ -31,6 +31,7 @@ import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Connections.Connection;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
+import io.tensorhold.server.rpc.peer.CatalogSync;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import org.slf4j.Logger;
@@ -44,9 +45,11 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
   private final CatalogLog catalog;
   private final Errors errors;
   private final ModelLoaders loaders;
+  private final CatalogSync sync;
 
-  CatalogService(ServiceContext server) {
+  CatalogService(ServiceContext server, CatalogSync sync) {
     this.server = server;
+    this.sync = sync;
     this.catalog = server.node().catalog();
     this.errors = server.errors();
     this.loaders = new ModelLoaders(catalog, System::nanoTime);
@@ -119,7 +122,11 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
   @Override
   public void setOptimizer(SetOptimizerRequest request, StreamObserver<Model> reply) {
     errors.respond(
-        reply, () -> change(command().setSetOptimizer(request), "given other hyper-parameters"));
+        reply,
+        () ->
+            change(command().setSetOptimizer(request), "given other hyper-parameters")
+                // Pushes name the catalog index of their own handle, which is from before.
+                .thenCompose(model -> sync.awaitOthers().thenApply(synced -> model)));
   }
 
   @Override

@@ -32,6 +32,9 @@ public final class SealingService extends SealingGrpc.SealingImplBase {
         reply,
         () -> {
           requireCluster(request.getClusterId());
+          if (request.getVersion() == 0) { // of CatalogSync: nothing is sealed
+            return node.catalog().fence().thenApply(current -> Prepared.getDefaultInstance());
+          }
           return seals
               .prepare(request.getShard())
               .thenApply(term -> Prepared.newBuilder().setTerm(term).build());
