@@ -59,6 +59,15 @@ def test_a_snapshot_has_all_of_a_version(client, model, name):
         first.lookup("users", [1])
 
 
+def test_a_copy_goes_back_when_the_latest_version_is_deleted(client, model, name):
+    seal(client, name, 1)
+    seal(client, name, 2)
+    with client.serve(name) as served:
+        assert values(served.snapshot) == {2}
+        client.versions(name).delete("v2")
+        until(lambda: values(served.snapshot) == {1})
+
+
 def test_weights_and_rows_switch_together_and_follow_a_rollback(client, model, name):
     seal(client, name, 1)
     client.versions(name).tag("v1", "old")

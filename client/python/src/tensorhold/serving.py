@@ -114,6 +114,8 @@ class _Name:
         """Its version, if that is another within a few seconds."""
         await self._moved()
         sealed = await self._versions._after(self._last, True, self._tag)
+        if not sealed and await self._last_is_deleted():
+            sealed = await self._versions._after(0, True)
         if await self._moved():
             return None
         if not sealed:
@@ -128,6 +130,12 @@ class _Name:
         read = await ModelSnapshot._read(self._versions, sealed[-1], former)
         self._last = read.version.id
         return read
+
+    async def _last_is_deleted(self) -> bool:
+        """Whether the latest version is now an earlier one. A tag's version can't be deleted."""
+        if self._tag or not self._last:
+            return False
+        return not await self._versions._after(self._last - 1, True)
 
     async def _moved(self) -> bool:
         """Goes on with the model that has the name now; returns whether that is another."""

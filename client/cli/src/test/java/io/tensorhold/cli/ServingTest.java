@@ -106,6 +106,18 @@ class ServingTest {
   }
 
   @Test
+  void copyGoesBackWhenTheLatestVersionIsDeleted() {
+    ModelHandle model = create("withdrawn");
+    seal("withdrawn", 1);
+    seal("withdrawn", 2);
+    try (ServingCopy served = client.serve("withdrawn")) {
+      assertThat(number(served.snapshot())).isEqualTo(2);
+      client.versions(model).delete("v2");
+      Replicas.until("v1 is served", () -> number(served.snapshot()) == 1);
+    }
+  }
+
+  @Test
   void snapshotNamesWhatItLacks() {
     ModelHandle model = create("snapshot");
     seal("snapshot", 1);

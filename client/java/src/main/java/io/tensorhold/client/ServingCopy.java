@@ -95,6 +95,9 @@ public final class ServingCopy implements AutoCloseable {
     var _ = followName();
     ModelVersions versions = new ModelVersions(cluster, named);
     List<Version> sealed = versions.await(tag, last, Duration.ZERO);
+    if (sealed.isEmpty() && lastIsDeleted(versions)) {
+      sealed = versions.await(null, Duration.ZERO);
+    }
     if (followName()) {
       return null;
     }
@@ -111,6 +114,15 @@ public final class ServingCopy implements AutoCloseable {
     ModelSnapshot read = new ModelSnapshot(cluster, versions.model(version), version, former);
     last = version;
     return read;
+  }
+
+  /** Whether the latest version is now an earlier one. A tag's version can't be deleted. */
+  private boolean lastIsDeleted(ModelVersions versions) {
+    if (!tag.isEmpty() || last == null) {
+      return false;
+    }
+    Version before = Version.newBuilder().setId(last.getId() - 1).build();
+    return versions.await(before, Duration.ZERO).isEmpty();
   }
 
   private String awaited() {
