@@ -165,12 +165,18 @@ class Catalog:
             more = page.more
         return found
 
-    async def delete_model(self, name: str, loading: bool) -> None:
+    async def delete_model(self, name: str, loading: bool, flatten: bool = False) -> None:
         """Deletes a model."""
-        await self._cluster.catalog(
-            "Catalog/DeleteModel",
-            catalog_pb2.DeleteModelRequest(name=name, loading=loading, nonce=nonce()),
-            catalog_pb2.DeleteModelResponse,
+        request = catalog_pb2.DeleteModelRequest(
+            name=name, loading=loading, flatten=flatten, nonce=nonce()
+        )
+        await self._cluster.catalog("Catalog/DeleteModel", request, catalog_pb2.DeleteModelResponse)
+
+    async def pause_eviction(self, name: str, paused: bool) -> Model:
+        """Pauses or resumes the eviction of a model's rows."""
+        request = catalog_pb2.PauseEvictionRequest(name=name, paused=paused)
+        return self._model(
+            await self._cluster.catalog("Catalog/PauseEviction", request, types_pb2.Model)
         )
 
     async def rename_model(self, model: int, name: str, aside: str) -> Model:

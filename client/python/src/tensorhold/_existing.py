@@ -6,6 +6,7 @@ import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from tensorhold._specs import admission_of, eviction_of
 from tensorhold.errors import error
 from tensorhold.v1 import types_pb2
 
@@ -80,15 +81,8 @@ def warn_of_hyper(name: str, of: str, asked: Mapping[str, float], has: Mapping[s
 
 
 def _settings(table: types_pb2.ParameterSpec) -> dict[str, float]:
-    """Admission and eviction as `TableSpec` names them, and the table's own hyper-parameters."""
-    admission, eviction = table.table.admission, table.table.eviction
-    settings = {
-        "admit_probability": admission.probability, "admit_count": admission.count,
-        "admit_window": admission.window, "evict_after": eviction.ttl_seconds,
-        "evict_below_norm": eviction.min_norm, "max_rows": eviction.max_rows,
-        "keep_rows": eviction.keep_rows, "tell_evictions": eviction.tombstone_seconds,
-    }  # fmt: skip
-    return {key: one for key, one in settings.items() if one} | dict(table.optimizer.hyper)
+    """Admission, eviction, and the table's own hyper-parameters."""
+    return admission_of(table) | eviction_of(table) | dict(table.optimizer.hyper)
 
 
 def warn_of_tables(

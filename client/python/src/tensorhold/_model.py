@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from tensorhold._layout import shards_of
-from tensorhold._specs import COMPUTABLE, NUMPY
+from tensorhold._specs import COMPUTABLE, NUMPY, admission_of, eviction_of
 from tensorhold._texts import DIM, ENDING
 from tensorhold.codecs import Codec
 from tensorhold.errors import _similar, error
@@ -105,6 +105,10 @@ class Table:
         self.hyper = _hyper(model, spec)
         own = spec.optimizer if spec.optimizer.HasField("clip_value") else model.spec.optimizer
         self.clip_value = own.clip_value
+        self.admission: Mapping[str, float] = admission_of(spec)
+        """Its options of `TableSpec` that begin with `admit_`; empty: every id gets a row."""
+        self.eviction: Mapping[str, float] = eviction_of(spec)
+        """Its options of `TableSpec` by which rows are evicted; empty: none is."""
         admission = spec.table.admission
         self._admits = 0 < admission.probability < 1 or admission.count > 1
         """Whether gradients may leave ids without a row."""
@@ -125,6 +129,11 @@ class Table:
             self._stored_texts.clear()
         each = np.asarray(keys, object).flat
         return sorted({one for one in each if isinstance(one, str)} - self._stored_texts)
+
+    def _texts_stored(self, texts: Iterable[str]) -> None:
+        """Remembers texts, unless the store can lose them: they are then sent with each push."""
+        if not self.eviction and not self.model.checkpointed:
+            self._stored_texts.update(texts)
 
     @staticmethod
     def key(text: str) -> int:
@@ -171,9 +180,11 @@ class Table:
         return np.ascontiguousarray(array, np.int64)
 
     def __repr__(self) -> str:
+        policies = {**self.admission, **self.eviction}
+        options = "".join(f", {key}={value:.12g}" for key, value in policies.items())
         return (
             f"<table {self.name}: rows of {self.dim} {self.dtype.lower()} as {self.codec.label}, "
-            f"{self.initializer}{', ' + self.optimizer if self.optimizer else ''}>"
+            f"{self.initializer}{', ' + self.optimizer if self.optimizer else ''}{options}>"
         )
 
 
@@ -252,6 +263,11 @@ class Model(Mapping[str, Parameter]):
     @property
     def checkpointed(self) -> bool:
         return self.spec.durability == types_pb2.CHECKPOINTED
+
+    @property
+    def eviction_paused(self) -> bool:
+        """Whether `pause_eviction` keeps the rows of its tables."""
+        return self.message.eviction_paused
 
     @property
     def clip_norm(self) -> float:
@@ -360,6 +376,7 @@ class Model(Mapping[str, Parameter]):
             + (f", {self.spec.optimizer.kind}" if self.spec.optimizer.kind else "")
             + f", {self.consistency}"
             + (" (loading)" if self.loading else "")
+            + (" (eviction paused)" if self.eviction_paused else "")
         ]
         rows = [
             (p.name, f"{p.dtype.lower()}{list(p.shape)}", p.codec.label, human(p.nbytes))

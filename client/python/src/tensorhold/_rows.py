@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Any
 
 import numpy as np
@@ -387,14 +387,7 @@ def row_messages(
         rows[batch.places] = flat
     else:
         np.add.at(rows, batch.places, flat)
-    like = rows_pb2.PushRowsHeader(
-        model_id=table.model.id,
-        table_id=table.id,
-        operation=operation,  # type: ignore[arg-type]
-        codec=Codec.F32,  # type: ignore[arg-type]
-        catalog_index=table.model.catalog_index,
-        loading=table.model.loading,
-    )
+    like = _header(table, operation)
     if every_shard:
         like.pieces.of, like.pieces.count = pieces, pieces // cut
     if common is not None:
@@ -412,3 +405,26 @@ def row_messages(
                 header.pieces.first = piece % cut * (pieces // cut)
             made.append((header, rows[first:end]))
     return made
+
+
+def eviction_messages(table: Table, keys: object, shards: int) -> list[RowMessage]:
+    """The messages that evict rows; they have no values."""
+    batch, made = RowBatch(table, table.checked_keys(keys), shards), []
+    for shard, (start, stop) in enumerate(pairwise(batch.starts)):
+        for first in range(start, stop, rows_of_message(table)):
+            header = _header(table, types_pb2.EVICT)
+            header.shard = shard
+            put_keys(header, batch.keys[first : min(stop, first + rows_of_message(table))])
+            made.append((header, np.empty(0, np.float32)))
+    return made
+
+
+def _header(table: Table, operation: int) -> rows_pb2.PushRowsHeader:
+    return rows_pb2.PushRowsHeader(
+        model_id=table.model.id,
+        table_id=table.id,
+        operation=operation,  # type: ignore[arg-type]
+        codec=Codec.F32,  # type: ignore[arg-type]
+        catalog_index=table.model.catalog_index,
+        loading=table.model.loading,
+    )

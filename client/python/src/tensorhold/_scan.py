@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from tensorhold._calls import Fill
 from tensorhold._cluster import Attempts, Cluster
+from tensorhold._http2 import MESSAGE_BYTES
 from tensorhold._model import Table
 from tensorhold.codecs import Codec
 from tensorhold.errors import TensorholdError, error
@@ -49,6 +50,20 @@ class RowScan:
             async for keys, rows, _ in changes:
                 if len(keys):  # the last message of a shard may have none
                     yield keys, rows
+
+    async def norms(self) -> AsyncGenerator[tuple[NDArray[np.int64], NDArray[np.float64]], None]:
+        """Keys, and the L2 norms of their rows."""
+        async with aclosing(self.values()) as values:
+            async for keys, rows in values:
+                yield keys, np.linalg.norm(rows.astype(np.float64), axis=1)
+
+    async def steps(self) -> AsyncGenerator[tuple[NDArray[np.int64], NDArray[np.float64]], None]:
+        """Keys, and the optimizer steps that their rows have made."""
+        async with aclosing(self._messages(rows_pb2.SCAN_WHOLE)) as messages:
+            async for header, payload in messages:
+                keys = np.array(header.keys, np.int64)
+                steps = np.ndarray(keys.shape, "<u4", payload, strides=(header.row_bytes,))
+                yield keys, steps.astype(np.float64)
 
     async def changes(
         self,
@@ -110,7 +125,11 @@ class RowScan:
         payloads: collections.deque[bytearray] = collections.deque()
 
         def receive(header: rows_pb2.ScanRowsHeader, fill: Fill) -> None:
-            payload = bytearray(4 * self._table.dim * len(header.keys))
+            whole = request.form == rows_pb2.SCAN_WHOLE
+            size = (header.row_bytes if whole else 4 * self._table.dim) * len(header.keys)
+            if size > MESSAGE_BYTES:
+                raise error("PAYLOAD_LENGTH", f"rows of a scan: value={size} limit={MESSAGE_BYTES}")
+            payload = bytearray(size)
             fill(memoryview(payload))
             payloads.append(payload)
 

@@ -21,7 +21,7 @@ from tensorhold._loop import together, uninterrupted
 from tensorhold._model import Model, Table
 from tensorhold._push import METHODS, Push, PushStream, SequenceNumbers, Updated
 from tensorhold._push_check import check_blocks, check_rows
-from tensorhold._rows import RowPush, row_messages
+from tensorhold._rows import RowPush, eviction_messages, row_messages
 from tensorhold._texts import encoded
 from tensorhold._two_phase import clips_alone, own_factors
 from tensorhold._waits import WaitNotice
@@ -182,6 +182,11 @@ class SessionCore:
             factors = own_factors(table.model, (), rows)
         await self._send_rows(table, [RowPush(*one, factors) for one in rows], keys)
 
+    async def evict_rows(self, table: Table, keys: Any) -> None:
+        """Evicts rows of a table, and waits for all acknowledgements."""
+        rows = eviction_messages(table, keys, self.cluster.map.shard_count)
+        await self.send(table.model, [RowPush(*one) for one in rows])
+
     async def _keep_texts(self, table: Table, keys: Any) -> None:
         """Stores the texts among keys if the table keeps them, each once."""
         await self._send_rows(table, [], keys)
@@ -193,7 +198,7 @@ class SessionCore:
             rows = row_messages(table.texts, new, encoded(new), types_pb2.ASSIGN, shards)
             pushes += [RowPush(*one) for one in rows]
         await self.send(table.model, pushes)
-        table._stored_texts.update(new)
+        table._texts_stored(new)
 
     async def send(
         self, model: Model, pushes: Sequence[Push], *, again: bool = False

@@ -271,6 +271,27 @@ class TableSpec:
         return spec
 
 
+def admission_of(table: types_pb2.ParameterSpec) -> dict[str, float]:
+    """The options of admission that are set, as `TableSpec` names them."""
+    spec = table.table.admission
+    options = {
+        "admit_probability": spec.probability, "admit_count": spec.count,
+        "admit_window": spec.window,
+    }  # fmt: skip
+    return {key: one for key, one in options.items() if one}
+
+
+def eviction_of(table: types_pb2.ParameterSpec) -> dict[str, float]:
+    """The options of eviction that are set, as `TableSpec` names them."""
+    spec = table.table.eviction
+    options = {
+        "evict_after": spec.ttl_seconds, "evict_below_norm": spec.min_norm,
+        "max_rows": spec.max_rows, "keep_rows": spec.keep_rows,
+        "tell_evictions": spec.tombstone_seconds,
+    }  # fmt: skip
+    return {key: one for key, one in options.items() if one}
+
+
 def spec_of(value: Tensor | TableSpec | Sequence[int] | NDArray[Any]) -> Tensor | TableSpec:
     """The specification of a parameter, which may be given by its shape or its values."""
     if isinstance(value, (Tensor, TableSpec)):

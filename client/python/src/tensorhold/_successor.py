@@ -127,8 +127,7 @@ class Successor:
         return self._unseen[-1]
 
     async def _pause_eviction(self, model: Model, paused: bool) -> None:
-        request = catalog_pb2.PauseEvictionRequest(name=model.name, paused=paused)
-        await self._cluster.catalog("Catalog/PauseEviction", request, types_pb2.Model)
+        await Catalog(self._cluster).pause_eviction(model.name, paused)
 
     async def _copy_rows(self, old: Table, version: Version, new: Table) -> None:
         """Rows are cut, or filled with the rest of the initial values that they have there."""
@@ -148,10 +147,8 @@ class Successor:
     async def _delete_unseen(self) -> None:
         """The one that has taken over has another name now, and keeps what it read in others."""
         for model in reversed(self._unseen):
-            request = catalog_pb2.DeleteModelRequest(name=model.name, flatten=True, nonce=nonce())
             with contextlib.suppress(TensorholdError):
-                answer = catalog_pb2.DeleteModelResponse
-                await self._cluster.catalog("Catalog/DeleteModel", request, answer)
+                await Catalog(self._cluster).delete_model(model.name, False, flatten=True)
 
 
 def _set_parameters(

@@ -16,7 +16,7 @@ from typing import Any
 
 import numpy as np
 
-from tensorhold import _texts
+from tensorhold import _texts, _upkeep
 from tensorhold._arrays import Array, fill_aliases
 from tensorhold._arrays import memory as memory_of
 from tensorhold._catalog import Catalog
@@ -25,7 +25,7 @@ from tensorhold._cluster import Cluster
 from tensorhold._existing import require_same
 from tensorhold._hyper import Hyper
 from tensorhold._map import MAP_SECONDS
-from tensorhold._rows import RowStream, pull_rows, row_of
+from tensorhold._rows import Keys, RowStream, pull_rows, row_of
 from tensorhold._scan import RowScan, export
 from tensorhold._sharing import stored_bytes
 from tensorhold._specs import enum_of, parameter_specs
@@ -230,9 +230,11 @@ class AsyncClient:
         """Models whose names begin so, in order."""
         return await self._catalog.list_models(prefix, loading)
 
-    async def delete_model(self, name: str, loading: bool = False) -> None:
-        """Deletes a model; its space is freed in the background."""
-        await self._catalog.delete_model(name, loading)
+    async def delete_model(
+        self, name: str, loading: bool = False, *, flatten: bool = False
+    ) -> None:
+        """Deletes a model; see `tensorhold.Client.delete_model`."""
+        await self._catalog.delete_model(name, loading, flatten)
 
     async def rename_model(self, model: ModelOrName, name: str, aside: str = "") -> Model:
         """Renames a model; see `tensorhold.Client.rename_model`."""
@@ -358,9 +360,11 @@ class AsyncClient:
             rows[~written] = row_of(table, default)
             return rows
         asked = table.checked_keys(keys)
-        state = await self._version(table.model, version)
-        rows, _ = await pull_rows(self.cluster, self._row_streams, table, asked, False, state)
-        return rows.reshape(*asked.shape, table.dim)
+        return await self._rows_at(table, asked, await self._version(table.model, version))
+
+    async def _rows_at(self, table: Table, keys: Keys, version: int) -> Array:
+        rows, _ = await pull_rows(self.cluster, self._row_streams, table, keys, False, version)
+        return rows.reshape(*keys.shape, table.dim)
 
     async def pull_texts(
         self, table: Table, keys: Any, version: str | None = None
@@ -405,6 +409,26 @@ class AsyncClient:
         """Counts the rows that were ever pushed to; see `tensorhold.Client.count_rows`."""
         state = await self._version(table.model, version)
         return await RowScan(self.cluster, table, state).summary()
+
+    async def top_rows(
+        self, table: Table, count: int = 10, by: str = "steps", version: str | None = None
+    ) -> tuple[Array, Array]:
+        """Finds the most trained or longest rows; see `tensorhold.Client.top_rows`."""
+        state = await self._version(table.model, version)
+        return await _upkeep.top_rows(RowScan(self.cluster, table, state), table, count, by)
+
+    async def evict_rows(self, table: Table, keys: Any) -> None:
+        """Evicts rows; see `tensorhold.Client.evict_rows`."""
+        await (await self.own_session()).evict_rows(table, keys)
+
+    async def pause_eviction(self, name: str, paused: bool = True) -> Model:
+        """Pauses or resumes eviction; see `tensorhold.Client.pause_eviction`."""
+        return await self._catalog.pause_eviction(name, paused)
+
+    async def prune_texts(self, table: Table) -> int:
+        """Removes the texts of evicted rows; see `tensorhold.Client.prune_texts`."""
+        session = await self.own_session()
+        return await _upkeep.prune_texts(self.cluster, self._row_streams, session, table)
 
     async def export_rows(self, table: Table, path: str | Path) -> int:
         """Writes a table to a file; see `tensorhold.Client.export_rows`."""

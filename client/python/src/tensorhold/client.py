@@ -228,9 +228,14 @@ class Client(Closing):
         """Models whose names begin so, in order."""
         return self._loop.run(self.core.list_models(prefix, loading))
 
-    def delete_model(self, name: str, loading: bool = False) -> None:
-        """Deletes a model; its space is freed in the background."""
-        self._loop.run(self.core.delete_model(name, loading))
+    def delete_model(self, name: str, loading: bool = False, *, flatten: bool = False) -> None:
+        """Deletes a model; its space is freed in the background.
+
+        Args:
+            flatten: also if it has forks, as the model that `roll_back` has set aside does. They
+                take over what they read in it.
+        """
+        self._loop.run(self.core.delete_model(name, loading, flatten=flatten))
 
     def rename_model(self, model: Model | str, name: str, aside: str = "") -> Model:
         """Renames a model; clients that have opened it go on with it.
@@ -437,6 +442,34 @@ class Client(Closing):
     def count_rows(self, table: Table, version: str | None = None) -> rows_pb2.RowSummary:
         """Counts the rows that were ever pushed to: `rows`, `norms` and `steps` by powers of 2."""
         return self._loop.run(self.core.count_rows(table, version))
+
+    def top_rows(
+        self, table: Table, count: int = 10, by: str = "steps", version: str | None = None
+    ) -> tuple[Array, Array]:
+        """Finds the rows with the most optimizer steps, or the largest norms. All rows travel.
+
+        Args:
+            by: steps, or norm.
+
+        Returns:
+            their keys, and their steps or L2 norms as float64, in falling order.
+        """
+        return self._loop.run(self.core.top_rows(table, count, by, version))
+
+    def evict_rows(self, table: Table, keys: Any) -> None:
+        """Evicts rows: they are as if never written. Versions keep theirs."""
+        self._loop.run(self.core.evict_rows(table, keys))
+
+    def pause_eviction(self, name: str, paused: bool = True) -> Model:
+        """Has the servers evict no rows of a model's tables; `paused=False` resumes."""
+        return self._loop.run(self.core.pause_eviction(name, paused))
+
+    def prune_texts(self, table: Table) -> int:
+        """Removes the texts of evicted rows from a table with an eviction; gives their number.
+
+        A row that is created at this very moment may lack its text until it is pushed to again.
+        """
+        return self._loop.run(self.core.prune_texts(table))
 
     def export_rows(self, table: Table, path: str | Path) -> int:
         """Writes keys and values of a table to a .safetensors file; gives the number of rows.

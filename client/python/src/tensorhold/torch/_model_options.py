@@ -45,8 +45,17 @@ class ModelOptions:
         pairs += [(key, one.hyper, latest.tables[key].hyper) for key, one in joined.tables.items()]
         for name, shown, used in pairs:
             for key, value in used.items():
+                if shown.get(key, value) == value or (key, value) in self._told:
+                    continue
                 own = key in sent.get(name, sent[""])
-                if not own and shown.get(key, value) != value and (key, value) not in self._told:
+                if own and name in joined.tables and shown is not joined.hyper:  # it has no group
+                    self._told.add((key, value))
+                    warnings.warn(
+                        f"{name} follows the schedule from {key}={shown[key]:g}, not from the "
+                        f'{value:g} of set_optimizer: join model "{joined.name}" again by its name',
+                        stacklevel=1,
+                    )
+                elif not own:
                     self._told.add((key, value))
                     warnings.warn(
                         f"{name} steps with {key}={value:g} since set_optimizer changed model "

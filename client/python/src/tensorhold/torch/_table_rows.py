@@ -63,12 +63,15 @@ def push(client: Client, model: Model, rows: Mapping[str, torch.Tensor]) -> None
                 client.push_rows(table, keys[at : at + portion].cpu().numpy(), some)
 
 
-def looked_up(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> set[str]:
-    """The names of a model's tables that a module has embeddings over."""
+def embeddings_in(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> list[_Rows]:
+    """A module's embeddings over the tables of a model."""
     inner = into.modules() if isinstance(into, torch.nn.Module) else ()
-    return {
-        one.table.name for one in inner if isinstance(one, _Rows) and one.table.model.id == model.id
-    }
+    return [one for one in inner if isinstance(one, _Rows) and one.table.model.id == model.id]
+
+
+def looked_up(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> set[str]:
+    """The names of their tables."""
+    return {one.table.name for one in embeddings_in(model, into)}
 
 
 def warn_left_out(model: Model, into: torch.nn.Module | Mapping[str, Any] | None) -> None:

@@ -27,6 +27,7 @@ from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._scaling import sent_without_scaler
 from tensorhold.torch._schedules import present
+from tensorhold.versions import Version
 from tensorhold.worker import Worker
 
 Keys = NDArray[np.int64]
@@ -125,6 +126,8 @@ class _Rows(torch.nn.Module):
     """What both embeddings do: rows come for a batch's ids, and their gradients go."""
 
     _like: torch.Tensor
+    _pinned = 0
+    """Id of the version whose rows it looks up; 0: the present rows."""
 
     def __init__(
         self, client: Client, table: Table, padding_idx: int | str | None, worker: Worker | None, *,
@@ -218,6 +221,16 @@ class _Rows(torch.nn.Module):
         self._frozen = not requires_grad
         return self
 
+    def pin(self: E, version: Version | str | None) -> E:
+        """Looks up the rows of a version, or of the one that a tag has now; None: the present ones.
+
+        For an evaluator, with `pull_state_dict(…, version=)`. Pinned rows are not trained.
+        """
+        if isinstance(version, str):
+            version = self.client.versions(self.table.model).get(version)
+        self._pinned = 0 if version is None else version.id
+        return self
+
     def zero_grad(self, set_to_none: bool = True) -> None:
         """Drops its table's gradients that wait for the worker's next step. Call it here: that of a
         module around it clears parameters alone."""
@@ -236,13 +249,17 @@ class _Rows(torch.nn.Module):
         if self._process != os.getpid():
             self._start()
         keys, _ = self._distinct(ids)
-        return {keys.tobytes(): self._begin(keys)}
+        return {self._name_of(keys): self._begin(keys)}
+
+    def _name_of(self, keys: Keys) -> bytes:
+        """What tells a pull from others: `pin` may be called while one is under way."""
+        return self._pinned.to_bytes(8, "little") + keys.tobytes()
 
     def _pull_soon(self, ids: torch.Tensor) -> None:
         """Begins to pull what `forward` is about to be called with, unless that is prefetched."""
         keys, _ = self._distinct(ids)
-        if keys.tobytes() not in self._fetched or self._process != os.getpid():
-            self._fetched = {keys.tobytes(): self._begin_latest(keys)}
+        if self._name_of(keys) not in self._fetched or self._process != os.getpid():
+            self._fetched = {self._name_of(keys): self._begin_latest(keys)}
 
     def flush(self) -> None:
         """Waits until the store has every gradient so far, but those that wait for a worker's step.
@@ -283,7 +300,7 @@ class _Rows(torch.nn.Module):
                 self._session = None
 
     def _begin(self, keys: Keys) -> concurrent.futures.Future[Any]:
-        return self.client._loop.start(self.client.core.pull_rows(self.table, keys))
+        return self.client._loop.start(self.client.core._rows_at(self.table, keys, self._pinned))
 
     def _distinct(self, ids: torch.Tensor | Ids) -> tuple[Keys, torch.Tensor]:
         """The distinct keys, and where each id's stands among them."""
@@ -301,6 +318,12 @@ class _Rows(torch.nn.Module):
         keys, places = self._distinct(ids)
         trained = self.training and torch.is_grad_enabled() and not self._frozen
         model = self.table.model
+        if trained and self._pinned:
+            raise error(
+                "REQUEST_INVALID",
+                f"rows of {self.table.name} are pinned to a version, and take no gradients: call "
+                f"eval(), or pin(None) to train the present ones",
+            )
         if trained and self._worker is None and model.consistency != "asp":
             raise error(
                 "REQUEST_INVALID",
@@ -310,7 +333,7 @@ class _Rows(torch.nn.Module):
         texts = self.table._new_texts(ids) if trained and not isinstance(ids, torch.Tensor) else []
         if texts and not self.table._admits:
             self._pushes.append(self._own_session()._keep_texts(self.table, texts))
-        fetched = self._fetched.pop(keys.tobytes(), None)
+        fetched = self._fetched.pop(self._name_of(keys), None)
         values = self._latest(keys) if fetched is None else torch.from_numpy(fetched.result())
         if self.max_norm is not None:
             values = self._renormalized(keys, values, fetched is not None)
@@ -345,7 +368,7 @@ class _Rows(torch.nn.Module):
             return self._renormalized(keys, self._latest(keys), False)
         places = long.nonzero().reshape(-1)
         torch.embedding_renorm_(values, places, self.max_norm, self.norm_type)
-        if self.training:
+        if self.training and not self._pinned:
             if self.table._admits:  # an assignment would create the rows of all ids
                 long &= torch.from_numpy(self.client.pull_written_rows(self.table, keys)[1])
             self._push(keys[long.numpy()], values[long].numpy(), "assign").result()

@@ -11,7 +11,7 @@ from tensorhold.client import Client
 from tensorhold.model import Model
 from tensorhold.torch._holders import place_of
 from tensorhold.torch._loading import copies_in
-from tensorhold.torch._table_rows import looked_up
+from tensorhold.torch._table_rows import embeddings_in, looked_up
 from tensorhold.torch.state import _Destination
 from tensorhold.versions import Version
 
@@ -23,6 +23,7 @@ def follow(
     *,
     strict: bool = True,
     tag: str = "",
+    rows: bool = False,
 ) -> Iterator[Version]:
     """Gives a module the latest version of a model, and each that is sealed from then on.
 
@@ -34,6 +35,8 @@ def follow(
         into: a module, or a state dict, as of `pull_state_dict`.
         strict: its names and the model's must be the same.
         tag: follow this tag instead: the version that it points to, and each it is moved to.
+        rows: `pin` the module's embeddings to each version, which must be kept while they are used.
+            Otherwise they look up the present rows.
 
     Example:
         for version in follow(client, "bert", net):
@@ -41,10 +44,10 @@ def follow(
     """
     known = client.model(model) if isinstance(model, str) else model
     _Destination(known, into, strict, None)  # what does not fit is refused before the wait
-    if tables := ", ".join(sorted(looked_up(known, into))):
+    if not rows and (tables := ", ".join(sorted(looked_up(known, into)))):
         warnings.warn(
             f"the module's embeddings look up the present rows of {tables}, not those of the "
-            f"version that its weights are of: client.serve has both of one version",
+            f"version that its weights are of: pass rows=True",
             stacklevel=2,
         )
     versions = client.versions(known)
@@ -60,6 +63,8 @@ def follow(
             values.fill(copy)
         else:
             values.fill(copy.update(version))
+        for embedding in embeddings_in(known, into) if rows else ():
+            embedding.pin(version)
         yield version
         version = next(new)
 

@@ -53,4 +53,4 @@ def _pull(embedding: Any, ids: Any) -> dict[bytes, Any]:
     Nothing else in the loop waits for them, reports one that failed, or stores admitted texts.
     """
     keys, _ = embedding._distinct(ids)
-    return {keys.tobytes(): embedding._begin_latest(keys)}
+    return {embedding._name_of(keys): embedding._begin_latest(keys)}

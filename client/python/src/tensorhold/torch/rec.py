@@ -23,6 +23,7 @@ from tensorhold.model import Model
 from tensorhold.tables import TableSpec
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch.embedding import RemoteEmbeddingBag
+from tensorhold.versions import Version
 from tensorhold.worker import Worker
 
 _DTYPES = {"FP32": "f32", "FP16": "f16", "BF16": "bf16"}
@@ -151,6 +152,14 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
         """Whether the rows of its tables are trained."""
         for bags in self._bags:
             bags.requires_grad_(requires_grad)
+        return self
+
+    def pin(self, version: Version | str | None) -> RemoteEmbeddingBagCollection:
+        """Looks up the rows of one version in all its tables, as `RemoteEmbeddingBag.pin` does."""
+        if isinstance(version, str) and self._bags:
+            version = self._bags[0].client.versions(self._bags[0].table.model).get(version)
+        for bags in self._bags:
+            bags.pin(version)
         return self
 
     def flush(self) -> None:

@@ -1,0 +1,127 @@
+"""Looking after tables from Python: settings, top rows, evictions, texts, pinned evaluators."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+import torch
+
+import tensorhold
+from tensorhold import Optimizer, TableSpec
+from tensorhold.torch import (
+    RemoteEmbedding,
+    RemoteOptimizer,
+    create_from_module,
+    follow,
+    prefetched,
+)
+
+SGD = Optimizer("sgd", {"lr": 1.0})
+
+
+def table_of(client, name, spec, **options):
+    return client.create_model(name, {"t": spec}, **{"optimizer": SGD, **options}).table("t")
+
+
+def ones(count):
+    return np.ones((count, 1), np.float32)
+
+
+def test_a_table_describes_its_admission_and_eviction(client, name):
+    table = table_of(client, name, TableSpec(1, admit_count=3, max_rows=100_000_000))
+    assert table.admission["admit_count"] == 3
+    assert table.eviction["max_rows"] == 100_000_000
+    assert "max_rows=100000000" in repr(table.model)
+    assert client.pause_eviction(name).eviction_paused
+    assert "eviction paused" in repr(client.model(name))
+    assert not client.pause_eviction(name, False).eviction_paused
+
+
+@pytest.mark.parametrize(("optimizer", "dtype"), [("sgd", "f32"), ("adam", "bf16")])
+def test_top_rows_are_those_of_a_sorted_table(client, name, optimizer, dtype):
+    table = table_of(client, name, TableSpec(3, dtype=dtype), optimizer=optimizer)
+    assert [one.size for one in client.top_rows(table)] == [0, 0]
+    rng, keys, steps = np.random.default_rng(0), np.arange(-200, 200), np.zeros(400)
+    for _ in range(6):
+        some = rng.random(400) < 0.5
+        gradients = rng.standard_normal((some.sum(), 3), np.float32)
+        client.push_rows(table, keys[some], gradients, "gradient")
+        steps += some
+    client.versions(name).seal("then")
+    norms = np.linalg.norm(client.pull_rows(table, keys).astype(np.float64), axis=1)
+    client.push_rows(table, keys, np.full((400, 3), 9, np.float32), "gradient")
+    for by, scores in ("steps", steps), ("norm", norms):
+        best = np.argsort(-scores, kind="stable")[:20]
+        found = client.top_rows(table, 20, by, "then")
+        assert [one.tolist() for one in found] == [keys[best].tolist(), scores[best].tolist()]
+    assert len(client.top_rows(table, 1000)[0]) == 400
+    with pytest.raises(tensorhold.InvalidError, match="allowed=steps, norm"):
+        client.top_rows(table, by="age")
+
+
+def test_texts_of_evicted_rows_are_pruned_and_return_with_their_rows(client, name):
+    table = table_of(client, name, TableSpec(1, texts=True, max_rows=1000))
+    texts = ["ann", "bob", "cat"]
+    client.push_rows(table, texts, ones(3))
+    client.evict_rows(table, ["bob", "cat", "bob", "nobody"])
+    assert client.pull_written_rows(table, texts)[1].tolist() == [True, False, False]
+    assert client.prune_texts(table) == 2
+    assert client.pull_texts(table, texts) == ["ann", None, None]
+    client.push_rows(table, ["bob"], ones(1))
+    assert client.prune_texts(table) == 0
+    assert client.pull_texts(table, texts) == ["ann", "bob", None]
+    with pytest.raises(tensorhold.InvalidError, match="no eviction"):
+        client.prune_texts(table_of(client, f"{name}-kept", TableSpec(1, texts=True)))
+
+
+def test_texts_that_a_checkpointed_model_has_lost_are_stored_again(client, name):
+    table = table_of(client, name, TableSpec(1, texts=True), durability="checkpointed")
+    client.push_rows(table, ["ann"], ones(1))
+    client.evict_rows(table.texts, ["ann"])
+    assert client.pull_texts(table, ["ann"]) == [None]
+    client.push_rows(table, ["ann"], ones(1))
+    assert client.pull_texts(table, ["ann"]) == ["ann"]
+
+
+def test_the_model_that_a_rollback_set_aside_can_be_deleted(client, name):
+    client.push_rows(table_of(client, name, TableSpec(1)), [7], ones(1))
+    client.versions(name).seal("good")
+    back = client.roll_back(name, "good", f"{name}-bad")
+    with pytest.raises(tensorhold.TensorholdError, match="VERSION_IN_USE"):
+        client.delete_model(f"{name}-bad")
+    client.delete_model(f"{name}-bad", flatten=True)
+    assert [one.name for one in client.list_models(name)] == [name]
+    assert client.pull_rows(back.table("t"), [7]).item() == 1
+
+
+def test_pinned_embeddings_have_the_rows_of_their_version(client, name):
+    net = torch.nn.Linear(1, 1)
+    table = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD).table(
+        "t"
+    )
+    net.rows = rows = RemoteEmbedding(client, table).eval()
+    versions = follow(client, name, net, rows=True)
+    for number in 1, 2:
+        client.push_rows(table, [7], number * ones(1))
+        client.versions(name).seal(f"v{number}")
+        client.push_rows(table, [7], 9 * ones(1))
+        assert next(versions).name == f"v{number}"
+        assert rows([7]).item() == number
+    for number, ids in enumerate(prefetched([[7]] * 2, lambda ids: {rows: ids}), 1):
+        assert rows.pin(f"v{number}")(ids).item() == number
+    with pytest.raises(tensorhold.InvalidError, match="pinned"):
+        rows.train()([7])
+    assert rows.pin(None)([7]).item() == 9
+
+
+def test_a_new_rate_of_a_table_that_a_schedule_overrides_is_told(client, name):
+    net, tables = torch.nn.Linear(1, 1), {"t": TableSpec(1, optimizer=Optimizer("sgd", {"lr": 2}))}
+    create_from_module(
+        client, name, net, tables=tables, optimizer=SGD, consistency="bsp", workers=1
+    )
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        optimizer.param_groups[0]["lr"] = 0.5
+        client.set_optimizer(name, {"t": {"lr": 0}})
+        with pytest.warns(UserWarning, match="t follows the schedule from lr=2"):
+            optimizer.step()
