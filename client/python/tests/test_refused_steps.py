@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import numpy as np
 import pytest
 import torch
 from test_training import together
 
 import tensorhold
-from tensorhold import Optimizer, TableSpec
+from tensorhold import Optimizer, TableSpec, Tensor
 from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
 FAILING = {"consistency": "bsp", "workers": 2, "on_straggler": "fail", "straggler_timeout": 3}
@@ -152,3 +153,26 @@ def test_rows_of_two_tables_may_be_added_to_a_step_one_after_another(client, nam
         worker.finish(step)
     for table in tables:
         assert (client.pull_rows(model.table(table), [7]) == -1).all()
+
+
+def test_no_shard_keeps_the_gradients_of_a_step_that_another_has_refused(client, name):
+    sizes = {"first": 4, "rest": 4096}
+    tensors = {key: Tensor((size,), block_elements=256) for key, size in sizes.items()}
+    client.create_model(name, tensors, optimizer=PLAIN["optimizer"], consistency="bsp", workers=2)
+
+    def begin(worker, rate, gradient, buckets):
+        plan = worker.plan([[worker.model[key]] for key in sizes])
+        step = worker.begin(plan, hyper={"": {"lr": rate}})
+        for bucket, key in enumerate(list(sizes)[:buckets]):
+            worker.send(step, bucket, {key: np.full(sizes[key], gradient, np.float32)})
+        return step
+
+    with client.join(name, 0) as worker, client.join(name, 1) as other:
+        begin(other, 2, 100, buckets=1)
+        with pytest.raises(tensorhold.InvalidError, match="different hyper-parameters"):
+            worker.finish(begin(worker, 1, 100, buckets=2))
+        step = begin(other, 1, 1, buckets=2)
+        client.pull(name)  # lets the other rank come first
+        worker.finish(begin(worker, 1, 1, buckets=2))
+        other.finish(step)
+    assert all((values == -1).all() for values in client.pull(name).values())

@@ -45,6 +45,8 @@ WITHDRAW_SECONDS = 5.0
 """Timeout for withdrawing an interrupted step."""
 RECORDS = 4096
 """Limit on the records of steps that a worker keeps."""
+REFUSED_FOR_ALL = "NONFINITE", "OPTIMIZER_INVALID", "STEP_FAILED"
+"""Failures of a step for all ranks, after which other shards may still hold its gradients."""
 
 
 class WorkerCore:
@@ -423,7 +425,7 @@ class WorkerCore:
             self.unfinished = None  # refused: there is nothing to retry
             if isinstance(failure, StepError) and failure.reason == "STEP_CLOSED":
                 await self._step_closed(step.number)
-            elif isinstance(failure, TensorholdError) and failure.reason == "NONFINITE":
+            elif isinstance(failure, TensorholdError) and failure.reason in REFUSED_FOR_ALL:
                 await self._withdraw()  # before other ranks' next gradients complete the step
             raise
         replaced = step.number <= self.last_step
