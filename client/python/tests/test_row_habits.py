@@ -121,6 +121,26 @@ def test_a_table_follows_what_changes_the_rates_of_all_groups(client, name, way,
     assert client.pull_rows(table, [1]).item() == pytest.approx(-rate)
 
 
+@pytest.mark.parametrize("kind", ["one cycle", "cyclic"])
+def test_rows_have_the_rates_of_a_schedule_that_sets_the_first_one(client, name, kind):
+    net, schedules = torch.nn.Linear(2, 1), torch.optim.lr_scheduler
+    options = {"optimizer": PLAIN, "tables": {"rows": TableSpec(1)}, **BSP}
+    table = create_from_module(client, name, net, **options).table("rows")
+    with client.join(name, 0, 1) as worker:
+        groups = [{"params": [one], "weight_decay": 0.1} for one in net.parameters()]
+        optimizer, rates = RemoteOptimizer(groups, worker), []
+        if kind == "cyclic":
+            schedule = schedules.CyclicLR(optimizer, 0.1, 1, 2, cycle_momentum=False)
+        else:
+            schedule = schedules.OneCycleLR(optimizer, 1, total_steps=10, cycle_momentum=False)
+        for row in range(4):
+            rates.append(optimizer.param_groups[0]["lr"])
+            RemoteEmbedding(client, table, worker=worker)([row]).sum().backward()
+            optimizer.step()
+            schedule.step()
+    assert -client.pull_rows(table, range(4))[:, 0] == pytest.approx(rates)
+
+
 def test_a_copy_of_an_embedding_divides_by_the_present_scale(client, name):
     table = client.create_model(name, {"rows": TableSpec(1)}, optimizer=PLAIN).table("rows")
     scaler = torch.amp.GradScaler("cpu")

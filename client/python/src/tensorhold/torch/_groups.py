@@ -76,24 +76,31 @@ def _initial_rate(model: Model) -> float:
 
 
 def rates_of(groups: Sequence[Group]) -> Rates:
-    """The present rates of those groups that have tensors, and a rate other than 0."""
-    return {one["params"][0]: float(one["lr"]) for one in groups if one["params"] and one.get("lr")}
+    """The base rates of those groups that have tensors, and one other than 0."""
+    return {one["params"][0]: rate for one in groups if one["params"] and (rate := _base(one))}
+
+
+def _base(group: Group) -> float:
+    """The rate that its schedule begins with. ReduceLROnPlateau notes none: the present one."""
+    return float(group["initial_lr"] if "initial_lr" in group else group.get("lr", 0.0))
 
 
 def _schedule(model: Model, groups: Sequence[Group], common: int | None, first: Rates) -> float:
     """By how much the program has changed the rate that groups began with, as schedules do."""
     if common is not None and common < len(groups):
-        group, begin = groups[common], _initial_rate(model)
-    elif groups and "initial_lr" in groups[0]:  # which schedules write, but for ReduceLROnPlateau
-        group, begin = groups[0], groups[0]["initial_lr"]
-    else:  # the least change, since that of a single group is no schedule
-        factors = (
-            float(one["lr"]) / first[tensor]
-            for one in groups
-            for tensor in one["params"][:1]
-            if tensor in first
-        )
-        return min(factors, key=lambda factor: abs(factor - 1), default=1.0)
+        return _factor(groups[common], _initial_rate(model))
+    # OneCycleLR and CyclicLR replace the base rates. That of a single group is no schedule.
+    changes = (
+        _base(one) / first[tensor]
+        for one in groups
+        for tensor in one["params"][:1]
+        if tensor in first
+    )
+    least = min(changes, key=lambda change: abs(change - 1), default=1.0)
+    return least * _factor(groups[0], _base(groups[0])) if groups else 1.0
+
+
+def _factor(group: Group, begin: float) -> float:
     return float(group["lr"]) / begin if begin and "lr" in group else 1.0
 
 
@@ -110,9 +117,9 @@ def step_hyper(
         names: of the trained tensors in the model.
         common: place of the group that began with the model's own options: tables that share the
             model's optimizer follow it, and those with one of their own its schedule. None: there
-            is none, and all tables follow the schedule of the first group, or else the change
-            that all groups have in common.
-        first: the rates that the optimizer began with.
+            is none, and all tables follow the schedule of the first group, and the change of
+            their base rates that all groups have in common.
+        first: the base rates that the optimizer began with.
     """
     all_parameters: list[Parameter | Table] = [*model.values(), *model.tables.values()]
     found: dict[str, dict[str, float]] = {
