@@ -14,6 +14,7 @@ from tensorhold.torch import (
     create_from_module,
     follow,
     prefetched,
+    pull_state_dict,
 )
 
 SGD = Optimizer("sgd", {"lr": 1.0})
@@ -112,6 +113,35 @@ def test_pinned_embeddings_have_the_rows_of_their_version(client, name):
     with pytest.raises(tensorhold.InvalidError, match="pinned"):
         rows.train()([7])
     assert rows.pin(None)([7]).item() == 9
+
+
+def test_weights_beside_the_rows_of_the_model_that_was_set_aside_are_told(client, name):
+    net = torch.nn.Linear(1, 1)
+    model = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD)
+    net.rows = RemoteEmbedding(client, model.table("t")).eval()
+    client.versions(name).seal("good")
+    client.roll_back(name, "good", f"{name}-bad")
+    with pytest.warns(UserWarning, match="looks up t of another model"):
+        pull_state_dict(client, name, net)
+    with pytest.warns(UserWarning, match="looks up t of another model"):
+        next(follow(client, name, net, rows=True))
+
+
+def test_a_copy_looks_up_a_single_text(client, name):
+    table = table_of(client, name, TableSpec(1))
+    client.push_rows(table, ["ann"], ones(1))
+    client.versions(name).seal("one")
+    snapshot = client.snapshot(name, "one")
+    assert snapshot.lookup("t", "ann").tolist() == client.pull_rows(table, "ann").tolist()
+    assert snapshot.lookup("t", "bob", default=7).tolist() == [7]
+
+
+def test_a_table_of_a_model_with_tied_weights_is_exported_alone(server, client, name, tmp_path):
+    model = client.create_model(name, {"t": TableSpec(1), "w": ones(1)}, aliases={"tied": "w"})
+    client.push_rows(model.table("t"), [7], ones(1))
+    client.export_rows(model.table("t"), tmp_path / "t.safetensors")
+    server.command("import-table", str(tmp_path / "t.safetensors"), f"{name}-again")
+    assert client.pull_rows(client.model(f"{name}-again").table("t"), [7]).item() == 1
 
 
 def test_a_new_rate_of_a_table_that_a_schedule_overrides_is_told(client, name):

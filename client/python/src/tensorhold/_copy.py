@@ -129,11 +129,12 @@ class CopiedRows:
 
     def lookup(self, keys: NDArray[np.int64], default: Any) -> NDArray[np.float32]:
         """The rows of keys of any shape; `default`, a number or a row, for those without one."""
-        values = np.empty((*keys.shape, self.values.shape[1]), np.float32)
-        at, found = self.find(keys)
+        dim = self.values.shape[1]
+        values = np.empty((keys.size, dim), np.float32)
+        at, found = self.find(keys.reshape(-1))
         values[found] = self.values[at[found]]
         values[~found] = default
-        return values
+        return values.reshape(*keys.shape, dim)
 
     def updated(
         self,

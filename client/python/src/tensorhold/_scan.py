@@ -196,6 +196,7 @@ def _header(table: Table, rows: int) -> bytes:
         alone.table.initializer.seed = table.placed_as
     del spec.parameters[:]
     spec.parameters.append(alone)
+    spec.ClearField("aliases")
     spec.ClearField("metadata")
     spec.ClearField("made_steps")
     end = 8 * rows

@@ -474,8 +474,8 @@ class Client(Closing):
     def export_rows(self, table: Table, path: str | Path) -> int:
         """Writes keys and values of a table to a .safetensors file; gives the number of rows.
 
-        `tensorhold import-table` makes the table of it again. The optimizer's state is not in it:
-        for that there is `tensorhold export-table --state`.
+        `tensorhold import-table` makes the table of it again. Texts of keys and the optimizer's
+        state are not in it: for them there is `tensorhold export-table --state`.
         """
         return self._loop.run(self.core.export_rows(table, path))
 

@@ -74,6 +74,20 @@ def looked_up(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> set[st
     return {one.table.name for one in embeddings_in(model, into)}
 
 
+def warn_of_related(model: Model, into: torch.nn.Module | Mapping[str, Any] | None) -> None:
+    """Warns if a module takes a model's weights, and has its rows from a fork or a base of it."""
+    ids = {(one.name, one.placed_as): one.id for one in model.tables.values()}
+    inner = into.modules() if isinstance(into, torch.nn.Module) else ()
+    for table in (one.table for one in inner if isinstance(one, _Rows)):
+        if ids.get((table.name, table.placed_as), table.id) != table.id:
+            warnings.warn(
+                f'the module takes the weights of "{model.name}", and an embedding in it looks up '
+                f"{table.name} of another model, as after a fork or rollback: make it anew of "
+                f"client.model(…).table(…)",
+                stacklevel=3,
+            )
+
+
 def warn_left_out(model: Model, into: torch.nn.Module | Mapping[str, Any] | None) -> None:
     """Warns if a state dict lacks rows that its module or model has."""
     missing = set(model.tables) if into is None else looked_up(model, into)

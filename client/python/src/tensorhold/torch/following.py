@@ -11,7 +11,7 @@ from tensorhold.client import Client
 from tensorhold.model import Model
 from tensorhold.torch._holders import place_of
 from tensorhold.torch._loading import copies_in
-from tensorhold.torch._table_rows import embeddings_in, looked_up
+from tensorhold.torch._table_rows import embeddings_in, looked_up, warn_of_related
 from tensorhold.torch.state import _Destination
 from tensorhold.versions import Version
 
@@ -44,6 +44,7 @@ def follow(
     """
     known = client.model(model) if isinstance(model, str) else model
     _Destination(known, into, strict, None)  # what does not fit is refused before the wait
+    warn_of_related(known, into)
     if not rows and (tables := ", ".join(sorted(looked_up(known, into)))):
         warnings.warn(
             f"the module's embeddings look up the present rows of {tables}, not those of the "

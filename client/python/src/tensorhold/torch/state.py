@@ -367,6 +367,7 @@ def pull_state_dict(
         known, version = versions.model_of(sealed), sealed.name
     if rows is None:
         _table_rows.warn_left_out(known, into)
+    _table_rows.warn_of_related(known, into)
     values = _Destination(known, into, strict, dtype)
     if version is None and into is None:
         client._loop.run(client.core.cluster.send_local_state(known.id))
