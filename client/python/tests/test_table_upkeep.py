@@ -155,3 +155,21 @@ def test_a_new_rate_of_a_table_that_a_schedule_overrides_is_told(client, name):
         client.set_optimizer(name, {"t": {"lr": 0}})
         with pytest.warns(UserWarning, match="t follows the schedule from lr=2"):
             optimizer.step()
+
+
+def test_a_forward_of_prefetched_rows_stores_admitted_texts(client, name):
+    table = table_of(client, name, TableSpec(1, texts=True, admit_count=2))
+    words = RemoteEmbedding(client, table)
+    for text in "ann", "ann", "bob":
+        words.prefetch([text])
+        words([text]).sum().backward()
+    assert client.pull_texts(table, ["ann"]) == ["ann"]
+
+
+def test_a_forward_of_prefetched_rows_reports_a_refused_push(client, name):
+    words = RemoteEmbedding(client, table_of(client, name, TableSpec(1)))
+    (words([1]) * torch.nan).sum().backward()
+    client.versions(name).seal("after")  # waits for the push
+    words.prefetch([2])
+    with pytest.raises(tensorhold.InvalidError, match="NaN"):
+        words([2])

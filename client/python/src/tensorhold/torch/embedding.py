@@ -37,6 +37,10 @@ Ids = NDArray[Any] | Sequence[Any]
 E = TypeVar("E", bound="_Rows")
 
 
+def _has_failed(push: concurrent.futures.Future[None]) -> bool:
+    return push.done() and push.exception() is not None
+
+
 class _Pending:
     """Pushes of a client's embeddings over a table that are under way.
 
@@ -334,6 +338,8 @@ class _Rows(torch.nn.Module):
         if texts and not self.table._admits:
             self._pushes.append(self._own_session()._keep_texts(self.table, texts))
         fetched = self._fetched.pop(self._name_of(keys), None)
+        if fetched is not None and (self._noted or any(map(_has_failed, self._pushes))):
+            self.flush()  # as a pull of its own would
         values = self._latest(keys) if fetched is None else torch.from_numpy(fetched.result())
         if self.max_norm is not None:
             values = self._renormalized(keys, values, fetched is not None)
