@@ -15,6 +15,8 @@ from tensorhold.torch import (
     follow,
     prefetched,
     pull_state_dict,
+    push_state_dict,
+    pull_state_dict,
 )
 
 SGD = Optimizer("sgd", {"lr": 1.0})
@@ -81,6 +83,16 @@ def test_texts_that_a_checkpointed_model_has_lost_are_stored_again(client, name)
     client.evict_rows(table.texts, ["ann"])
     assert client.pull_texts(table, ["ann"]) == [None]
     client.push_rows(table, ["ann"], ones(1))
+    assert client.pull_texts(table, ["ann"]) == ["ann"]
+
+
+def test_texts_of_a_converted_state_dict_are_refused(client, name):
+    table = table_of(client, name, TableSpec(1, texts=True))
+    client.push_rows(table, ["ann"], ones(1))
+    state = pull_state_dict(client, name, rows=True)
+    state["t.texts.values"] = state["t.texts.values"].bfloat16()
+    with pytest.raises(tensorhold.InvalidError, match="texts of keys"):
+        push_state_dict(client, name, state)
     assert client.pull_texts(table, ["ann"]) == ["ann"]
 
 

@@ -34,7 +34,7 @@ def rows_of(model: Model, state: Mapping[str, torch.Tensor]) -> dict[str, torch.
     """The entries of a state dict that are rows of the model's tables.
 
     Raises:
-        InvalidError: SHAPE_INVALID.
+        InvalidError: SHAPE_INVALID, DTYPE_INVALID.
     """
     rows: dict[str, torch.Tensor] = {}
     for name, table in model.tables.items():
@@ -47,6 +47,12 @@ def rows_of(model: Model, state: Mapping[str, torch.Tensor]) -> dict[str, torch.
                 "SHAPE_INVALID",
                 f"rows of {name}: keys {keys.dtype} {list(keys.shape)}, values "
                 f"{list(values.shape)}; allowed=int64 [n], [n, {table.dim}]",
+            )
+        if values.element_size() < 4 and any(one.texts is table for one in model.tables.values()):
+            raise error(
+                "DTYPE_INVALID",
+                f"{pair[1]} are the texts of keys, which rounding garbles: value={values.dtype} "
+                f"allowed=torch.float32; leave them out when a state dict is converted",
             )
         rows |= {pair[0]: keys, pair[1]: values}
     return rows

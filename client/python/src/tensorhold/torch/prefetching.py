@@ -20,8 +20,8 @@ def prefetched(
     Args:
         batches: such as a DataLoader. It is read one ahead, so it must not reuse their memory.
         ids: of a batch, by the RemoteEmbedding or RemoteEmbeddingBag that they will be given to.
-        exact: rows lack no step, and the loader is not read ahead. The pulls of all tables begin
-            together when their batch is taken, where each `forward` would wait for its own.
+        exact: rows lack no step of an earlier batch, and the loader is not read ahead. The pulls of
+            all tables begin together when their batch is taken, not one in each `forward`.
 
     Example:
         for users, items, clicks in prefetched(loader, lambda b: {of_users: b[0], of_items: b[1]}):

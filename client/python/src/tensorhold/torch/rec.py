@@ -7,6 +7,7 @@ bags = RemoteEmbeddingBagCollection(client, model, configs)
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from collections import Counter
 from collections.abc import Sequence
@@ -140,6 +141,7 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
             own = [by_name[name] for name in table.feature_names]
             lengths = torch.cat([one.lengths() for one in own])
             weights = torch.cat([one.weights() for one in own]) if self._weighted else None
+            weights = None if weights is None else weights.to(bags._like.dtype)
             rows = bags(some, lengths.cumsum(0) - lengths, weights).float()
             parts = rows.split([len(one.lengths()) for one in own])
             for name, part in zip(table.feature_names, parts, strict=True):
@@ -161,6 +163,17 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
         for bags in self._bags:
             bags.pin(version)
         return self
+
+    def zero_grad(self, set_to_none: bool = True) -> None:
+        """Drops the gradients of its tables that wait for the worker's next step."""
+        for bags in self._bags:
+            bags.zero_grad(set_to_none)
+
+    def close(self) -> None:
+        """Waits as `flush` does, and ends the sessions of its tables."""
+        with contextlib.ExitStack() as each:
+            for bags in self._bags:
+                each.callback(bags.close)
 
     def flush(self) -> None:
         """Waits until the store has every gradient so far."""

@@ -354,7 +354,7 @@ def pull_state_dict(
         progress: show a bar; None: of long transfers, in a terminal or notebook with tqdm.
         rows: add the written rows of each table as NAME.keys and NAME.values, which
             `push_state_dict` takes back; None: leave them out, with a warning if the model, or a
-            RemoteEmbedding in `into`, has some.
+            RemoteEmbedding in `into`, has some. Embeddings look up a version's rows after `pin`.
 
     Raises:
         UnknownError: PARAMETER_UNKNOWN, listing what is missing and what is too much.
