@@ -16,7 +16,6 @@ from tensorhold.torch import (
     prefetched,
     pull_state_dict,
     push_state_dict,
-    pull_state_dict,
 )
 
 SGD = Optimizer("sgd", {"lr": 1.0})
