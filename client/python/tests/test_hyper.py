@@ -7,7 +7,7 @@ import pytest
 from test_training import together
 
 import tensorhold
-from tensorhold import InvalidError, Optimizer, TableSpec
+from tensorhold import InvalidError, Optimizer, TableSpec, Tensor
 
 ADAM = {"lr": 0.01, "beta1": 0.8, "eps": 1e-4, "weight_decay": 0.1}
 KEYS = np.array([5, -3])
@@ -135,6 +135,25 @@ def test_the_schedule_of_a_table_counts_the_models_steps(client, name) -> None:
     assert client.pull_rows(table, [1, 2])[:, 0].tolist() == [-1.75, -1.25]
     with pytest.raises(InvalidError, match="counts the steps of workers"):
         client.push_rows(table, [1], np.ones((1, 2), "f4"), "gradient")
+
+
+def test_parameters_with_options_of_their_own_follow_the_models_schedule(client, name) -> None:
+    parameters = {
+        "plain": (1,),
+        "bias": Tensor((1,), optimizer=Optimizer("sgd", {"lr": 2})),
+        "steady": Tensor((1,), optimizer=Optimizer("sgd", schedule="constant")),
+        "rows": TableSpec(1, optimizer=Optimizer("sgd", {"lr": 4})),
+        "wide": TableSpec(1, optimizer=Optimizer("ftrl")),
+    }
+    sgd = Optimizer("sgd", {"lr": 1}, schedule="step", schedule_hyper={"size": 1, "gamma": 0.5})
+    made = client.create_model(name, parameters, optimizer=sgd)
+    ones = dict.fromkeys(made, np.ones(1, "f4"))
+    with client.join(name) as worker:
+        for _ in range(3):
+            worker.step(ones, {"rows": ([1], np.ones((1, 1), "f4"))})
+    values = {key: one.item() for key, one in client.pull(made).items()}
+    assert values == {"plain": -1.75, "bias": -3.5, "steady": -3}
+    assert client.pull_rows(made.table("rows"), [1]).item() == -7
 
 
 def test_sparse_adam_takes_a_step_that_is_given_and_no_gradient_without_one(client, name) -> None:

@@ -102,6 +102,8 @@ class Optimizer:
 
     `Optimizer("adamw", {"lr": 1e-4})`; kinds and hyper-parameters are listed in types.proto. A step
     clips by value, then by norm, then makes the optimizer's step at the schedule's rate.
+    That of a tensor or table has the model's schedule unless it names one, such as "constant", or
+    is ftrl, which takes none.
     """
 
     kind: str
@@ -200,8 +202,10 @@ class Tensor:
             codec=codec_of(self.codec) if self.codec else 0,  # type: ignore[arg-type]
             block_elements=self.block_elements,
         )
-        if self.optimizer is not None:
-            spec.optimizer.CopyFrom(self.optimizer.to_proto())
+        if (own := self.optimizer) is not None:
+            spec.optimizer.CopyFrom(own.to_proto())
+            if not own.schedule and not own.schedule_hyper and own.kind != "ftrl":
+                spec.optimizer.ClearField("schedule")  # an empty one would replace the model's
         return spec
 
 
