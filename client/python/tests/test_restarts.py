@@ -6,6 +6,7 @@ it has something under way, and while the server is down.
 
 from __future__ import annotations
 
+import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -16,7 +17,7 @@ from unittest import TestCase
 import numpy as np
 import pytest
 import torch
-from conftest import Server, watching
+from conftest import LAUNCH, ROOT, Server, watching
 from test_histories import histories
 from test_training import backward, data, difference, network
 
@@ -24,6 +25,7 @@ import tensorhold
 from tensorhold import Optimizer, TableSpec
 from tensorhold._steps import StepCore
 from tensorhold.torch import RemoteOptimizer, create_from_module
+from tensorhold.v1 import data_pb2
 
 pytestmark = pytest.mark.long
 
@@ -316,7 +318,38 @@ def watched_versions(address: str, name: str) -> Iterator[None]:
             assert process.stdout.readline() == "v2\n"
 
 
+def steps_that_one_shard_has_kept(address: str, name: str) -> Iterator[None]:
+    gradients = {f"w{i}": np.ones(1, np.float32) for i in range(16)}
+    options = {"consistency": "bsp", "workers": 1, "durability": "checkpointed"}
+    with tensorhold.connect(address) as client:
+        model = client.create_model(name, gradients, optimizer="sgd", **options)
+        with client.join(name, 0, 1) as worker:
+            for _ in range(3):
+                worker.step(gradients)
+        request = data_pb2.CheckpointRequest(model_id=model.id, shard=model.shards()[0])
+        call = "Blocks/Checkpoint", request, data_pb2.CheckpointResponse, 30
+        client._loop.run(client.core.cluster.shard_leader(request.shard, *call))
+    yield from (None, None, None)
+    with tensorhold.connect(address) as client:
+        versions = client.versions(name)
+        versions.seal("uneven")
+        with pytest.warns(UserWarning, match="up to 3 steps on some shards"):
+            versions.fork("uneven", f"{name}-uneven")
+        command = ["bash", "-c", LAUNCH.format(root=ROOT), "tensorhold", "checkpoint", name]
+        with TemporaryDirectory() as archive:
+            done = subprocess.run(
+                [*command, archive, "-s", address], check=True, capture_output=True, text=True
+            )
+        assert "up to 3 steps on some shards" in done.stderr
+        with client.join(name, 0, 1) as worker:
+            while worker.last_step < 3:
+                worker.step(gradients)
+        versions.seal("even")
+        versions.fork("even", f"{name}-even")  # a warning would be an error
+
+
 ALL = (
+    steps_that_one_shard_has_kept,
     finished_ranks,
     pushes_and_scans,
     retried_steps,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import warnings
 
 from tensorhold._cluster import Cluster
 from tensorhold._loop import all_ended
@@ -47,9 +48,7 @@ async def made_steps(cluster: Cluster, model: Model, version: int, step: int) ->
         step: of the version.
     """
     begun = list(model.spec.made_steps)
-    if model.consistency == "bsp":
-        last = max(step, *begun, 0)
-        return [last] if last else []
+    bsp, together = model.consistency == "bsp", max(step, *begun, 0)
 
     async def sealed(shard: int) -> dict[int, int]:
         request = versions_pb2.GetSealedStepsRequest(
@@ -60,10 +59,22 @@ async def made_steps(cluster: Cluster, model: Model, version: int, step: int) ->
             (await cluster.shard_leader(shard, method, request, answer, CALL_SECONDS)).steps
         )
 
-    shards = await all_ended(*map(sealed, model.shards()))
+    asked = () if bsp and not model.checkpointed else model.shards()
+    shards = await all_ended(*map(sealed, asked))
     ranks = max([len(begun), *(1 + rank for one in shards for rank in one)])
     begun += [0] * (ranks - len(begun))
-    return [
-        min((one.get(rank, before) for one in shards), default=before)
+    steps = [
+        together if bsp else min((one.get(rank, before) for one in shards), default=before)
         for rank, before in enumerate(begun)
     ]
+    twice = max((made - steps[rank] for one in shards for rank, made in one.items()), default=0)
+    if model.checkpointed and twice > 1:
+        warnings.warn(
+            f'the version of "{model.name}" has up to {twice} steps on some shards that others '
+            f"have lost. A fork or rollback gives their blocks these steps twice: repeat them in "
+            f'"{model.name}" first, and seal it again',
+            stacklevel=1,
+        )
+    if bsp:
+        return [together] if together else []
+    return steps

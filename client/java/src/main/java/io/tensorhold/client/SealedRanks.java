@@ -1,7 +1,9 @@
 package io.tensorhold.client;
 
 import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.GetSealedStepsRequest;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.SealedSteps;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.proto.v1.VersionsGrpc;
@@ -9,12 +11,14 @@ import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Map;
 import java.util.SortedMap;
 import java.util.TreeMap;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /** The last steps of a model's ranks in a version. */
 final class SealedRanks {
+  private static final Logger logger = LoggerFactory.getLogger(ModelVersions.class);
   private static final Duration CALL_DEADLINE = Duration.ofSeconds(5);
 
   /** Of a counter: u64 whole, u64 latest, u32 parts, u32 n; then n × (u32 part, i64 crc). */
@@ -28,13 +32,34 @@ final class SealedRanks {
    * its specification, which a shard counts for a rank from its first worker on.
    */
   static List<Long> ask(ClusterConnection cluster, ModelHandle model, Version version) {
-    List<Long> begun = model.model().getSpec().getMadeStepsList();
-    if (model.model().getSpec().getConsistency() == Consistency.BSP) {
-      long step = Math.max(version.getStep(), begun.isEmpty() ? 0 : begun.getFirst());
-      return step == 0 ? List.of() : List.of(step);
+    ModelSpec spec = model.model().getSpec();
+    boolean bsp = spec.getConsistency() == Consistency.BSP;
+    boolean checkpointed = spec.getDurability() == Durability.CHECKPOINTED;
+    List<SortedMap<Integer, Long>> shards =
+        bsp && !checkpointed ? List.of() : clocksOfShards(cluster, model, version);
+    List<Long> begun = spec.getMadeStepsList();
+    long together = Math.max(version.getStep(), begun.isEmpty() ? 0 : begun.getFirst());
+    List<Long> steps = bsp ? List.of(together) : least(shards, begun);
+    long twice =
+        shards.stream()
+            .flatMap(clocks -> clocks.entrySet().stream())
+            .mapToLong(clock -> clock.getValue() - steps.get(bsp ? 0 : clock.getKey()))
+            .max()
+            .orElse(0);
+    if (checkpointed && twice > 1) {
+      logger.warn(
+          "version {} of {} has up to {} steps on some shards that others have lost. A fork, rollback or restored backup of it gives their blocks these steps twice: repeat them in {} first, and seal it again",
+          version.getName(),
+          model.name(),
+          twice,
+          model.name());
     }
-    List<Map<Integer, Long>> shards = new ArrayList<>();
-    int ranks = begun.size();
+    return bsp && together == 0 ? List.of() : steps;
+  }
+
+  private static List<SortedMap<Integer, Long>> clocksOfShards(
+      ClusterConnection cluster, ModelHandle model, Version version) {
+    List<SortedMap<Integer, Long>> shards = new ArrayList<>();
     for (int shard : model.shards(cluster.map().getShardCount())) {
       GetSealedStepsRequest request =
           GetSealedStepsRequest.newBuilder()
@@ -48,9 +73,16 @@ final class SealedRanks {
               VersionsGrpc::newBlockingStub,
               CALL_DEADLINE,
               stub -> stub.getSealedSteps(request));
-      SortedMap<Integer, Long> clocks = clocks(sealed.getSteps().asReadOnlyByteBuffer());
+      shards.add(clocks(sealed.getSteps().asReadOnlyByteBuffer()));
+    }
+    return shards;
+  }
+
+  /** Of each rank, the step that all shards have; {@code begun} where one does not know it. */
+  private static List<Long> least(List<SortedMap<Integer, Long>> shards, List<Long> begun) {
+    int ranks = begun.size();
+    for (SortedMap<Integer, Long> clocks : shards) {
       ranks = Math.max(ranks, clocks.isEmpty() ? 0 : clocks.lastKey() + 1);
-      shards.add(clocks);
     }
     List<Long> steps = new ArrayList<>();
     for (int rank = 0; rank < ranks; rank++) {
