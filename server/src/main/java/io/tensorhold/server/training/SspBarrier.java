@@ -255,7 +255,19 @@ final class SspBarrier {
             && others.stream()
                 .anyMatch(
                     other -> clock(spec, other, ranks) > Math.max(waiting, made(spec, other)));
-    return left ? beside : made(spec, rank);
+    return left ? beside : restoredBase(spec, rank);
+  }
+
+  /**
+   * The step after which a rank begins in a restored model. If that takes any number of workers, a
+   * new rank begins beside the one that came furthest: the others would wait for all their steps.
+   */
+  private static long restoredBase(ModelSpec spec, int rank) {
+    if (spec.getWorkers() > 0 || rank < spec.getMadeStepsCount()) {
+      return made(spec, rank);
+    }
+    long furthest = spec.getMadeStepsList().stream().reduce(0L, Math::max);
+    return furthest > spec.getStaleness() + 1L ? furthest : 0;
   }
 
   /** The ranks whose present workers have claimed them here. */

@@ -313,6 +313,18 @@ class SspBarrierTest {
   }
 
   @Test
+  void newRankOfARestoredModelForAnyNumberOfWorkersBeginsBesideTheOthers() {
+    ModelSpec open = TWO_WORKERS.toBuilder().clearWorkers().build();
+    ModelSpec restored = open.toBuilder().addMadeSteps(20).addMadeSteps(5).build();
+    Map<Integer, RankProgress> ranks = Map.of(0, new RankProgress(1, 0, 20));
+    assertThat(SspBarrier.base(restored, 2, ranks, workers(0, 2))).isEqualTo(20);
+    assertThat(SspBarrier.base(restored, 2, Map.of(), workers(2))).isEqualTo(20);
+
+    ModelSpec justBegun = open.toBuilder().addMadeSteps(2).build();
+    assertThat(SspBarrier.base(justBegun, 1, Map.of(), workers(1))).isZero();
+  }
+
+  @Test
   void refusalOfAnEarlyStepNamesTheSlowOne() throws Exception {
     try (SimulatedShard shard = new SimulatedShard(folder, this::count)) {
       SspBarrier gate = new SspBarrier(shard, shard, () -> shard.nanos);
