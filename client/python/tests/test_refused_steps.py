@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import numpy as np
 import pytest
 import torch
@@ -9,6 +11,7 @@ from test_training import together
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec, Tensor
+from tensorhold._waits import training_status, waits
 from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
 FAILING = {"consistency": "bsp", "workers": 2, "on_straggler": "fail", "straggler_timeout": 3}
@@ -176,3 +179,24 @@ def test_no_shard_keeps_the_gradients_of_a_step_that_another_has_refused(client,
         worker.finish(begin(worker, 1, 1, buckets=2))
         other.finish(step)
     assert all((values == -1).all() for values in client.pull(name).values())
+
+
+def test_a_cancelled_step_that_was_made_leaves_its_worker_finished(server, client, name):
+    ones = {"w": np.ones(1, np.float32)}
+    client.create_model(name, ones, optimizer="sgd", consistency="ssp", workers=2, staleness=1)
+
+    async def train() -> None:
+        async with await tensorhold.aio.connect(server.address) as own:
+            ahead, behind = [await own.join(name, rank) for rank in range(2)]
+            await ahead.step(ones, None)
+            held = asyncio.create_task(ahead.step(ones, None))
+            while not waits(await training_status(own.cluster, ahead.model.id)):
+                assert not held.done()
+            held.cancel()
+            await asyncio.wait([held])
+            assert ahead.last_step == 2
+            await ahead.close()
+            for _ in range(5):
+                await asyncio.wait_for(behind.step(ones, None), 30)
+
+    asyncio.run(train())

@@ -10,6 +10,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest import TestCase
@@ -348,7 +349,28 @@ def steps_that_one_shard_has_kept(address: str, name: str) -> Iterator[None]:
         versions.fork("even", f"{name}-even")  # a warning would be an error
 
 
+def rank_whose_checkpoint_is_refused(address: str, name: str) -> Iterator[None]:
+    """It has steps to repeat, so the other does not make them alone when it is closed."""
+    ones = {"w": np.ones(3, np.float32)}
+    options = {"consistency": "bsp", "workers": 2, "durability": "checkpointed"}
+    with tensorhold.connect(address, deadline=60) as client:
+        client.create_model(
+            name, ones, optimizer="sgd", on_straggler="fail", straggler_timeout=4, **options
+        )
+        saving, other = (client.join(name, rank, 2, lease=600) for rank in range(2))
+        with ThreadPoolExecutor(2) as threads:
+            list(threads.map(lambda one: one.step(ones), (saving, other)))
+        yield from (None, None, None)
+        with pytest.raises(tensorhold.StaleError):
+            client.checkpoint(name)
+        again = client.join(name, 1, 2)
+        saving.close()
+        with pytest.raises(tensorhold.StepError, match="STEP_FAILED"):
+            again.step(ones)
+
+
 ALL = (
+    rank_whose_checkpoint_is_refused,
     steps_that_one_shard_has_kept,
     finished_ranks,
     pushes_and_scans,

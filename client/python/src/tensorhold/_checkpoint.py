@@ -28,6 +28,7 @@ async def checkpoint(cluster: Cluster, model_id: int) -> int:
         try:
             saved = await cluster.shard_leader(shard, method, request, answer, cluster.deadline)
         except StaleError as lost:
+            cluster.unsaved.refusals[model_id] += 1
             cluster.unsaved.lost(model_id, shard, int(lost.details.get("term", 0)))
             raise
         cluster.unsaved.saved(model_id, shard, pushes)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 
 class UnsavedPushes:
     """Acknowledged pushes of a client that only the memory of the shards' leaders holds.
@@ -13,6 +15,8 @@ class UnsavedPushes:
     def __init__(self) -> None:
         self._pushes: dict[tuple[int, int], tuple[int, int]] = {}
         """By model and shard: the first term that acknowledged any, and their number."""
+        self.refusals: Counter[int] = Counter()
+        """Checkpoints that reported a loss, by model: workers from before have steps to repeat."""
 
     def of(self, model: int, shard: int) -> tuple[int, int]:
         """The term that has to hold them, and their number; (0, 0) if there are none."""

@@ -82,6 +82,8 @@ class WorkerCore:
         self.before_leaving: Callable[[], Awaitable[None]] | None = None
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
         self._kept = KeptRows()
+        self._refusals = cluster.unsaved.refusals[model.id]
+        """Of the client's checkpoints, when it joined."""
         self._aside: SessionCore | None = None
         """The session of pushes that are no steps, opened with the first of them."""
         self._opening = asyncio.Lock()
@@ -364,8 +366,10 @@ class WorkerCore:
 
     async def _withdraw(self) -> None:
         """Breaks off a step that was interrupted; if no server answers, the next step does it."""
+        begun = self._begun
         with contextlib.suppress(Exception):
             await asyncio.wait_for(self.break_off(), WITHDRAW_SECONDS)
+            self.failed = begun is None or begun.number > self.last_step
 
     async def _make(
         self,
@@ -504,7 +508,8 @@ class WorkerCore:
             self._aside.of_worker = not leave  # then no shard is told of its end
             await self._aside.aclose()
         if leave:
-            finished = finished and not self.failed
+            lost = self.cluster.unsaved.refusals[self.model.id] != self._refusals
+            finished = finished and not self.failed and not lost
             # If no server answers, its lease expires, and the others wait for a worker that has
             # finished.
             lease = self.joined.lease_ms / 1000

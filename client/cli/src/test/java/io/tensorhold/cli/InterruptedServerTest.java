@@ -23,10 +23,12 @@ import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Shape;
+import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.StragglerPolicy;
 import java.io.IOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
@@ -37,6 +39,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.LongConsumer;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -173,6 +176,36 @@ class InterruptedServerTest {
       assertThat(client.pullFloats(w)).containsOnly(1);
       assertThat(reason(client.openSession("later"), w, ones)).isEmpty();
       assertThat(warningsOfSeal(client.versions(model), "whole")).isZero();
+    }
+  }
+
+  @Test
+  void workerWhoseStepsACheckpointReportsLostIsWaitedFor() {
+    try (TensorholdClient client = Replicas.connect(processes)) {
+      ModelSpec.Builder spec =
+          ModelSpec.newBuilder()
+              .setName("repeating")
+              .setDurability(Durability.CHECKPOINTED)
+              .setConsistency(Consistency.BSP)
+              .setWorkers(2)
+              .setOnStraggler(StragglerPolicy.FAIL)
+              .setStragglerTimeoutMs(4000);
+      spec.getOptimizerBuilder().setKind("sgd");
+      spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(1);
+      ModelHandle model = client.create(spec.build());
+      Map<Parameter, MemorySegment> ones =
+          Map.of(model.parameter("w"), MemorySegment.ofArray(new float[] {1}));
+      Worker saving =
+          client.joinModel("repeating", new JoinOptions(0, 2).withLease(Duration.ofMinutes(10)));
+      Worker other = client.joinModel("repeating", 1, 2);
+      CompletableFuture.allOf(saving.step(1, ones), other.step(1, ones)).join();
+      restart();
+      assertThatThrownBy(() -> client.checkpoint(model)).hasMessageContaining("are lost");
+      try (Worker again = client.joinModel("repeating", 1, 2)) {
+        saving.close();
+        assertThatThrownBy(() -> again.step(1, ones).join()).hasMessageContaining("lacks rank 0");
+      }
+      other.abandon();
     }
   }
 

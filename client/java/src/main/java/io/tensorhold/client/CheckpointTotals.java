@@ -31,6 +31,7 @@ public record CheckpointTotals(int blocks, long bytes) {
       }
     }
     if (lost != null) {
+      cluster.unsaved().refused(model.id());
       throw lost;
     }
     return new CheckpointTotals(blocks, bytes);

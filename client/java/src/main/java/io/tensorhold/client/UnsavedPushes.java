@@ -15,6 +15,7 @@ import org.jspecify.annotations.Nullable;
  */
 final class UnsavedPushes {
   private final Map<Place, Pushes> unsaved = new ConcurrentHashMap<>();
+  private final Map<Long, Integer> refusals = new ConcurrentHashMap<>();
 
   private record Place(long model, int shard) {}
 
@@ -53,6 +54,16 @@ final class UnsavedPushes {
   /** Removes what a checkpoint has saved, unless more was acknowledged meanwhile. */
   void saved(long model, int shard, Pushes pushes) {
     unsaved.remove(new Place(model, shard), pushes);
+  }
+
+  /** Notes that a checkpoint has reported a loss. */
+  void refused(long model) {
+    refusals.merge(model, 1, Integer::sum);
+  }
+
+  /** How many checkpoints of a model were refused: workers from before one have steps to repeat. */
+  int refusals(long model) {
+    return refusals.getOrDefault(model, 0);
   }
 
   /** Removes pushes to leaders of earlier terms, whose loss was reported. */

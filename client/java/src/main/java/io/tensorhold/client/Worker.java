@@ -70,6 +70,10 @@ public final class Worker implements AutoCloseable {
   private final StepWaits waits;
   private final StepProgress progress = new StepProgress();
   private final Heartbeat heartbeat;
+
+  /** Of the client's checkpoints of the model, before this worker joined. */
+  private final int refusals;
+
   private volatile boolean closed;
   private volatile boolean leftStep;
 
@@ -89,6 +93,7 @@ public final class Worker implements AutoCloseable {
     this.heartbeat = heartbeat;
     this.session = session;
     this.lastStep = lastStep;
+    this.refusals = cluster.unsaved().refusals(model.id());
     this.waits = new StepWaits(cluster, model, joined.getRank());
   }
 
@@ -374,10 +379,10 @@ public final class Worker implements AutoCloseable {
 
   /**
    * Waits for the steps in flight as {@link Session#close} does, and leaves the model: the other
-   * ranks make their next steps without this one, unless one of its steps has failed. A worker that
-   * is to come back is left with {@link #abandon}. A step that the servers hold for 3 s for ranks
-   * without a live session is left behind: it is applied if they arrive before this worker's lease
-   * has run out.
+   * ranks make their next steps without this one, unless one of its steps has failed, or a
+   * checkpoint of its client has reported steps as lost. A worker that is to come back is left with
+   * {@link #abandon}. A step that the servers hold for 3 s for ranks without a live session is left
+   * behind: it is applied if they arrive before this worker's lease has run out.
    *
    * @throws TensorholdException the first failure of a step or push that nobody has seen
    */
@@ -400,7 +405,9 @@ public final class Worker implements AutoCloseable {
     } finally {
       abandon();
       if (!leftStep) { // with the session the servers would forget the step
-        boolean finished = progress.finished(); // whatever else the session has pushed
+        // Whatever else the session has pushed. Steps that were reported lost are to be repeated.
+        boolean finished =
+            progress.finished() && cluster.unsaved().refusals(model.id()) == refusals;
         leave(cluster, joined, deadline, finished);
       }
     }
