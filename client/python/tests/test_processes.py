@@ -166,6 +166,43 @@ def test_a_program_that_closes_nothing_ends_without_a_word(server, client, name)
     assert client.pull(f"{name}-net")["weight"].tolist() == [[7] * 4]
 
 
+RANK_IN_A_CHILD = """
+import multiprocessing, sys, tensorhold
+
+def work(address, name, end):
+    tensorhold.connect(address).join(name, 1)
+    exec(end)
+
+if __name__ == "__main__":
+    child = multiprocessing.get_context(sys.argv[1]).Process(target=work, args=sys.argv[2:])
+    child.start()
+    child.join()
+"""
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+@pytest.mark.parametrize("end", ["pass", "1 / 0", "sys.exit(1)"])
+def test_a_failed_process_of_multiprocessing_is_a_missing_rank(
+    server, client, name, tmp_path, method, end
+):
+    """PyTorch's `spawn` turns an exception into `sys.exit(1)`."""
+    patience = 60 if end == "pass" else 3  # a finished rank is waited for 1 s
+    client.create_model(
+        name, ONES, optimizer=SGD, consistency="bsp", workers=2,
+        on_straggler="fail", straggler_timeout=patience,
+    )  # fmt: skip
+    file = tmp_path / "job.py"
+    file.write_text(RANK_IN_A_CHILD)
+    with client.join(name, 0) as worker:
+        program = f"import runpy; runpy.run_path({str(file)!r}, run_name='__main__')"
+        assert ran(program, method, server.address, name, end).returncode == 0
+        if end == "pass":
+            worker.step(ONES)
+        else:
+            with pytest.raises(tensorhold.StepError, match="rank 1"):
+                worker.step(ONES)
+
+
 def test_a_worker_keeps_the_records_of_its_latest_steps(client, model, name, monkeypatch):
     monkeypatch.setattr("tensorhold.session.RECORDS", 3)
     with client.join(name, 0) as worker:

@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from multiprocessing import util
+from types import FrameType
 from typing import Any, ClassVar, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -106,6 +107,8 @@ class LoopThread:
     """Open workers, which leave their models before the process exits, and their loops."""
     after_exit: ClassVar[list[Callable[[], None]]] = []
     """Ends what the clients need until they have ended."""
+    _child: ClassVar[FrameType | None] = None
+    """The frame in which multiprocessing runs this process; None if it does not."""
 
     def __init__(self, name: str) -> None:
         self.process = os.getpid()
@@ -130,6 +133,12 @@ class LoopThread:
         cls._to_finish = set()
         cls.to_close = {}
         cls.after_exit = []
+        cls._child = None
+
+    def close_at_exit(self, worker: Leaving) -> None:
+        """Has a worker leave its model before the process exits, unless it is closed by then."""
+        self.to_close[worker] = self
+        LoopThread._child = LoopThread._child or _bootstrap_frame()
 
     @classmethod
     def exit(cls) -> None:
@@ -138,7 +147,7 @@ class LoopThread:
         Workers are closed before, as at the end of a `with` block, and pushes are made. Those that
         fail are told on stderr.
         """
-        finished = not _failed()
+        finished = not _failed(cls._child)
         workers = list(cls.to_close.items())
         closing = [
             thread.start(one.close(finished=finished, patient=False)) for one, thread in workers
@@ -234,8 +243,23 @@ class LoopThread:
                 self.start(_end(values))
 
 
-def _failed() -> bool:
-    """Whether the process exits by an exception."""
+def _bootstrap_frame() -> FrameType | None:
+    """The frame in which multiprocessing runs the target of this process, if it does now."""
+    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    while frame is not None and frame.f_code.co_name != "_bootstrap":
+        frame = frame.f_back
+    return frame
+
+
+def _failed(child: FrameType | None) -> bool:
+    """Whether the process exits by an exception.
+
+    Args:
+        child: see `_bootstrap_frame`. multiprocessing catches the exception there, and may run exit
+            handlers only afterwards: nothing but a variable of that frame tells of it then.
+    """
+    if child is not None and child.f_locals.get("exitcode"):
+        return True
     # In a notebook or at a prompt, the last exception is that of any earlier input.
     last = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
     raised = sys.exc_info()[1] or last

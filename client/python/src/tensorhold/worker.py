@@ -68,7 +68,7 @@ class Worker(Closing):
         self._loop = loop
         self.core = core
         self._stepping = threading.RLock()
-        loop.to_close[core] = loop
+        loop.close_at_exit(core)
 
     def __enter__(self) -> Worker:
         return self
