@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import torch
 
-from tensorhold import Optimizer, TableSpec
+from tensorhold import Optimizer, TableSpec, Tensor
 from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module, follow
 
 SGD = Optimizer("sgd", {"lr": 1.0})
@@ -126,3 +126,68 @@ def test_a_module_that_follows_versions_is_told_that_its_rows_do_not(client, nam
     client.versions(name).seal("first")
     with pytest.warns(UserWarning, match="present rows of t"):
         next(follow(client, name, net))
+
+
+def warmed_up(client, name: str, start: float) -> None:
+    """A model of an optimizer with the rate 1, whose warm-up has begun."""
+    net = torch.nn.Linear(1, 1)
+    local = torch.optim.SGD(net.parameters(), lr=1)
+    torch.optim.lr_scheduler.LambdaLR(local, lambda _: start)
+    own = Optimizer("sgd", {"lr": 0.25})
+    tables = {"a": TableSpec(1), "b": TableSpec(1), "own": TableSpec(1, optimizer=own)}
+    create_from_module(client, name, net, tables=tables, optimizer=local, **BSP)
+
+
+def rates_at_half(client, name: str, given=lambda net: net, **added) -> list[float]:
+    """The base rates of the bias, other tensors and the tables, by a step at half of them."""
+    net = torch.nn.Linear(1, 1)
+    for key, values in added.items():
+        setattr(net, key, torch.nn.Parameter(torch.tensor(values)))
+    with client.join(name, 0, 1) as worker:
+        tables = [RemoteEmbedding(client, t, worker=worker) for t in worker.model.tables.values()]
+        remote = RemoteOptimizer(given(net), worker)
+        torch.optim.lr_scheduler.LambdaLR(remote, lambda _: 0.5)
+
+        def values() -> torch.Tensor:
+            tensors = [getattr(net, key) for key in ("bias", *added)]
+            return torch.cat([*tensors, *(rows([7])[0] for rows in tables)])
+
+        before = values()
+        before.sum().backward()
+        remote.step()
+        return (2 * (before - values())).tolist()
+
+
+@pytest.mark.parametrize("given", [lambda net: net, lambda net: net.parameters()])
+@pytest.mark.parametrize("start", [0.0, 0.25, 1.0])
+@pytest.mark.parametrize(
+    ("hyper", "right"),
+    [
+        ({"": {"lr": 2}}, [2, 2, 2, 2]),
+        ({"a": {"lr": 2}}, [1, 2, 1, 0.25]),
+        ({"b": {"lr": 2}}, [1, 1, 2, 0.25]),
+        ({"weight": {"lr": 2}, "bias": {"lr": 2}}, [2, 1, 1, 0.25]),
+        ({"a": {"weight_decay": 0.5}}, [1, 1, 1, 0.25]),
+        ({"b": {"weight_decay": 0.5}}, [1, 1, 1, 0.25]),
+    ],
+)
+def test_a_new_schedule_begins_with_the_rates_that_were_set(
+    client, name, hyper, right, start, given
+):
+    warmed_up(client, name, start)
+    client.set_optimizer(name, hyper)
+    assert rates_at_half(client, name, given) == pytest.approx(right, abs=1e-6)
+
+
+@pytest.mark.parametrize("start", [0.0, 0.25])
+def test_what_is_added_with_other_options_has_the_base_rate(client, name, start):
+    warmed_up(client, name, start)
+    client.versions(name).seal("before")
+    own = Optimizer("sgd", {"weight_decay": 0.5})
+    others = {
+        "b": TableSpec(1, optimizer=own),
+        "c": TableSpec(1, optimizer=own),
+        "head": Tensor((1,), optimizer=own),
+    }
+    client.change_model(name, "before", f"{name}-before", others)
+    assert rates_at_half(client, name, head=[0.0]) == pytest.approx([1, 1, 1, 1, 0.25, 1], abs=1e-6)

@@ -18,10 +18,11 @@ import numpy as np
 from tensorhold._catalog import Catalog
 from tensorhold._loop import uninterrupted
 from tensorhold._model import Model, Table
+from tensorhold._rates import at_base_rate, base_rate
 from tensorhold._rows import pull_rows
 from tensorhold._scan import RowScan
 from tensorhold._session import SessionCore, nonce
-from tensorhold._specs import TableSpec, parameter_specs
+from tensorhold._specs import TableSpec, Tensor, parameter_specs
 from tensorhold.errors import TensorholdError, error
 from tensorhold.v1 import catalog_pb2, types_pb2
 from tensorhold.versions import AsyncVersions, Version
@@ -85,6 +86,13 @@ class Successor:
                     f'{name} is a parameter of "{before.name}" already: allowed=new names, and a '
                     f"TableSpec for a table",
                 )
+        present = await Catalog(self._cluster).edition(self._versions.model.name, before.id)
+        if (rate := base_rate(present)) != present.hyper.get("lr", 0.0):
+            kind = present.spec.optimizer.kind
+            parameters = {
+                name: at_base_rate(one, kind, rate) if isinstance(one, Tensor | TableSpec) else one
+                for name, one in parameters.items()
+            }
         kept = [one for one in request.spec.parameters if one.name not in parameters]
         names = {one.name for one in kept}  # among them the texts of a table's keys
         specs = [one for one in parameter_specs(parameters) if one.name not in names]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
-from dataclasses import replace
 from typing import Any
 
 import torch
@@ -126,17 +125,6 @@ def optimizers(
         for name, one in own.items()
         if any(common.get(key) != value for key, value in one.hyper.items())
     }
-
-
-def at_initial_rate(table: TableSpec, model: Optimizer, rate: float) -> TableSpec:
-    """A table that inherits the rate which a schedule began with, not its present one.
-
-    A table with an optimizer of its own is trained at its rate times the schedule's factor.
-    """
-    own = table.optimizer
-    if own is None or own.kind not in ("", model.kind):
-        return table
-    return replace(table, optimizer=replace(own, hyper={"lr": rate, **own.hyper}))
 
 
 def existing(

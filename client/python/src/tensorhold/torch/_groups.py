@@ -11,10 +11,11 @@ from typing import Any
 import numpy as np
 import torch
 
+from tensorhold._rates import LAYOUT, RATES, base_rate, base_rate_of_rows, parsed, stored_layout
 from tensorhold._successor import ADDED
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
-from tensorhold.tables import Table
+from tensorhold.tables import Table, TableSpec
 from tensorhold.torch._creation import KINDS, LOCAL, parameters_of
 from tensorhold.torch._identity import Group, module_of
 from tensorhold.torch.embedding import _Rows
@@ -69,12 +70,6 @@ def _rate(value: float) -> float:
     return 0.0 if -_ROUNDING < value < 0 else value
 
 
-def _initial_rate(model: Model) -> float:
-    """The model's rate, without what a schedule had made of it when the model was created."""
-    first = (_stored_layout(model) or [{}])[0]
-    return float(first.get("initial_lr", model.hyper.get("lr", 0.0)))
-
-
 def rates_of(groups: Sequence[Group]) -> Rates:
     """The base rates of those groups that have tensors, and one other than 0."""
     return {one["params"][0]: rate for one in groups if one["params"] and (rate := _base(one))}
@@ -88,7 +83,7 @@ def _base(group: Group) -> float:
 def _schedule(model: Model, groups: Sequence[Group], common: int | None, first: Rates) -> float:
     """By how much the program has changed the rate that groups began with, as schedules do."""
     if common is not None and common < len(groups):
-        return _factor(groups[common], _initial_rate(model))
+        return _factor(groups[common], base_rate(model))
     # OneCycleLR and CyclicLR replace the base rates. That of a single group is no schedule.
     changes = (
         _base(one) / first[tensor]
@@ -145,11 +140,10 @@ def step_hyper(
     rest = next((changed(one, model.hyper) for one in followed), {})
     schedule = _schedule(model, groups, common, first)
     if not followed and "lr" in model.hyper:
-        rest = changed({"lr": _initial_rate(model) * schedule}, model.hyper)
-    if schedule != 1:
-        for table in model.tables.values():
-            if table.name in found and "lr" in table.hyper:
-                found[table.name] = {"lr": _rate(table.hyper["lr"] * schedule)}
+        rest = changed({"lr": base_rate(model) * schedule}, model.hyper)
+    for table in model.tables.values():
+        if table.name in found and "lr" in table.hyper:
+            found[table.name] = changed({"lr": base_rate_of_rows(table) * schedule}, table.hyper)
     return {name: values for name, values in found.items() if values != rest} | {"": rest}
 
 
@@ -165,18 +159,19 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
     """
     if not members:
         return [{**group, "params": []}]  # states and schedules count the groups
-    kind, created = model.spec.optimizer.kind, _stored_layout(model) or ()
+    kind, created = model.spec.optimizer.kind, stored_layout(model) or ()
     # A schedule that had begun has changed the rate, a warm-up to 0: a new one needs the first.
     begun = {
-        name: {"initial_lr": one["initial_lr"]}
-        for one in created
+        name: {"initial_lr": base_rate(model, model[name], place)}
+        for place, one in enumerate(created)
         if "initial_lr" in one and "lr" not in group
         for name in one["params"]
+        if name in model
     }
     if created and "initial_lr" in created[0] and "lr" not in group:
         for name in json.loads(model.metadata.get(ADDED, "[]")):
             if model[name].hyper is model.hyper:  # which are those of the first group
-                begun[name] = {"initial_lr": created[0]["initial_lr"]}
+                begun[name] = {"initial_lr": base_rate(model)}
     own = {
         name: torch_options(kind, model[name].hyper) | begun.get(name, {})
         for name, _ in members
@@ -205,13 +200,14 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
     return grouped(sorted(members, key=lambda one: places.get(one[0], len(places))))
 
 
-LAYOUT = "tensorhold.param_groups"
-"""Metadata of a model that was created with an optimizer of torch.optim: its groups, as JSON."""
 DEFAULTS = "tensorhold.defaults"
-"""Beside it: the optimizer's defaults that its first group, and so the model, has otherwise."""
+"""Metadata beside `LAYOUT`: the optimizer's defaults that its first group, and so the model, has
+otherwise."""
 
 
-def layout(optimizer: torch.optim.Optimizer, module: torch.nn.Module) -> dict[str, str]:
+def layout(
+    optimizer: torch.optim.Optimizer, module: torch.nn.Module, tables: Mapping[str, TableSpec]
+) -> dict[str, str]:
     """Metadata that says which of a module's parameters an optimizer has, and in which groups.
 
     With them go the options that are not the optimizer's own, such as those of schedules. One group
@@ -231,6 +227,10 @@ def layout(optimizer: torch.optim.Optimizer, module: torch.nn.Module) -> dict[st
     ]
     whole = [{"params": [*names.values()]}]
     metadata = {} if groups == whole else {LAYOUT: json.dumps(groups)}
+    if any("initial_lr" in one for one in groups):
+        rates = [float(one["lr"]) for one in optimizer.param_groups]
+        shared = [name for name, one in tables.items() if one.optimizer is None]
+        metadata[RATES] = json.dumps({"groups": rates, "tables": shared})
     defaults, first = _plain_options(optimizer.defaults), _plain_options(optimizer.param_groups[0])
     other = {key: one for key, one in defaults.items() if first.get(key, one) != one}
     return metadata | ({DEFAULTS: json.dumps(other)} if other else {})
@@ -255,7 +255,7 @@ def defaults_of(model: Model) -> Group:
 
 def warn_of_layout(model: Model, asked: Mapping[str, str]) -> None:
     """Warns if a model that exists has other groups than those of a `layout`."""
-    both = _parsed(asked.get(LAYOUT, "null")), _stored_layout(model)
+    both = parsed(asked.get(LAYOUT, "null")), stored_layout(model)
     wanted, has = ([one["params"] for one in groups or ()] for groups in both)
     if wanted != has:
         warnings.warn(
@@ -274,27 +274,14 @@ def _plain(option: object) -> object:
     return option if isinstance(option, (str, int, float)) else None
 
 
-def _stored_layout(model: Model) -> list[Group] | None:
-    """The groups that the model was created with, with names of parameters; None: in any.
-
-    They are shared, and must not be changed.
-    """
-    return _parsed(model.metadata.get(LAYOUT, "null"))
-
-
-@functools.lru_cache(maxsize=16)
-def _parsed(text: str) -> list[Group] | None:
-    groups: list[Group] | None = json.loads(text)
-    return groups
-
-
 def laid_out(model: Model, module: torch.nn.Module, names: Mapping[str, str]) -> list[Group] | None:
     """A module's parameters in the groups that the model was created with; None: in any."""
-    stored = _stored_layout(model)
+    stored = stored_layout(model)
     if stored is None:
         return None
     known = {names.get(name, name): one for name, one in parameters_of(module)}
     later = [name for name in json.loads(model.metadata.get(ADDED, "[]")) if model[name].optimizer]
+    stored = [_with_present_rates(model, place, one) for place, one in enumerate(stored)]
     stored = [*stored, {"params": later}] if later else stored
     members = [[known[name] for name in group["params"] if name in known] for group in stored]
     return [
@@ -302,6 +289,14 @@ def laid_out(model: Model, module: torch.nn.Module, names: Mapping[str, str]) ->
         for group, some in zip(stored, members, strict=True)
         if some or not group["params"]
     ]
+
+
+def _with_present_rates(model: Model, place: int, group: Group) -> Group:
+    """A stored group, without its base rate if tensors have another now: `split` gives theirs."""
+    tensors = (model[name] for name in group["params"] if name in model and model[name]._trainable)
+    if all(base_rate(model, one, place) == group.get("initial_lr") for one in tensors):
+        return group
+    return {key: one for key, one in group.items() if key != "initial_lr"}
 
 
 def aligned(saved: Sequence[Group], groups: Sequence[Group]) -> list[Group]:

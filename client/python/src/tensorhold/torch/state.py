@@ -17,13 +17,14 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from tensorhold._rates import at_base_rate
 from tensorhold._specs import with_codecs
 from tensorhold.client import Client
 from tensorhold.errors import ExistsError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Tensor
 from tensorhold.tables import TableSpec
 from tensorhold.torch import _table_rows
-from tensorhold.torch._creation import at_initial_rate, existing, optimizers, parameters_of
+from tensorhold.torch._creation import existing, optimizers, parameters_of
 from tensorhold.torch._holders import send_before_restoring, tell_pulled
 from tensorhold.torch._loading import load_copies
 from tensorhold.torch._progress import in_portions
@@ -209,9 +210,13 @@ def create_from_module(
     made: Mapping[Any, Any] = {}
     if isinstance(optimizer, torch.optim.Optimizer):
         made = optimizer.state
-        options["metadata"] = layout(optimizer, module) | dict(options.get("metadata") or {})
+        options["metadata"] = layout(optimizer, module, tables or {}) | dict(
+            options.get("metadata") or {}
+        )
         if tables and known and (rate := optimizer.param_groups[0].get("initial_lr")) is not None:
-            tables = {key: at_initial_rate(one, known, float(rate)) for key, one in tables.items()}
+            tables = {
+                key: at_base_rate(one, known.kind, float(rate)) for key, one in tables.items()
+            }
     steps = {key: made[one] for key, one in parameters_of(module) if made.get(one)}
 
     def add_state(model: Model) -> None:
