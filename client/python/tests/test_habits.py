@@ -355,8 +355,6 @@ def test_a_module_of_embeddings_alone_follows_a_schedule(client, name):
             words([1]).sum().backward()
             optimizer.step()
             schedule.step()
-        with pytest.warns(UserWarning, match="is not for the rows"):
-            RemoteOptimizer([{"params": words.parameters(), "lr": 0.01}], worker)
     assert client.pull_rows(model.table("rows"), [1]).item() == -1.75
 
 

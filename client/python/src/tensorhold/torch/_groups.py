@@ -23,6 +23,9 @@ from tensorhold.torch.embedding import _Rows
 Rates = Mapping[torch.Tensor, float]
 """Learning rates of groups by their first tensors, since groups come and go."""
 
+TABLES = "table_names"
+"""Key of a group whose options are for the rows of some tables."""
+
 _NAMES = {"initial_accumulator": "initial_accumulator_value"}
 """PyTorch's names where they differ from the servers'."""
 _FLAGS = ("amsgrad", "centered", "nesterov")
@@ -92,7 +95,8 @@ def _schedule(model: Model, groups: Sequence[Group], common: int | None, first: 
         if tensor in first
     )
     least = min(changes, key=lambda change: abs(change - 1), default=1.0)
-    return least * _factor(groups[0], _base(groups[0])) if groups else 1.0
+    dense = [one for one in groups if TABLES not in one] or groups
+    return least * _factor(dense[0], _base(dense[0])) if dense else 1.0
 
 
 def _factor(group: Group, begin: float) -> float:
@@ -107,6 +111,8 @@ def step_hyper(
     first: Rates,
 ) -> dict[str, dict[str, float]]:
     """What the groups of a step have otherwise than the model, as `Worker.begin` takes it.
+
+    A table that a group names has that group's options. What follows is about the others.
 
     Args:
         names: of the trained tensors in the model.
@@ -144,6 +150,9 @@ def step_hyper(
     for table in model.tables.values():
         if table.name in found and "lr" in table.hyper:
             found[table.name] = changed({"lr": base_rate_of_rows(table) * schedule}, table.hyper)
+    for group in groups:
+        for name in group.get(TABLES, ()):
+            found[name] = changed(group, model.table(name).hyper)
     return {name: values for name, values in found.items() if values != rest} | {"": rest}
 
 
@@ -302,22 +311,30 @@ def _with_present_rates(model: Model, place: int, group: Group) -> Group:
 def aligned(saved: Sequence[Group], groups: Sequence[Group]) -> list[Group]:
     """Saved groups in the places of an optimizer's, if they only lack the empty ones."""
     if len(saved) != sum(bool(one["params"]) for one in groups):
-        return list(saved)
+        named = {place: {TABLES: one[TABLES]} for place, one in enumerate(groups) if TABLES in one}
+        return [{**one, **named.get(place, {})} for place, one in enumerate(saved)]
     filled = iter(saved)
     return [next(filled) if one["params"] else {**one, "params": []} for one in groups]
 
 
-def warn_of_rows(groups: Sequence[Any]) -> None:
-    """Warns of options in a group of a RemoteEmbedding's `parameters()`, of which it has none."""
-    for group in groups:
-        module = module_of(group.get("params")) if isinstance(group, dict) else None
-        if not isinstance(module, torch.nn.Module) or next(module.parameters(), None) is not None:
-            continue
-        for table in (one.table for one in module.modules() if isinstance(one, _Rows)):
-            if other := changed(group, table.hyper):
-                warnings.warn(
-                    f"a group of the parameters() of an embedding over {table.name} is empty, and "
-                    f"its {other} is not for the rows: give the table an optimizer of its own, "
-                    f"with TableSpec(…, optimizer=)",
-                    stacklevel=3,
-                )
+def with_tables(group: Any, model: Model) -> Any:
+    """A group of the `parameters()` of embeddings, of which they have none, as that of their rows.
+
+    It names their tables, and has the options of these where it gives none. Others are unchanged.
+    """
+    module = module_of(group.get("params")) if isinstance(group, dict) else None
+    if not isinstance(module, torch.nn.Module) or next(module.parameters(), None) is not None:
+        return group
+    tables = [one.table for one in module.modules() if isinstance(one, _Rows)]
+    own = [model.tables[one.name] for one in tables if one.model.id == model.id]
+    if own and len(own) == len(tables) and all(one.hyper == own[0].hyper for one in own):
+        return torch_options("", own[0].hyper) | group | {TABLES: [one.name for one in own]}
+    for table in tables:
+        if other := changed(group, table.hyper):
+            warnings.warn(
+                f"a group of the parameters() of an embedding over {table.name} is empty, and its "
+                f"{other} is not for the rows: its tables must be of the worker's model and have "
+                f"the same options; give each a group of its own",
+                stacklevel=3,
+            )
+    return group

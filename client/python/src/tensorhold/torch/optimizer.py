@@ -17,6 +17,7 @@ from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._creation import LOCAL
 from tensorhold.torch._exchange import Exchange
 from tensorhold.torch._groups import (
+    TABLES,
     aligned,
     defaults_of,
     laid_out,
@@ -24,7 +25,7 @@ from tensorhold.torch._groups import (
     split,
     step_hyper,
     torch_options,
-    warn_of_rows,
+    with_tables,
 )
 from tensorhold.torch._identity import (
     FROZEN,
@@ -129,12 +130,14 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if isinstance(given, torch.nn.Module):
             groups = [{"params": list(given.parameters())}]
         else:
-            warn_of_rows(given if isinstance(given, (list, tuple)) else ())
+            if isinstance(given, (list, tuple)):
+                given = [with_tables(one, worker.model) for one in given]
             groups = groups_of(given)
         members = [one for group in groups for one in group["params"]]
         tensors = tensors_of(members)
         stepped = any(one.optimizer for one in worker.model.values())
-        if stepped and not tensors and not isinstance(given, torch.nn.Module):
+        rows = any(TABLES in one for one in groups)
+        if stepped and not tensors and not rows and not isinstance(given, torch.nn.Module):
             warnings.warn(
                 f'the optimizer was given no parameters, and trains none of "{worker.model.name}": '
                 f"a generator or filter() is empty after its first use; make a list of it",
@@ -222,8 +225,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         model = self.worker.model
         first = self._first_defaults
         options = {key: one for key, one in self.defaults.items() if first.get(key, one) != one}
+        param_group = with_tables(param_group, model)
         options |= {key: value for key, value in param_group.items() if key != "params"}
-        warn_of_rows([param_group])
         self._follow_groups()
         given = self._named(groups_of([param_group])[0]["params"])
         members = trained(model, given, self._exchange.tensors)
@@ -234,7 +237,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 group.setdefault("param_names", [called[one] for one in group["params"]])
             group |= {key: one for key, one in shared.items() if key not in group}
             super().add_param_group(group)
-            if not self._plain and {**group, **shared} == group:
+            if not self._plain and TABLES not in group and {**group, **shared} == group:
                 self._plain = group["params"][:1]
         self._train(members)
 
@@ -243,7 +246,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Place of the group that began with the model's own options; groups come and go."""
         if self._plain is not None:
             for place, group in enumerate(self.param_groups):
-                if [*map(id, group["params"][:1])] == [*map(id, self._plain)]:
+                same = [*map(id, group["params"][:1])] == [*map(id, self._plain)]
+                if same and TABLES not in group:
                     return place
         return None
 
