@@ -244,6 +244,9 @@ final class BspBarrier {
           step.remove(one);
           replaced.add(one.push);
         }
+        if (!former.isEmpty() && step.isEmpty()) {
+          step.progressed(nanos.getAsLong()); // what has waited so far was given up
+        }
       }
     }
     if (late) {

@@ -547,6 +547,23 @@ class BspBarrierScenarioTest {
   }
 
   @Test
+  void stepThatItsOnlyRankSendsAnewWaitsItsWholeTimeAgain() {
+    spec = spec.toBuilder().setOnStraggler(StragglerPolicy.FAIL).build();
+    join(1, 0, 10);
+    join(1, 1, 11);
+    var _ = push(1, 0, 10, 1);
+    shard.nanos += Stragglers.patience(spec) - 1; // another shard has failed it by now
+    join(1, 0, 12);
+    CompletableFuture<PushAck> again = push(1, 0, 12, 1);
+    shard.nanos++;
+    gate.sweep();
+    assertThat(again).isNotDone();
+    shard.nanos += Stragglers.patience(spec);
+    gate.sweep();
+    assertThat(again).isCompletedExceptionally();
+  }
+
+  @Test
   void stepProceedsWithoutARankThatStandsStillInTheOneBefore() {
     CompletableFuture<PushAck> next = pushBehindUnfinishedStep(StragglerPolicy.PROCEED);
     assertThat(shard.idle()).isFalse();
