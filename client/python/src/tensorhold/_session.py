@@ -188,7 +188,7 @@ class SessionCore:
         await self.send(table.model, [RowPush(*one) for one in rows])
 
     async def _keep_texts(self, table: Table, keys: Any) -> None:
-        """Stores the texts among keys if the table keeps them, each once."""
+        """Stores the texts among keys if the table keeps them, and may lack them."""
         await self._send_rows(table, [], keys)
 
     async def _send_rows(self, table: Table, pushes: list[RowPush], keys: Any) -> None:
