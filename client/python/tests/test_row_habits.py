@@ -194,3 +194,10 @@ def test_gradients_of_rows_that_no_step_has_sent_are_told(client, name):
     RemoteEmbedding(client, model.table("rows"), worker=worker)([1]).sum().backward()
     with pytest.warns(UserWarning, match=r"gradients of rows \(rows\) that no step has sent"):
         worker.close()
+
+
+def test_the_copy_of_a_compiled_embedding_has_its_own_settings(client, name):
+    table = client.create_model(name, {"rows": TableSpec(1)}, optimizer=PLAIN).table("rows")
+    words = RemoteEmbedding(client, table)
+    words.compile(backend="eager")
+    assert not copy.deepcopy(words).eval()(torch.tensor([0])).requires_grad

@@ -189,7 +189,8 @@ class _Rows(torch.nn.Module):
 
     def __getstate__(self) -> dict[str, Any]:
         own = ("_process", "_session", "_pushes", "_fetched", "_noted", "_for_scaler")
-        return {name: value for name, value in self.__dict__.items() if name not in own}
+        state = super().__getstate__()  # type: ignore[no-untyped-call]
+        return {name: value for name, value in state.items() if name not in own}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         super().__setstate__(state)  # type: ignore[no-untyped-call]
