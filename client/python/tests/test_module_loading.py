@@ -95,3 +95,13 @@ def test_a_worker_that_joins_again_goes_on_with_the_extra_state(client, name, ou
             RemoteOptimizer(net, worker)
         net[0].seen += 1
     assert pull_state_dict(client, name)["0._extra_state"] == 6
+
+
+def test_lazy_layers_take_the_shapes_of_the_model(client, name):
+    net = torch.nn.Sequential(torch.nn.Linear(3, 2), torch.nn.BatchNorm1d(2))
+    inputs = torch.randn(4, 3)
+    net(inputs)
+    create_from_module(client, name, net)
+    lazy = torch.nn.Sequential(torch.nn.LazyLinear(2), torch.nn.LazyBatchNorm1d())
+    pull_state_dict(client, name, lazy)
+    assert lazy.eval()(inputs).equal(net.eval()(inputs))

@@ -31,6 +31,8 @@ from tensorhold.torch._progress import in_portions
 
 Array = NDArray[Any]
 TIED = "tied"
+_LAZY = (torch.nn.UninitializedParameter, torch.nn.UninitializedBuffer)
+"""Tensors of lazy layers, which have no shape until their first forward pass or load."""
 
 DTYPES: dict[torch.dtype, str] = {
     torch.bool: "bool", torch.uint8: "u8", torch.int8: "i8", torch.int16: "i16",
@@ -127,6 +129,8 @@ def tied_names(state: Mapping[str, torch.Tensor]) -> dict[str, str]:
     first: dict[tuple[Any, ...], str] = {}
     tied = {}
     for name, tensor in state.items():
+        if isinstance(tensor, _LAZY):
+            continue
         if tensor.layout != torch.strided or tensor.numel() == 0 or tensor.is_meta:
             continue
         key = (tensor.device, tensor.data_ptr(), tensor.dtype, tensor.shape, tensor.stride())
@@ -423,15 +427,19 @@ class _Destination:
         """Memory to pull into, by parameter."""
         self._made: dict[str, torch.Tensor] = {}
         for key in model:
-            targets = self._targets(key)
-            for one in targets:
+            for one in self._targets(key):
                 require_values(key, one)
-                if tuple(one.shape) != model[key].shape:
+                if not isinstance(one, _LAZY) and tuple(one.shape) != model[key].shape:
                     raise error(
                         "SHAPE_INVALID",
                         f"{key}: value={list(one.shape)} of the target, "
                         f"{list(model[key].shape)} of the model",
                     )
+        for key in model:
+            targets = self._targets(key)
+            for one in targets:
+                if isinstance(one, _LAZY):
+                    one.materialize(model[key].shape)
             if targets or self._given is None:
                 first_of = next(iter(self._written(key)), None)
                 self._made[key], self.arrays[key] = _place(model[key], first_of, dtype)
