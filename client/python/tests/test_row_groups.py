@@ -64,3 +64,78 @@ def test_tables_with_other_options_in_one_group_are_told(client, name):
     both = torch.nn.ModuleList(RemoteEmbedding(client, model.table(one)) for one in tables)
     with client.join(name, 0) as worker, pytest.warns(UserWarning, match="is not for the rows"):
         RemoteOptimizer([{"params": both.parameters(), "lr": 0.01}], worker)
+
+
+@pytest.fixture(params=["asp", "bsp"])
+def job(client, name, request):
+    """A layer, an embedding of zeros, and their worker; the model's rate is 1."""
+    net = torch.nn.Linear(1, 1)
+    model = create_from_module(
+        client, name, net, tables={"t": TableSpec(1)}, optimizer=Optimizer("sgd", {"lr": 1}),
+        consistency=request.param, workers=1,
+    )  # fmt: skip
+    with client.join(name, 0, 1) as worker:
+        joined = worker if request.param == "bsp" else None
+        words = RemoteEmbedding(client, model.table("t"), worker=joined)
+        yield net, words, worker
+        words.close()
+
+
+def rate_of_rows(words, *optimizers):
+    before = words([0])
+    before.sum().backward()
+    for one in optimizers:
+        one.step()
+    return (before - words([0])).item()
+
+
+def test_groups_count_in_any_iterable_and_more_than_once(job):
+    net, words, worker = job
+    groups = [{"params": net.parameters()}, {"params": words.parameters(), "lr": 0.25}]
+    for given in groups, groups, iter(groups), dict(enumerate(groups)).values():
+        assert rate_of_rows(words, RemoteOptimizer(given, worker)) == 0.25
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_rows_can_have_an_optimizer_of_their_own(job, order):
+    net, words, worker = job
+    groups = [{"params": net.parameters()}, {"params": words.parameters(), "lr": 0.25}]
+    both = [RemoteOptimizer([one], worker) for one in groups[::order]]
+    assert rate_of_rows(words, *both) == 0.25
+    both[::order][1].param_groups[0]["lr"] = 0.5
+    assert rate_of_rows(words, *both) == 0.5
+
+
+def test_the_group_of_a_replaced_optimizer_no_longer_counts(job):
+    net, words, worker = job
+    groups = [{"params": net.parameters()}, {"params": words.parameters(), "lr": 0.25}]
+    former = RemoteOptimizer(groups, worker)
+    assert rate_of_rows(words, former) == 0.25
+    assert rate_of_rows(words, RemoteOptimizer(net, worker)) == 1
+
+
+def test_an_empty_group_warns_once_its_options_differ_from_the_rows(job):
+    net, words, worker = job
+    groups = [{"params": net.parameters()}, {"params": list(words.parameters())}]
+    optimizer = RemoteOptimizer(groups, worker)
+    rate_of_rows(words, optimizer)
+    optimizer.param_groups[1]["lr"] = 0.25
+    with pytest.warns(UserWarning, match="parameter group 1 is empty.*lr"):
+        assert rate_of_rows(words, optimizer) == 1
+    rate_of_rows(words, optimizer)
+
+
+def test_groups_without_l1_do_not_get_the_models(client, name):
+    net = torch.nn.LayerNorm(1)
+    spec = TableSpec(1, "constant", {"value": 1}, optimizer=Optimizer("sgd", {"l1": 0}))
+    model = create_from_module(
+        client, name, net, tables={"t": spec}, optimizer=Optimizer("sgd", {"lr": 1, "l1": 0.25}),
+        groups=[{"params": ["weight"], "l1": 0}],
+    )  # fmt: skip
+    words = RemoteEmbedding(client, model.table("t"))
+    with client.join(name, 0) as worker:
+        optimizer = RemoteOptimizer([{"params": one.parameters()} for one in (net, words)], worker)
+        (0 * net.weight * words([0])).sum().backward()
+        optimizer.step()
+        assert (net.weight.item(), words([0]).item()) == (1, 1)
+        words.close()

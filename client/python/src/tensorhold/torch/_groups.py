@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import functools
 import json
+import math
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -56,6 +57,12 @@ def torch_options(kind: str, hyper: Mapping[str, float]) -> Group:
         if name not in ("lr", "beta1", "beta2") and (value or name != "l1"):
             options[_NAMES.get(name, name)] = bool(value) if name in _FLAGS else value
     return options
+
+
+def _own_options(kind: str, hyper: Mapping[str, float], model: Model) -> Group:
+    """As `torch_options`, with an l1 of 0 where a group would otherwise get the model's."""
+    l1 = {"l1": hyper["l1"]} if "l1" in hyper and model.hyper.get("l1") else {}
+    return torch_options(kind, hyper) | l1
 
 
 def changed(group: Group, hyper: Mapping[str, float]) -> dict[str, float]:
@@ -109,6 +116,7 @@ def step_hyper(
     names: Mapping[torch.Tensor, str],
     common: int | None,
     first: Rates,
+    of_rows: Mapping[str, Group],
 ) -> dict[str, dict[str, float]]:
     """What the groups of a step have otherwise than the model, as `Worker.begin` takes it.
 
@@ -121,6 +129,7 @@ def step_hyper(
             is none, and all tables follow the schedule of the first group, and the change of
             their base rates that all groups have in common.
         first: the base rates that the optimizer began with.
+        of_rows: the groups that name tables, by table; also those of other optimizers.
     """
     all_parameters: list[Parameter | Table] = [*model.values(), *model.tables.values()]
     found: dict[str, dict[str, float]] = {
@@ -150,10 +159,36 @@ def step_hyper(
     for table in model.tables.values():
         if table.name in found and "lr" in table.hyper:
             found[table.name] = changed({"lr": base_rate_of_rows(table) * schedule}, table.hyper)
-    for group in groups:
-        for name in group.get(TABLES, ()):
-            found[name] = changed(group, model.table(name).hyper)
+    for name, group in of_rows.items():
+        found[name] = changed(group, model.table(name).hyper)
     return {name: values for name, values in found.items() if values != rest} | {"": rest}
+
+
+def unused_options(
+    model: Model, group: Group, step: Mapping[str, Mapping[str, float]], named: Container[str]
+) -> list[str]:
+    """Options of an empty group that may be meant for rows, and that a step gives to none.
+
+    A list or filter of an embedding's `parameters()` doesn't tell whose they are.
+
+    Args:
+        step: the result of `step_hyper`.
+        named: tables that have a group.
+    """
+    if group["params"] or TABLES in group:
+        return []
+
+    def differing(hyper: Mapping[str, float]) -> set[str]:
+        other = changed(group, hyper)
+        return {key for key, value in other.items() if not math.isclose(value, hyper[key])}
+
+    own = differing({**model.hyper, **step[""]})
+    lacking = (
+        sorted(own & differing({**table.hyper, **step.get(name, step[""])}))
+        for name, table in model.tables.items()
+        if table.optimizer and name not in named
+    )
+    return min(lacking, key=len, default=[])
 
 
 def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Model) -> list[Group]:
@@ -182,7 +217,7 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
             if model[name].hyper is model.hyper:  # which are those of the first group
                 begun[name] = {"initial_lr": base_rate(model)}
     own = {
-        name: torch_options(kind, model[name].hyper) | begun.get(name, {})
+        name: _own_options(kind, model[name].hyper, model) | begun.get(name, {})
         for name, _ in members
         if name in model and model[name]._trainable
     }
@@ -328,7 +363,9 @@ def with_tables(group: Any, model: Model) -> Any:
     tables = [one.table for one in module.modules() if isinstance(one, _Rows)]
     own = [model.tables[one.name] for one in tables if one.model.id == model.id]
     if own and len(own) == len(tables) and all(one.hyper == own[0].hyper for one in own):
-        return torch_options("", own[0].hyper) | group | {TABLES: [one.name for one in own]}
+        # The generator stays unstarted, so the next optimizer finds its module, too.
+        rows = {"params": [], TABLES: [one.name for one in own]}
+        return _own_options("", own[0].hyper, model) | group | rows
     for table in tables:
         if other := changed(group, table.hyper):
             warnings.warn(

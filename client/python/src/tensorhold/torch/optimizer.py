@@ -25,6 +25,7 @@ from tensorhold.torch._groups import (
     split,
     step_hyper,
     torch_options,
+    unused_options,
     with_tables,
 )
 from tensorhold.torch._identity import (
@@ -47,7 +48,7 @@ from tensorhold.torch._overlap import Overlap
 from tensorhold.torch._parts import as_said, require_place, unwrapped
 from tensorhold.torch._refused import Attempt
 from tensorhold.torch._scaling import leaves_step_to, stepping_scaler, take_tables
-from tensorhold.torch._schedules import offer
+from tensorhold.torch._schedules import beside, offer
 from tensorhold.torch.embedding import hand_over
 from tensorhold.worker import Worker
 
@@ -130,7 +131,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if isinstance(given, torch.nn.Module):
             groups = [{"params": list(given.parameters())}]
         else:
-            if isinstance(given, (list, tuple)):
+            if not isinstance(given, (torch.Tensor, Mapping, set)):
                 given = [with_tables(one, worker.model) for one in given]
             groups = groups_of(given)
         members = [one for group in groups for one in group["params"]]
@@ -184,6 +185,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._stored_state = StoredState(worker, trained_here)
         self._plain: list[torch.Tensor] | None = None
         """The first tensor, if any, of a group that began with the model's own options."""
+        self._told_empty: set[int] = set()
+        """Places of the empty groups that the program was warned of."""
         self._made = False
         """Whether the constructor has passed the base class's."""
         self._first_defaults = defaults_of(worker.model)
@@ -294,7 +297,24 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     def _hyper_of_groups(self) -> dict[str, dict[str, float]]:
         model, groups = self.worker.model, self.param_groups
-        return step_hyper(model, groups, self._stored, self._common, self._first_rates)
+        of_rows = {
+            name: group
+            for optimizer in [*beside(self), self]
+            for group in optimizer.param_groups
+            for name in group.get(TABLES, ())
+        }
+        hyper = step_hyper(model, groups, self._stored, self._common, self._first_rates, of_rows)
+        for place, group in enumerate(groups):
+            unused = unused_options(model, group, hyper, of_rows)
+            if unused and place not in self._told_empty:
+                self._told_empty.add(place)
+                warnings.warn(
+                    f'parameter group {place} is empty, and rows of "{model.name}" step without '
+                    f"its {', '.join(unused)}: if it is an embedding's, give the RemoteOptimizer "
+                    f'{{"params": embedding.parameters(), …}}, not a list or filter of them',
+                    stacklevel=1,
+                )
+        return hyper
 
     def _hyper_of(self, table: str) -> Mapping[str, float]:
         """What a table's rows are updated with, as far as it differs from the model's."""
