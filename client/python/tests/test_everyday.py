@@ -218,7 +218,7 @@ def test_an_overflow_on_one_rank_does_not_stop_the_others(client, name):
     together(work, 2)
     assert difference(*nets) == 0
     moved = client.pull_rows(model.table("rows"), [0, 1, 2, 10, 11, 12])[:, 0] < 0
-    assert moved.tolist() == [True, True, True, True, False, True]
+    assert moved.tolist() == [True, False, True, True, False, True]
 
 
 def test_tables_keep_the_models_rate(client, name):

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import torch
 from test_habits import PLAIN
 
-from tensorhold import InvalidError, TableSpec
+from tensorhold import InvalidError, Optimizer, TableSpec
 from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
 
@@ -73,7 +74,8 @@ def test_a_scaler_trains_a_module_of_embeddings_alone(client, name, consistency)
             scaler.update()
             assert scaler.get_scale() == scale
         words.close()
-    assert client.pull_rows(table, [1]).item() == pytest.approx(-2 * PLAIN.hyper["lr"])
+    steps = 1 if stepping else 2  # without an optimizer's step, each backward pass is one
+    assert client.pull_rows(table, [1]).item() == pytest.approx(-steps * PLAIN.hyper["lr"])
 
 
 @pytest.mark.parametrize("clipped", [False, True])
@@ -173,3 +175,52 @@ def test_gradients_that_an_overflow_has_dropped_can_be_zeros_again(client, name)
         scaler.step(optimizer)
         optimizer.zero_grad(set_to_none=False)
     assert net[0].grad == 0
+
+
+@pytest.mark.parametrize(
+    ("ranks", "overflows", "clip_norm", "durability"),
+    [
+        (1, "rows", None, "logged"),
+        (2, "dense", None, "logged"),
+        (2, "rows", None, "checkpointed"),
+        (3, "dense", 0.1, "logged"),
+    ],
+)
+def test_an_overflow_on_one_rank_skips_the_step_and_lowers_the_scale_on_all(
+    client, name, ranks, overflows, clip_norm, durability
+):
+    def train(net, words, optimizer, scaler, of_ranks, clip=None):
+        scales = []
+        for step in range(4):
+            optimizer.zero_grad()
+            for rank in of_ranks:
+                losses = {
+                    "dense": net(torch.full((1,), 1.0 + rank)).square().sum(),
+                    "rows": (words(torch.tensor([0])) - rank - 1).square().sum(),
+                }
+                if (rank, step) == (ranks - 1, 1):
+                    losses[overflows] = losses[overflows] * torch.inf
+                scaler.scale(sum(losses.values()) / len(of_ranks)).backward()
+            if clip:
+                scaler.unscale_(optimizer)
+                torch.nn.utils.clip_grad_norm_(optimizer.param_groups[0]["params"], clip)
+            scaler.step(optimizer)
+            scaler.update()
+            scales.append(scaler.get_scale())
+        return [net.weight.item(), words(torch.tensor([0])).item(), *scales]
+
+    net, words = torch.nn.Linear(1, 1), torch.nn.Embedding(1, 1, _weight=torch.zeros(1, 1))
+    rule = Optimizer("adam", {"lr": 0.1}, clip_norm=clip_norm or 0)
+    options = {"consistency": "bsp", "workers": ranks, "durability": durability}
+    create_from_module(client, name, net, optimizer=rule, tables={"rows": TableSpec(1)}, **options)
+    adam = torch.optim.Adam([*net.parameters(), words.weight], lr=0.1)
+    right = train(net, words, adam, torch.amp.GradScaler("cpu"), range(ranks), clip_norm)
+
+    def work(rank):
+        own, scaler = torch.nn.Linear(1, 1), torch.amp.GradScaler("cpu")
+        with client.join(name, rank, ranks) as worker:
+            rows = RemoteEmbedding(client, worker.model.table("rows"), worker=worker, scaler=scaler)
+            return train(own, rows, RemoteOptimizer(own, worker), scaler, [rank])
+
+    with ThreadPoolExecutor(ranks) as threads:
+        assert list(threads.map(work, range(ranks))) == [pytest.approx(right, abs=1e-5)] * ranks

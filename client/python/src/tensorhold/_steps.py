@@ -176,6 +176,16 @@ class StepCore:
             self._header.pull_codec = codec  # type: ignore[assignment]
             self._updated = session.updated_into(model, places, codec)
 
+    def skip(self) -> None:
+        """Has a BSP step change nothing, whatever other ranks send; before anything is added."""
+        self._header.skip = True
+
+    @property
+    def skipped(self) -> bool:
+        """Whether a shard has answered that a rank skips it."""
+        answers = (push.answer for push in self._pushes)
+        return any(isinstance(one, data_pb2.PushResponse) and one.skipped for one in answers)
+
     @property
     def lacks_rows(self) -> bool:
         """Whether it still needs the gradients of rows."""
@@ -193,6 +203,7 @@ class StepCore:
             open_step=self._header.open_step,
             catalog_index=self._header.catalog_index,
             hyper=self._header.hyper,
+            skip=self._header.skip,
         )
         for name, (keys, values) in rows.items():
             table = self._model.table(name)

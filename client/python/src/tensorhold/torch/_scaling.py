@@ -7,6 +7,8 @@ first.
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import sys
 import warnings
 from typing import Any
@@ -20,6 +22,8 @@ from tensorhold.worker import Worker
 
 _AS_GIVEN: dict[tuple[str, int], set[str]] = {}
 """By cluster and model: tables whose gradients left without a scaler since the last step."""
+_WORKERS = "tensorhold_workers"
+"""Key in a scaler's state of an optimizer of rows: ids of the workers whose rows overflowed."""
 
 
 def sent_without_scaler(client: Client, table: Table) -> None:
@@ -51,6 +55,50 @@ def stepping_scaler(worker: Worker) -> torch.amp.GradScaler | None:
     return scaler
 
 
+class _RowsOptimizer:
+    """Stands before a GradScaler for the optimizer of rows whose gradients are finite, or not.
+
+    The scaler updates its scale only by what it finds in the gradients of an optimizer.
+    """
+
+    def __init__(self, device: torch.device, finite: bool) -> None:
+        tensor = torch.zeros(1, dtype=torch.float32, device=device)
+        tensor.grad = torch.full_like(tensor, 0 if finite else torch.inf)
+        self.param_groups = [{"params": [tensor]}]
+
+
+@functools.cache  # a scaler knows an optimizer by its `id`
+def _rows_optimizer(device: torch.device, finite: bool) -> Any:
+    return _RowsOptimizer(device, finite)
+
+
+def report_rows(
+    scaler: torch.amp.GradScaler, device: torch.device, finite: bool, worker: Worker | None
+) -> None:
+    """Tells a scaler whether gradients of rows were finite; it knows until its next update."""
+    optimizer = _rows_optimizer(device, finite)
+    # It was told since its last update, or has scaled no loss yet.
+    with contextlib.suppress(RuntimeError, AssertionError):
+        scaler.unscale_(optimizer)
+    if worker is not None and not finite:
+        scaler._per_optimizer_states[id(optimizer)].setdefault(_WORKERS, set()).add(id(worker.core))
+
+
+def report_overflow(scaler: torch.amp.GradScaler, optimizer: Any) -> None:
+    """Has a scaler that has checked an optimizer's gradients count them as an overflow."""
+    found = torch.ones((), dtype=torch.float32, device="cpu")
+    scaler._per_optimizer_states[id(optimizer)]["found_inf_per_device"][found.device] = found
+
+
+def _share_overflow_of_rows(scaler: torch.amp.GradScaler, optimizer: Any, worker: Worker) -> None:
+    """An overflow of a worker's rows is one of the optimizer whose step takes them along."""
+    states = scaler._per_optimizer_states
+    if any(id(worker.core) in state.get(_WORKERS, ()) for state in states.values()):
+        if states[id(optimizer)]["stage"] is OptState.READY:
+            scaler.unscale_(optimizer)
+        report_overflow(scaler, optimizer)
+
+
 def drop_rows_on_overflow(scaler: torch.amp.GradScaler, optimizer: Any, worker: Worker) -> None:
     """Drops the gradients of rows if the scaler is about to leave out the optimizer's step."""
     if not worker.core._kept.untried_tables():
@@ -76,6 +124,8 @@ def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler | None, worker: 
     Lightning reads the same property to decide whether to unscale before its hooks and clipping.
     It is told to, as for torch.optim; its scaler asks again.
     """
+    if scaler is not None:
+        _share_overflow_of_rows(scaler, optimizer, worker)
     if has_waiting_ranks(worker):
         return sys._getframe(2).f_code.co_name != "_optimizer_handles_unscaling"
     if scaler is None:

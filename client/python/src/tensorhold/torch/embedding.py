@@ -7,7 +7,6 @@ ASP model it does so at the end of backward, of BSP and SSP models with the work
 from __future__ import annotations
 
 import concurrent.futures
-import contextlib
 import copy
 import os
 import threading
@@ -25,7 +24,7 @@ from tensorhold.client import Client, Session
 from tensorhold.errors import error
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
-from tensorhold.torch._scaling import sent_without_scaler
+from tensorhold.torch._scaling import report_rows, sent_without_scaler
 from tensorhold.torch._schedules import present
 from tensorhold.versions import Version
 from tensorhold.worker import Worker
@@ -68,18 +67,6 @@ class _Pending:
     async def __call__(self) -> None:
         if self._pushes:
             await in_thread(self.wait)
-
-
-class _RowsOptimizer:
-    """Stands before a GradScaler for the optimizer of rows whose gradients are finite, or not.
-
-    The scaler updates its scale only by what it finds in the gradients of an optimizer.
-    """
-
-    def __init__(self, device: torch.device, finite: bool) -> None:
-        tensor = torch.zeros(1, dtype=torch.float32, device=device)
-        tensor.grad = torch.full_like(tensor, 0 if finite else torch.inf)
-        self.param_groups = [{"params": [tensor]}]
 
 
 class _Backward:
@@ -182,13 +169,11 @@ class _Rows(torch.nn.Module):
         self._session: Session | None = None
         self._pushes: list[concurrent.futures.Future[None]] = []
         self._fetched: dict[bytes, concurrent.futures.Future[Any]] = {}
-        self._for_scaler: dict[bool, Any] = {}
-        """By whether gradients were finite: a scaler knows an optimizer by its `id`."""
         self._noted: dict[str, int] = {}
         """Texts that are stored if their ids get a row, and the last step before that."""
 
     def __getstate__(self) -> dict[str, Any]:
-        own = ("_process", "_session", "_pushes", "_fetched", "_noted", "_for_scaler")
+        own = ("_process", "_session", "_pushes", "_fetched", "_noted")
         state = super().__getstate__()  # type: ignore[no-untyped-call]
         return {name: value for name, value in state.items() if name not in own}
 
@@ -406,11 +391,7 @@ class _Rows(torch.nn.Module):
         else:
             gradients = gradients / np.float32(self.scaler.get_scale())
             finite = bool(np.isfinite(gradients).all())
-            if finite not in self._for_scaler:
-                self._for_scaler[finite] = _RowsOptimizer(self._like.device, finite)
-            # It was told since its last update, or has scaled no loss yet.
-            with contextlib.suppress(RuntimeError, AssertionError):
-                self.scaler.unscale_(self._for_scaler[finite])
+            report_rows(self.scaler, self._like.device, finite, self._worker)
             if not finite:
                 return
         if self._worker is not None and self._worker.core.closed:

@@ -10,6 +10,7 @@ from typing import Any
 
 import torch
 
+from tensorhold._steps import StepCore
 from tensorhold.errors import error
 from tensorhold.torch._allocator import keep_freed_memory
 from tensorhold.torch._buffers import Buffers
@@ -47,7 +48,13 @@ from tensorhold.torch._optimizer_state import (
 from tensorhold.torch._overlap import Overlap
 from tensorhold.torch._parts import as_said, require_place, unwrapped
 from tensorhold.torch._refused import Attempt
-from tensorhold.torch._scaling import leaves_step_to, stepping_scaler, take_tables
+from tensorhold.torch._scaling import (
+    has_waiting_ranks,
+    leaves_step_to,
+    report_overflow,
+    stepping_scaler,
+    take_tables,
+)
 from tensorhold.torch._schedules import beside, offer
 from tensorhold.torch.embedding import hand_over
 from tensorhold.worker import Worker
@@ -175,6 +182,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Those whose gradients the last step has freed, which torch.optim would have kept."""
         self._attempts: list[Attempt] = []
         """The latest step, if it was not made. A list, for Lightning's wrapper assigns nothing."""
+        self._scalers: list[torch.amp.GradScaler] = []
+        """The one that has last asked whether to call `step`, if any."""
         self._overlap: Overlap | None = None
         if overlap:
             self._overlap = Overlap(self._exchange, weakref.WeakMethod(self._hyper), keep_gradients)
@@ -340,6 +349,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
     def _step_supports_amp_scaling(self) -> bool:
         """Whether a GradScaler leaves it to `step` what becomes of an overflow."""
         scaler = stepping_scaler(self.worker)
+        self._scalers[:] = [] if scaler is None else [scaler]
         return self._overlap is None and leaves_step_to(self, scaler, self.worker)
 
     def _unscale(self) -> None:
@@ -351,7 +361,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         for group in self.param_groups if found is not None else ():
             for tensor in group["params"]:
                 if found:
-                    tensor.grad = None  # counts as zeros
+                    tensor.grad = None
                 elif inverse is not None and tensor.grad is not None:
                     tensor.grad.mul_(inverse.to(tensor.grad.device))
 
@@ -400,17 +410,20 @@ class RemoteOptimizer(torch.optim.Optimizer):
         had = [one for one in self._exchange.tensors.values() if one.grad is not None]
         self._unscale()
         made: Exchange | None = self._exchange
+        step = self.worker.unfinished
         try:
-            if self.worker.unfinished is not None:
+            if step is not None:
                 made = self._exchange.retry()
             elif self._overlap is None or not self._overlap.finish():
-                self._send()
+                step = self._send()
         except BaseException:
             self._scale_again()
             for attempt in self._attempts:
                 attempt.refused()
             raise
         self._attempts.clear()
+        if self._scalers and hasattr(self, "found_inf") and step is not None and step.skipped:
+            report_overflow(self._scalers[0], self)  # all ranks lower their scales
         if made is not None:
             try:
                 made.take_over()
@@ -435,13 +448,15 @@ class RemoteOptimizer(torch.optim.Optimizer):
         kept.give_to(self.worker.last_step + 1, again=again)
         self._attempts[:] = [Attempt(self._exchange.tensors.values())]
 
-    def _send(self) -> None:
+    def _send(self) -> StepCore:
         """Makes a step of what is in `.grad`."""
         exchange = self._exchange
         self._follow_groups()
         if self._in_diloco():
             self._take_turn()
         step = exchange.begin(self._hyper())
+        if getattr(self, "found_inf", False) and has_waiting_ranks(self.worker):
+            step.skip()
         for group in self.param_groups:
             for tensor in group["params"]:
                 if tensor.grad is not None and tensor not in self._stored:
@@ -452,6 +467,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                     )
         buckets = range(len(exchange.buckets))
         self.worker.complete(step, {bucket: exchange.gradients(bucket) for bucket in buckets})
+        return step
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As of any optimizer; rows' gradients are dropped too.

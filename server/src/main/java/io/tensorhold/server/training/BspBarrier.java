@@ -429,9 +429,7 @@ final class BspBarrier {
       sent = CompletableFuture.failedFuture(e);
     }
     Trampoline.whenComplete(
-        sent,
-        (done, failure) ->
-            settle(batch, done == null ? null : done.with(batch.factors()), failure));
+        sent, (done, failure) -> settle(batch, done == null ? null : done.to(batch), failure));
   }
 
   /** Handles the answer of the log: pushes are acknowledged, or looked at again. */

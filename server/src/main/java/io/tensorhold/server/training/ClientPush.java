@@ -61,6 +61,7 @@ public record ClientPush(
    * @param pieces of a push of rows: those of which it has all rows of its rank; null: not known
    * @param factors scale factors that it brings; null: none
    * @param withoutPayload whether the payload was sent before
+   * @param skip whether no rank's gradients of its blocks or rows are to be applied
    * @param hyper hyper-parameters of the step, which the push has for its own parameters
    */
   public record Step(
@@ -72,6 +73,7 @@ public record ClientPush(
       @Nullable RowPieces pieces,
       @Nullable ScaleFactors factors,
       boolean withoutPayload,
+      boolean skip,
       ModelHyper hyper) {
 
     /**
@@ -198,7 +200,9 @@ public record ClientPush(
 
   /** Whether another push is a retry of this one: same session, same message. */
   boolean retriedBy(ClientPush other) {
-    return session() == other.session() && ofStep().message().equals(other.ofStep().message());
+    return session() == other.session()
+        && ofStep().message().equals(other.ofStep().message())
+        && ofStep().skip() == other.ofStep().skip();
   }
 
   /** The same as a push that belongs to no step. */
@@ -221,6 +225,7 @@ public record ClientPush(
             of.pieces(),
             null,
             of.withoutPayload(),
+            of.skip(),
             of.hyper());
     return new ClientPush(model, shard, push, parameters, less, expectTerm, decodedBytes, done);
   }
@@ -240,6 +245,7 @@ public record ClientPush(
             of.pieces(),
             retry.ofStep().factors(),
             false,
+            of.skip(),
             of.hyper());
     return new ClientPush(
         model,

@@ -15,7 +15,6 @@ import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.training.BspStep.Gradient;
 import io.tensorhold.server.training.BspStep.Item;
-import io.tensorhold.wire.RowRange;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
 import java.nio.ByteOrder;
@@ -24,6 +23,7 @@ import java.util.Arrays;
 import java.util.Collection;
 import java.util.List;
 import java.util.Map;
+import java.util.function.LongPredicate;
 import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 
@@ -207,7 +207,7 @@ final class GradientMean {
    * not in it, and makes no step.
    *
    * @param ofRanks their pushes, in the order of the ranks
-   * @param range of the rows that the mean is of
+   * @param range has the keys of the rows that the mean is of
    * @param scale that clips the gradient's norm. The log has the scaled mean, so that rows need no
    *     factors there
    */
@@ -215,7 +215,7 @@ final class GradientMean {
       Kernels kernels,
       List<Tag> tags,
       List<RowPush> ofRanks,
-      RowRange range,
+      LongPredicate range,
       ParameterRecord table,
       float scale) {
     int dim = table.settings().dim();
@@ -280,11 +280,11 @@ final class GradientMean {
   }
 
   /** The union of the ranks' keys, sorted; without boxing, which {@code distinct} would do. */
-  private static long[] keys(List<RowPush> ofRanks, RowRange range) {
+  private static long[] keys(List<RowPush> ofRanks, LongPredicate range) {
     long[] all =
         ofRanks.stream()
             .flatMapToLong(push -> LongStream.of(push.keys()))
-            .filter(range::contains)
+            .filter(range)
             .sorted()
             .toArray();
     int count = 0;

@@ -18,6 +18,7 @@ import org.jspecify.annotations.Nullable;
  *     the scale factors that these make
  * @param factors scale factors of its step, if it has some and they are known
  * @param rounds of a QUORUM model's gradient; null: it is none
+ * @param skipped whether a rank has asked that its step changes nothing
  */
 public record PushAck(
     long logIndex,
@@ -25,7 +26,8 @@ public record PushAck(
     boolean duplicate,
     @Nullable Norms norms,
     @Nullable ScaleFactors factors,
-    @Nullable Rounds rounds) {
+    @Nullable Rounds rounds,
+    boolean skipped) {
 
   /**
    * How a gradient has met the rounds of its blocks.
@@ -53,7 +55,7 @@ public record PushAck(
       boolean duplicate,
       @Nullable Norms norms,
       @Nullable ScaleFactors factors) {
-    this(logIndex, term, duplicate, norms, factors, null);
+    this(logIndex, term, duplicate, norms, factors, null, false);
   }
 
   /** A push without scale factors. */
@@ -75,11 +77,16 @@ public record PushAck(
 
   /** The same of a gradient that is in rounds. */
   PushAck in(Rounds met) {
-    return new PushAck(logIndex, term, duplicate, norms, factors, met);
+    return new PushAck(logIndex, term, duplicate, norms, factors, met, skipped);
   }
 
   /** The same with the scale factors of its step. */
   PushAck with(@Nullable ScaleFactors known) {
-    return new PushAck(logIndex, term, duplicate, null, known, rounds);
+    return new PushAck(logIndex, term, duplicate, null, known, rounds, skipped);
+  }
+
+  /** The same as the answer to the ranks of a batch. */
+  PushAck to(StepBatch batch) {
+    return new PushAck(logIndex, term, duplicate, null, batch.factors(), rounds, batch.skipped());
   }
 }

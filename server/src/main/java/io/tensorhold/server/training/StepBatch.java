@@ -94,6 +94,11 @@ record StepBatch(
     return BspStep.arrivals(items);
   }
 
+  /** Whether a rank asks to skip the items. They are logged as if no rank had a gradient. */
+  boolean skipped() {
+    return arrivals().stream().anyMatch(arrival -> arrival.push.ofStep().skip());
+  }
+
   /** Whether all arrivals end, and have come with messages of one number. */
   boolean cutAlike() {
     Message first = arrivals().getFirst().push.ofStep().message();
@@ -116,12 +121,13 @@ record StepBatch(
     }
     List<BlockKey> absent = new ArrayList<>();
     boolean rows = arrivals().getFirst().push.push() instanceof RowPush;
+    boolean skipped = skipped();
     for (Item item : numbered || rows ? List.<Item>of() : items) {
       boolean none =
           item.gradients.values().stream()
               .map(Gradient::part)
               .allMatch(part -> part == null || part.absent());
-      if (none && !item.isPresence()) {
+      if ((none || skipped) && !item.isPresence()) {
         absent.add(item.key);
       }
     }
@@ -155,13 +161,13 @@ record StepBatch(
     Set<ParameterRecord> parameters = arrivals().getFirst().push.parameters();
     if (arrivals().getFirst().push.push() instanceof BlockPush) {
       return GradientMean.ofBlocks(
-          kernels, stepPart, tags, items, ParameterRecord.byId(parameters));
+          kernels, stepPart, tags, skipped() ? List.of() : items, ParameterRecord.byId(parameters));
     }
     return GradientMean.ofRows(
         kernels,
         tags,
         arrivals().stream().map(arrival -> (RowPush) arrival.push.push()).toList(),
-        range(items),
+        skipped() ? _ -> false : range(items)::contains,
         parameters.iterator().next(),
         factors == null ? 1 : factors.gradientScale());
   }

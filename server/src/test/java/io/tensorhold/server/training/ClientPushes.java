@@ -63,7 +63,16 @@ final class ClientPushes {
         push,
         parameters,
         new ClientPush.Step(
-            step, open, 0, message, message.crc(), all, factors, withoutPayload, ModelHyper.NONE),
+            step,
+            open,
+            0,
+            message,
+            message.crc(),
+            all,
+            factors,
+            withoutPayload,
+            false,
+            ModelHyper.NONE),
         0,
         0,
         new CompletableFuture<>());

@@ -2,6 +2,7 @@ package io.tensorhold.server.rpc.check;
 
 import com.google.protobuf.Message;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.HyperGroup;
 import io.tensorhold.proto.v1.PushHeader;
@@ -82,6 +83,10 @@ public abstract class RequestChecks<H extends Message> {
       throw new Refusal(
           Reason.REQUEST_INVALID, "expect_term is for CHECKPOINTED models: leave it 0");
     }
+    if (push.getSkip()
+        && (push.getStep() == 0 || model.model().getSpec().getConsistency() != Consistency.BSP)) {
+      throw new Refusal(Reason.REQUEST_INVALID, "skip is for steps of BSP models: leave it false");
+    }
   }
 
   /**
@@ -142,6 +147,7 @@ public abstract class RequestChecks<H extends Message> {
         pieces,
         factors,
         push.getWithoutPayload(),
+        push.getSkip(),
         hyper);
   }
 

@@ -180,6 +180,7 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
         .setExpectTerm(header.getExpectTerm())
         .setStep(header.getStep())
         .setOpenStep(header.getOpenStep())
+        .setSkip(header.getSkip())
         .setPosition(header.getPosition())
         .setRank(header.getRank())
         .setPart(header.getPart())

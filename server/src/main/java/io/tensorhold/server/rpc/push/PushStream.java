@@ -214,7 +214,8 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
         response(push)
             .setLogIndex(ack.logIndex())
             .setTerm(ack.term())
-            .setDuplicate(ack.duplicate());
+            .setDuplicate(ack.duplicate())
+            .setSkipped(ack.skipped());
     if (ack.rounds() instanceof PushAck.Rounds(boolean waited, boolean behind)) {
       response.setWaitedForRound(waited).setBehindRound(behind);
     }
