@@ -14,6 +14,7 @@ import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import io.tensorhold.server.raft.statemachine.CatalogStateMachine;
 import io.tensorhold.server.raft.statemachine.FlushPolicy;
 import io.tensorhold.server.raft.statemachine.MemoryBudget;
+import io.tensorhold.server.raft.statemachine.MergeScheduler;
 import io.tensorhold.server.raft.statemachine.ShardResources;
 import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import io.tensorhold.server.store.RocksDbResources;
@@ -70,6 +71,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   private final MembershipReconciler reconciler;
   private final ExecutorService flusher = thread("flush");
   private final DurationHistogram flushDurations = new DurationHistogram();
+  private final ExecutorService merger = thread("merge");
   private final ExecutorService background = thread("background");
 
   /**
@@ -130,6 +132,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
             new FlushPolicy(settings.flushLogBytes(), settings.keepLogBytes(), diskSpace),
             flusher,
             flushDurations,
+            new MergeScheduler(merger, MergeScheduler.SLOWDOWN),
             background,
             fetcher,
             () ->
@@ -576,6 +579,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   public void close() throws IOException {
     checker.close();
     background.shutdownNow();
+    merger.shutdownNow(); // a merge that runs ends when its database is closed
     repair.close();
     reopener.close();
     fetcher.close();

@@ -13,8 +13,7 @@ import org.rocksdb.RocksDBException;
  *
  * <p>RocksDB's compactions get the processor time that lookups and pushes leave. On a machine that
  * is always busy that may be none: the files would grow in number, each with its own copy of what
- * was pushed, and a lookup asks the filter of each. So whoever flushes merges them, and what is
- * pushed meanwhile waits if need be.
+ * was pushed, and a lookup asks the filter of each. So a thread of ordinary priority merges them.
  */
 final class FlushMerge {
   /** Number of files that flushes may leave. RocksDB compacts them earlier if it can. */
@@ -24,7 +23,7 @@ final class FlushMerge {
 
   /** Merges files, on this thread, if there are too many. */
   static void run(RocksDB rocks) throws RocksDBException {
-    if (Integer.parseInt(rocks.getProperty("rocksdb.num-files-at-level0")) < MOST) {
+    if (files(rocks) < MOST) {
       return;
     }
     List<String> merged = choose(newest(rocks));
@@ -35,6 +34,15 @@ final class FlushMerge {
       options.setCompression(CompressionType.NO_COMPRESSION);
       var _ = rocks.compactFiles(options, merged, 0, -1, null);
     }
+  }
+
+  /** Whether a merge has twice as many files to begin with as flushes may leave. */
+  static boolean isBehind(RocksDB rocks) throws RocksDBException {
+    return files(rocks) >= 2 * MOST && choose(newest(rocks)).size() >= 2 * MOST;
+  }
+
+  private static int files(RocksDB rocks) throws RocksDBException {
+    return Integer.parseInt(rocks.getProperty("rocksdb.num-files-at-level0"));
   }
 
   /** The files of flushes, the newest first, down to those that RocksDB compacts now. */

@@ -259,6 +259,15 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
+  /** Whether flushes come faster than {@link #mergeFlushes} merges their files. */
+  public boolean outrunsMerges() {
+    try {
+      return database.read(FlushMerge::isBehind);
+    } catch (RocksDBException | Refusal closed) {
+      return false;
+    }
+  }
+
   /**
    * Frees the space of dropped parameters, if the process was killed between the flush that dropped
    * them and {@link #free}. A disk that refuses it now is asked again at the next start.

@@ -8,6 +8,10 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.rocksdb.EnvOptions;
@@ -69,10 +73,42 @@ class FlushMergeTest {
                 .sum();
       }
       assertThat(merged).isBetween(1L, 4 * flushed);
-      for (int key = 0; key < KEYS; key++) {
-        Integer last = expected.get(key);
-        assertThat(rocks.get(bytes(key))).isEqualTo(last == null ? null : bytes(last));
+      assertHolds(rocks, expected);
+    }
+  }
+
+  @Test
+  void flushesDuringAMergeStayTheNewest() throws Exception {
+    RocksLibrary.load();
+    Map<Integer, Integer> expected = new HashMap<>();
+    try (Options options = new Options().setCreateIfMissing(true).setDisableAutoCompactions(true);
+        RocksDB rocks = RocksDB.open(options, folder.resolve("db").toString());
+        ExecutorService merger = Executors.newSingleThreadExecutor()) {
+      int flushes = 0;
+      while (!FlushMerge.isBehind(rocks) && flushes < FLUSHES) {
+        var _ = flush(rocks, options, flushes++, expected);
       }
+      assertThat(rocks.getProperty("rocksdb.num-files-at-level0")).isEqualTo("24");
+      Callable<Boolean> merge =
+          () -> {
+            FlushMerge.run(rocks);
+            return FlushMerge.isBehind(rocks);
+          };
+      Future<Boolean> running = merger.submit(merge);
+      while (!running.isDone() && flushes < FLUSHES) {
+        var _ = flush(rocks, options, flushes++, expected);
+      }
+      var _ = running.get();
+      assertThat(merge.call()).isFalse();
+      assertHolds(rocks, expected);
+    }
+  }
+
+  private static void assertHolds(RocksDB rocks, Map<Integer, Integer> expected)
+      throws RocksDBException {
+    for (int key = 0; key < KEYS; key++) {
+      Integer last = expected.get(key);
+      assertThat(rocks.get(bytes(key))).isEqualTo(last == null ? null : bytes(last));
     }
   }
 

@@ -53,6 +53,7 @@ final class FlushScheduler {
   private final MemoryBudget memory;
   private final LogHeap heap;
   private final Executor flusher;
+  private final MergeScheduler merges;
   private final Executor background;
   private final Supplier<@Nullable ShardState> state;
   private final Runnable syncLog;
@@ -104,6 +105,7 @@ final class FlushScheduler {
     this.memory = resources.memory();
     this.heap = resources.heap();
     this.flusher = resources.flusher();
+    this.merges = resources.merges();
     this.background = resources.background();
     this.state = state;
     this.syncLog = syncLog;
@@ -288,7 +290,7 @@ final class FlushScheduler {
       lock.unlock();
     }
     purgeLog.run();
-    flush.store().mergeFlushes();
+    merges.afterFlush(flush.store(), isClosing);
     sweep();
   }
 

@@ -13,6 +13,7 @@ import java.util.function.Supplier;
  *
  * @param flusher runs flushes
  * @param flushDurations of those that succeed
+ * @param merges merges the files of flushes
  * @param background computes checksums of replicas, and frees rows of deleted versions
  * @param payloads makes the payload log of a shard
  */
@@ -23,6 +24,7 @@ public record ShardResources(
     FlushPolicy flushPolicy,
     Executor flusher,
     DurationHistogram flushDurations,
+    MergeScheduler merges,
     Executor background,
     SnapshotFetcher fetcher,
     Supplier<ExternalPayloads> payloads) {}

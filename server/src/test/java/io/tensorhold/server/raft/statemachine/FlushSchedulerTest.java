@@ -49,6 +49,8 @@ class FlushSchedulerTest {
   /** The applied index at each fsync of the log. */
   private final List<Long> synced = new CopyOnWriteArrayList<>();
 
+  private final BlockingQueue<Runnable> merger = new LinkedBlockingQueue<>();
+
   private final LogHeap heap = new LogHeap(1 << 20, () -> 1);
 
   private FlushScheduler scheduler(
@@ -65,6 +67,7 @@ class FlushSchedulerTest {
             new FlushPolicy(64L << 20, 0, () -> 0),
             flusher,
             new DurationHistogram(),
+            new MergeScheduler(merger::add, Duration.ZERO),
             flusher,
             fetches,
             () -> {
@@ -173,6 +176,28 @@ class FlushSchedulerTest {
       var _ = flushes.apply(state, 1, 3, entry(EntryFormat.take(8, 1, 0, 1)));
       var _ = flushes.apply(state, 1, 4, entry(EntryFormat.drop(7, 7)));
       assertThat(synced).containsExactly(1L, 2L, 3L);
+    }
+  }
+
+  /** A merge of a large table takes minutes, and entries wait for flushes. */
+  @Test
+  void flushesLeaveOneMergeToAnotherThread(@TempDir Path directory) {
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ShardStore store =
+            new ShardStore(directory.resolve("db"), directory.resolve("staging"), rocks);
+        ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
+        SnapshotFetcher fetches =
+            new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
+      FlushScheduler flushes = scheduler(rocks, fetches, state, task -> {}, () -> {});
+      for (long index = 1; index <= 6; index++) {
+        var _ = flushes.apply(state, 1, index, entry(EntryFormat.time(0)));
+        flushes.flush();
+        assertThat(state.flushedIndex()).isEqualTo(index);
+        assertThat(merger).hasSize(1);
+        if (index == 3) {
+          merger.remove().run();
+        }
+      }
     }
   }
 

@@ -1,0 +1,53 @@
+package io.tensorhold.server.raft.statemachine;
+
+import io.tensorhold.server.store.ShardStore;
+import java.time.Duration;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
+import java.util.concurrent.RejectedExecutionException;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.BooleanSupplier;
+
+/**
+ * Runs the merges of a server's databases ({@link ShardStore#mergeFlushes}), one at a time.
+ *
+ * <p>A merge takes as long as its files are large, minutes for a large table, so no flush waits for
+ * its end. Flushes that outrun the merges are delayed by a bounded time each, as RocksDB slows
+ * writes down: their files would fill the disk. Thread-safe.
+ */
+public final class MergeScheduler {
+  /** Longest delay of a flush; well below the deadlines of the pushes that may wait for it. */
+  public static final Duration SLOWDOWN = Duration.ofSeconds(3);
+
+  private static final long POLL_NANOS = 100_000_000L;
+
+  private final Executor merger;
+  private final Duration slowdown;
+  private final Set<ShardStore> queued = ConcurrentHashMap.newKeySet();
+
+  public MergeScheduler(Executor merger, Duration slowdown) {
+    this.merger = merger;
+    this.slowdown = slowdown;
+  }
+
+  /** Schedules a merge, and delays the caller if the database has far too many files. */
+  void afterFlush(ShardStore store, BooleanSupplier isClosing) {
+    try {
+      if (queued.add(store)) {
+        merger.execute(() -> merge(store));
+      }
+    } catch (RejectedExecutionException stopping) {
+      return;
+    }
+    long left = slowdown.toNanos();
+    for (; left > 0 && store.outrunsMerges() && !isClosing.getAsBoolean(); left -= POLL_NANOS) {
+      LockSupport.parkNanos(POLL_NANOS);
+    }
+  }
+
+  private void merge(ShardStore store) {
+    queued.remove(store); // first: a flush during the merge needs another
+    store.mergeFlushes();
+  }
+}
