@@ -10,6 +10,7 @@ import copy
 import itertools
 import random
 import sys
+import warnings
 from collections.abc import Callable
 from typing import Any
 
@@ -19,21 +20,37 @@ from torch.distributed.checkpoint.state_dict import get_state_dict
 from torch.optim import lr_scheduler
 
 import tensorhold
-from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict
+from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict, resume_schedule
 
 WIDTH = 4
 TOLERANCE = 1e-5
-TOLERANCE_OF = {"rmsprop": 1e-4}
-"""It divides by the root of a mean, which may be tiny: differences in rounding grow."""
+EPS = {"eps": 1e-3}
+"""With a smaller one, a gradient near 0 turns its own rounding error into a whole step."""
 RULES: dict[str, tuple[Any, dict[str, Any]]] = {
     "sgd": (torch.optim.SGD, {"lr": 0.05, "momentum": 0.9}),
     "nesterov": (torch.optim.SGD, {"lr": 0.05, "momentum": 0.9, "nesterov": True}),
     "plain": (torch.optim.SGD, {"lr": 0.1, "weight_decay": 0.01}),
-    "adam": (torch.optim.Adam, {"lr": 0.01}),
-    "adamw": (torch.optim.AdamW, {"lr": 0.01, "weight_decay": 0.1}),
-    "rmsprop": (torch.optim.RMSprop, {"lr": 0.005}),
-    "adagrad": (torch.optim.Adagrad, {"lr": 0.05}),
+    "adam": (torch.optim.Adam, {"lr": 0.01, **EPS}),
+    "amsgrad": (torch.optim.Adam, {"lr": 0.01, "amsgrad": True, "weight_decay": 0.01, **EPS}),
+    "adadelta": (torch.optim.Adadelta, {"lr": 0.5}),
+    "adamw": (torch.optim.AdamW, {"lr": 0.01, "weight_decay": 0.1, **EPS}),
+    "rmsprop": (torch.optim.RMSprop, {"lr": 0.005, **EPS}),
+    "adagrad": (torch.optim.Adagrad, {"lr": 0.05, **EPS}),
 }
+SCHEDULES: dict[str, Callable[[Any], Any]] = {
+    "none": lambda _: None,
+    "step": lambda one: lr_scheduler.StepLR(one, 2, 0.5),
+    "cosine": lambda one: lr_scheduler.CosineAnnealingLR(one, 20),
+    "warm-up": lambda one: lr_scheduler.LambdaLR(one, lambda i: min(1, i / 4)),
+    "one cycle": lambda one: lr_scheduler.OneCycleLR(
+        one, 0.02, 20, cycle_momentum="betas" in one.defaults or bool(one.defaults.get("momentum"))
+    ),
+    "sequence": lambda one: lr_scheduler.SequentialLR(
+        one, [lr_scheduler.LinearLR(one, total_iters=2), lr_scheduler.ExponentialLR(one, 0.8)], [2]
+    ),
+}
+"""Of an optimizer, over at most 20 steps."""
+FORMS = "module", "parameters", "list", "reversed", "groups", "random groups", "part"
 
 
 class Block(nn.Module):
@@ -59,6 +76,8 @@ class Program:
         for _ in range(rng.randint(2, 4)):
             plain = rng.random() < 0.5
             blocks.append(nn.Linear(WIDTH, WIDTH) if plain else Block(rng.random() < 0.5))
+        if rng.random() < 0.15:
+            blocks.append(blocks[0])
         self.net = nn.Sequential(*blocks)
         linear = [one for one in self.net.modules() if isinstance(one, nn.Linear)]
         if len(linear) > 1 and rng.random() < 0.3:
@@ -66,8 +85,8 @@ class Program:
         if rng.random() < 0.2:
             linear[0].bias.requires_grad_(False)
         self.rule = rng.choice(sorted(RULES))
-        self.form = rng.choice(["module", "parameters", "list", "reversed", "groups", "part"])
-        self.schedule = rng.choice(["none", "step", "cosine", "warm-up", "one cycle"])
+        self.form = rng.choice(FORMS)
+        self.schedule = rng.choice(sorted(SCHEDULES))
         self.created_with = rng.choice(["optimizer", "options"])
         self.set_to_none = rng.random() < 0.7
         self.actions = [self._action(rng) for _ in range(rng.randint(4, 9))]
@@ -76,7 +95,7 @@ class Program:
         names = [
             "step", "step", "step", "twice", "clip", "left out", "no gradient", "clamp", "set row",
             "save", "load", "rate", "freeze", "thaw", "move state", "look", "scaler", "closure",
-            "part", "reset state", "halve state",
+            "part", "reset state", "halve state", "overflow", "restart", "restart", "pull",
         ]  # fmt: skip
         return rng.choice(names), rng.randrange(1000), rng.random()
 
@@ -89,25 +108,21 @@ class Program:
             small = [one for one in parameters if one.dim() < 2]
             large = [one for one in parameters if one.dim() > 1]
             return [{"params": small, "weight_decay": 0.0}, {"params": large}]
+        if self.form == "random groups":
+            rng, rate = random.Random(self.seed), RULES[self.rule][1]["lr"]
+            rng.shuffle(parameters)
+            count = rng.randint(2, 3)
+            return [
+                {"params": parameters[i::count], "lr": rate * rng.choice([1, 0.5, 0.1])}
+                for i in range(count)
+            ]
         if self.form == "part":
             return list(net[-1].parameters())  # type: ignore[index]
         return parameters
 
-    def schedule_of(self, optimizer: Any) -> Any:
-        """A schedule over at most 20 steps."""
-        return {
-            "none": lambda: None,
-            "step": lambda: lr_scheduler.StepLR(optimizer, 2, 0.5),
-            "cosine": lambda: lr_scheduler.CosineAnnealingLR(optimizer, 20),
-            "warm-up": lambda: lr_scheduler.LambdaLR(optimizer, lambda i: min(1, (i + 1) / 4)),
-            "one cycle": lambda: lr_scheduler.OneCycleLR(
-                optimizer, 0.02, total_steps=20, cycle_momentum=False
-            ),
-        }[self.schedule]()
-
-    def run(self, net: nn.Module, optimizer: Any) -> None:
-        """Does everything in turn."""
-        schedule = self.schedule_of(optimizer)
+    def run(self, net: nn.Module, optimizer: Any, job: Job | None = None) -> None:
+        """Does everything in turn; torch.optim has no job, and runs without a break."""
+        schedule = SCHEDULES[self.schedule](optimizer)
         trained = [one for group in optimizer.param_groups for one in group["params"]]
         trainable = [one for one in trained if one.requires_grad]
         saved = copy.deepcopy(net.state_dict())
@@ -120,6 +135,15 @@ class Program:
             def loss(batch: torch.Tensor = batch) -> torch.Tensor:
                 return (net(batch) - batch.flip(1)).square().mean()  # type: ignore[no-any-return]
 
+            if action == "pull":
+                if job is not None:
+                    job.require_stored()
+                continue
+            if action == "restart":
+                net.zero_grad()
+                if job is not None:
+                    optimizer, schedule = job.restart(optimizer, schedule, by_state=share < 0.5)
+                continue
             if action == "clamp":
                 with torch.no_grad():
                     one.clamp_(-share, share)
@@ -159,17 +183,19 @@ class Program:
                     if slot is not None and slot.dim():
                         slot.mul_(0.5)
                 continue
-            if action == "scaler" and not any(each.requires_grad for each in trained):
+            if action in ("scaler", "overflow") and not any(each.requires_grad for each in trained):
                 continue  # a scaler refuses an optimizer without gradients
             optimizer.zero_grad(self.set_to_none)
             if action in ("closure", "scaler"):
                 stepped = stepped or any(each.requires_grad for each in trained)
             if action == "closure":
                 optimizer.step(lambda: loss().backward())
-            elif action == "scaler":
-                scaler.scale(loss()).backward()
+            elif action in ("scaler", "overflow"):
+                scaler.scale(loss() * (1 if action == "scaler" else torch.inf)).backward()
                 scaler.step(optimizer)
                 scaler.update()
+                for other in set(net.parameters()) - set(trained):
+                    other.grad = None  # or a later clipping would spread its NaN
             else:
                 if action == "part" and any(each.requires_grad for each in net[0].parameters()):  # type: ignore[index]
                     (net[0](batch) - batch).square().mean().backward()  # type: ignore[index]
@@ -194,27 +220,19 @@ class Program:
         kind, options = RULES[self.rule]
         local = kind(self.groups(theirs), **options)
         given = kind(self.groups(ours), **options)
-        model = create_from_module(
-            client, name, ours, optimizer=given, consistency="bsp", workers=1
-        )
-        with client.join(name, 0, 1) as worker:
-            forms: dict[str, Callable[[], Any]] = {
-                "module": lambda: ours,
-                "parameters": lambda: ours.parameters(),
-            }
-            parameters = forms.get(self.form, lambda: self.groups(ours))()
-            if self.created_with == "optimizer":
-                parameters = ours
-            remote = RemoteOptimizer(parameters, worker)
-            self.run(theirs, local)
-            self.run(ours, remote)
-        stored = pull_state_dict(client, model)
+        create_from_module(client, name, ours, optimizer=given, consistency="bsp", workers=1)
+        job = Job(self, client, name, ours)
+        try:
+            with warnings.catch_warnings():  # a scaler may leave out the first step
+                warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step")
+                self.run(theirs, local)
+                self.run(ours, job.optimizer(), job)
+        finally:
+            job.worker.close()
+        job.require_stored()
         for key, right in theirs.state_dict().items():
-            here = ours.state_dict()[key]
-            off = (here.double() - right.double()).abs().max().item()
-            allowed = TOLERANCE_OF.get(self.rule, TOLERANCE) * max(1, right.abs().max().item())
-            assert off <= allowed, f"{key}: off by {off}"
-            assert torch.equal(stored[key], here), f"{key}: the store has other values"
+            off = (ours.state_dict()[key].double() - right.double()).abs().max().item()
+            assert off <= TOLERANCE * max(1, right.abs().max().item()), f"{key}: off by {off}"
         client.delete_model(name)
 
     def __repr__(self) -> str:
@@ -223,6 +241,43 @@ class Program:
             f"program {self.seed}: {self.rule}, {self.form}, created with {self.created_with}, "
             f"schedule {self.schedule}: {actions}"
         )
+
+
+class Job:
+    """The store's side of a program: a worker that can be started again."""
+
+    def __init__(
+        self, program: Program, client: tensorhold.Client, name: str, net: nn.Module
+    ) -> None:
+        self._program, self._client, self._name, self._net = program, client, name, net
+        self.worker = client.join(name, 0, 1)
+
+    def optimizer(self) -> RemoteOptimizer:
+        program, net = self._program, self._net
+        if program.form == "module" or program.created_with == "optimizer":
+            return RemoteOptimizer(net, self.worker)
+        given = net.parameters() if program.form == "parameters" else program.groups(net)
+        return RemoteOptimizer(given, self.worker)
+
+    def restart(self, former: RemoteOptimizer, schedule: Any, *, by_state: bool) -> tuple[Any, Any]:
+        """A new worker, optimizer and schedule; weights and state come from the store."""
+        self.worker.close()
+        for tensor in self._net.state_dict().values():
+            tensor.zero_()
+        self.worker = self._client.join(self._name, 0, 1)
+        optimizer = self.optimizer()
+        resumed = SCHEDULES[self._program.schedule](optimizer)
+        if resumed is not None:
+            resume_schedule(resumed, schedule.state_dict() if by_state else schedule.last_epoch)
+        else:
+            for group, before in zip(optimizer.param_groups, former.param_groups, strict=True):
+                group["lr"] = before["lr"]
+        return optimizer, resumed
+
+    def require_stored(self) -> None:
+        stored = pull_state_dict(self._client, self._name)
+        for key, here in self._net.state_dict().items():
+            assert torch.equal(stored[key], here), f"{key}: the store has other values"
 
 
 def main(server: str, first: str, count: str) -> int:
