@@ -170,3 +170,18 @@ def test_a_state_is_stored_while_the_cluster_can_go_back_to_an_earlier_release(n
         server.stop()
     header, two_slots = 40, 8
     assert sizes[0] > header + two_slots, "the block came without its weight"
+
+
+def test_values_of_the_program_stay_in_the_state(client, name):
+    net = torch.nn.Linear(1, 1)
+    create_from_module(client, name, net, optimizer="adam", consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        optimizer.state["epoch"] = 3
+        net(torch.ones(1)).backward()
+        optimizer.step()
+        saved = optimizer.state_dict()
+        optimizer.state.update(epoch=4, best=0.5)
+        optimizer.load_state_dict(saved)
+        assert (optimizer.state["epoch"], optimizer.state.get("best")) == (3, None)
+        assert optimizer.state[net.bias]["step"] == 1

@@ -26,7 +26,8 @@ States = dict[torch.Tensor, dict[str, Any]]
 class StoredState(defaultdict[torch.Tensor, Any]):
     """The state of an optimizer whose state is in the store: it is pulled when somebody looks.
 
-    It is never empty: PyTorch's checkpoints would have such an optimizer make a step.
+    It is never empty: PyTorch's checkpoints would have such an optimizer make a step. Plain values
+    that the program puts under keys of its own stay in this process.
 
     Args:
         tensors: that the optimizer trains, also later, by their names in the worker's model.
@@ -44,7 +45,15 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         """Frees what was pulled, because the store has another state now."""
         self._pulled, self._shown = None, {}
         self._edits.states.pop(id(self), None)
+        own = _own(dict(super().items()))
         super().clear()
+        super().update(own)
+
+    def load_own(self, states: Mapping[Any, Any]) -> None:
+        """Replaces the program's own entries by those of a state dict."""
+        for key in _own(dict(super().items())):
+            super().__delitem__(key)
+        super().update(_own(states))
 
     def edited(self) -> bool:
         """Whether the program has changed what was pulled."""
@@ -183,10 +192,15 @@ class Origin:
         return self._checksums.get((place, "step")) == other._checksums.get((place, "step"))
 
 
+def _own(states: Mapping[Any, Any]) -> dict[Any, Any]:
+    return {key: one for key, one in states.items() if not torch.is_tensor(key) and not isinstance(one, Mapping)}
+
+
 def _checksums(states: Mapping[Any, Mapping[str, Any]]) -> dict[tuple[Any, str], Any]:
     return {
         (place, slot): checksum(one) if torch.is_tensor(one) else one
         for place, state in states.items()
+        if isinstance(state, Mapping)
         for slot, one in state.items()
     }
 

@@ -521,6 +521,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             except BaseException:
                 self.param_groups = before
                 raise
+            self._stored_state.load_own(loaded["state"])
 
         self._follow_groups()
         before = self.param_groups
