@@ -193,7 +193,11 @@ class Origin:
 
 
 def _own(states: Mapping[Any, Any]) -> dict[Any, Any]:
-    return {key: one for key, one in states.items() if not torch.is_tensor(key) and not isinstance(one, Mapping)}
+    return {
+        key: one
+        for key, one in states.items()
+        if not torch.is_tensor(key) and not isinstance(one, Mapping)
+    }
 
 
 def _checksums(states: Mapping[Any, Mapping[str, Any]]) -> dict[tuple[Any, str], Any]:
