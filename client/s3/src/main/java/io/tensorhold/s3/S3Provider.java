@@ -100,6 +100,7 @@ public final class S3Provider implements ObjectStoreProvider {
     S3ClientBuilder builder =
         S3Client.builder()
             .httpClientBuilder(UrlConnectionHttpClient.builder())
+            .crossRegionAccessEnabled(true) // as the AWS CLI follows a bucket to its region
             .serviceConfiguration(some -> some.chunkedEncodingEnabled(false))
             .requestChecksumCalculation(RequestChecksumCalculation.WHEN_REQUIRED)
             .responseChecksumValidation(ResponseChecksumValidation.WHEN_REQUIRED);

@@ -7,11 +7,13 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.io.InterruptedIOException;
 import java.nio.ByteBuffer;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
 import org.jspecify.annotations.Nullable;
+import software.amazon.awssdk.core.exception.ApiCallTimeoutException;
 import software.amazon.awssdk.core.exception.SdkException;
 import software.amazon.awssdk.core.sync.RequestBody;
 import software.amazon.awssdk.services.s3.model.GetObjectRequest;
@@ -42,12 +44,19 @@ final class S3Store implements ObjectStore {
   private static final long PAUSE_MILLIS = 100;
   private static final int BEYOND_END = 416;
   private static final int READ_BYTES = 64 << 10;
+  private static final Duration WRITE_TIMEOUT = Duration.ofMinutes(2);
 
+  private final Duration writeTimeout;
   private final S3Clients clients;
   private final String bucket;
   private final String folder;
 
   S3Store(S3Clients clients, String bucket, String path) {
+    this(clients, bucket, path, WRITE_TIMEOUT);
+  }
+
+  S3Store(S3Clients clients, String bucket, String path, Duration writeTimeout) {
+    this.writeTimeout = writeTimeout;
     this.clients = clients;
     this.bucket = bucket;
     String trimmed = path.replaceAll("^/+|/+$", "");
@@ -69,15 +78,17 @@ final class S3Store implements ObjectStore {
             .ifNoneMatch("*")
             .contentMD5(md5(content))
             .metadata(Map.of(MARK, mark));
+    UploadWatchdog watchdog = new UploadWatchdog(writeTimeout);
+    ByteBuffer shared = UploadWatchdog.shared(content);
     RequestBody body =
         RequestBody.fromContentProvider(
-            () -> new BufferStream(content.duplicate()),
+            () -> new BufferStream(shared.duplicate(), watchdog::progress),
             content.remaining(),
             "application/octet-stream");
     for (int attempt = 1; ; attempt++) {
       PutObjectRequest next = request.build();
       try {
-        var _ = clients.send(this, client -> client.putObject(next, body));
+        var _ = clients.send(this, client -> watchdog.run(() -> client.putObject(next, body)));
         return true;
       } catch (SdkException e) {
         int status = e instanceof S3Exception refused ? refused.statusCode() : 0;
@@ -93,7 +104,8 @@ final class S3Store implements ObjectStore {
           request.ifNoneMatch(null);
           continue;
         }
-        if (status != CONFLICT || attempt >= ATTEMPTS) {
+        boolean temporary = status == CONFLICT || e instanceof ApiCallTimeoutException;
+        if (!temporary || attempt >= ATTEMPTS) {
           throw failed("write", name, e);
         }
         pause(attempt);
@@ -103,7 +115,7 @@ final class S3Store implements ObjectStore {
 
   /** The checksum that all stores know. Buckets with Object Lock refuse writes without one. */
   private static String md5(ByteBuffer content) throws IOException {
-    return Md5Utils.md5AsBase64(new BufferStream(content.duplicate()));
+    return Md5Utils.md5AsBase64(new BufferStream(content.duplicate(), () -> {}));
   }
 
   /** Alibaba's store says so with the status 400. */
@@ -247,18 +259,22 @@ final class S3Store implements ObjectStore {
   /** Reads a buffer without copying it whole. */
   private static final class BufferStream extends InputStream {
     private final ByteBuffer left;
+    private final Runnable onRead;
 
-    BufferStream(ByteBuffer left) {
+    BufferStream(ByteBuffer left, Runnable onRead) {
+      this.onRead = onRead;
       this.left = left;
     }
 
     @Override
     public int read() {
+      onRead.run();
       return left.hasRemaining() ? left.get() & 0xff : -1;
     }
 
     @Override
     public int read(byte[] target, int offset, int length) {
+      onRead.run();
       int count = Math.min(length, left.remaining());
       if (count == 0 && length > 0) {
         return -1;
