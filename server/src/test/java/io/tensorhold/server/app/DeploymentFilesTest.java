@@ -11,8 +11,10 @@ import com.google.gson.GsonBuilder;
 import com.google.gson.JsonDeserializer;
 import com.google.gson.JsonElement;
 import com.google.gson.JsonParser;
+import com.sun.net.httpserver.HttpServer;
 import io.tensorhold.server.base.ByteSize;
 import java.io.IOException;
+import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -59,6 +61,22 @@ class DeploymentFilesTest {
             Stream.concat(
                     OTHERS.stream(), ConfigSource.allKeys().stream().map(ConfigSource::variable))
                 .toList());
+  }
+
+  @Test
+  void healthCheckAsksTheHostOfMetricsListen() throws Exception {
+    HttpServer live = HttpServer.create(new InetSocketAddress("127.0.0.2", 0), 0);
+    live.createContext("/livez", exchange -> exchange.sendResponseHeaders(200, -1));
+    live.start();
+    try {
+      var health = new ProcessBuilder(DEPLOY.resolve("docker/entrypoint").toString(), "health");
+      health
+          .environment()
+          .put("TENSORHOLD_METRICS_LISTEN", "127.0.0.2:" + live.getAddress().getPort());
+      assertThat(health.start().waitFor()).isZero();
+    } finally {
+      live.stop(0);
+    }
   }
 
   @ParameterizedTest
