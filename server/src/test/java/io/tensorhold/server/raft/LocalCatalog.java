@@ -23,6 +23,9 @@ public final class LocalCatalog implements CatalogLog {
   /** How long this server has led it. */
   public long millisLed = Long.MAX_VALUE;
 
+  /** Its voters; empty for a server without a replica. */
+  public List<String> members = List.of("s1");
+
   /** What a fence waits for. */
   public CompletableFuture<Void> fence = CompletableFuture.completedFuture(null);
 
@@ -51,7 +54,7 @@ public final class LocalCatalog implements CatalogLog {
 
   @Override
   public List<String> members() {
-    return List.of("s1");
+    return members;
   }
 
   @Override

@@ -59,7 +59,10 @@ public final class AccessControl implements AutoCloseable {
 
   /**
    * Whether the table can be relied on. A server that was away may have missed revocations, or that
-   * the cluster was closed; it catches up with the catalog's leader first, if there is one.
+   * the cluster was closed; it catches up with the catalog's leader first. Without one, it relies
+   * only on a table that is enforced: nobody else can confirm that the cluster is still open. A
+   * server that has never known identities serves, or every cluster without access control would
+   * lose its reads with its catalog.
    */
   private volatile boolean current;
 
@@ -188,12 +191,28 @@ public final class AccessControl implements AutoCloseable {
     return !current && marker.exists();
   }
 
+  /**
+   * Whether this server's status must wait for the grants. It need not if they may never come: the
+   * server has no replica of the catalog, or was open and finds no leader.
+   */
+  boolean withholdsStatus() {
+    return marker.exists() && mayBeStale() && !(isLeaderless() && hasAllItKnew());
+  }
+
+  private boolean isLeaderless() {
+    return !log.age().isZero();
+  }
+
+  /** Whether this server holds a replica of the catalog that may have missed changes of access. */
+  boolean mayBeStale() {
+    return !current && !log.members().isEmpty();
+  }
+
   private void catchUp() {
     if (catchingUp.isDone()) {
       catchingUp = log.fence().thenRun(() -> current = true);
     }
-    boolean leaderless = !log.age().isZero();
-    if (leaderless && (!marker.exists() || hasAllItKnew())) {
+    if (isLeaderless() && (!marker.exists() || (hasAllItKnew() && table().enforced()))) {
       current = true;
     }
   }

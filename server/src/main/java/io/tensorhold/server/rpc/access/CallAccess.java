@@ -3,7 +3,9 @@ package io.tensorhold.server.rpc.access;
 import com.google.protobuf.Descriptors.FieldDescriptor;
 import com.google.protobuf.Message;
 import io.grpc.MethodDescriptor.MethodType;
+import io.tensorhold.proto.v1.GetServerStatusRequest;
 import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.proto.v1.ServerStatus;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RefusedModel;
@@ -101,12 +103,11 @@ public final class CallAccess<Q, A> {
     call.setCaller(this::who);
     boolean anybody = rule.needs() == Needs.NOTHING || rule.needs() == Needs.SERVER;
     boolean early =
-        (method.equals(STATUS) || method.equals(WHO_AM_I))
-            ? control.awaitsGrants()
-            : !anybody && !control.isCurrent();
+        method.equals(STATUS)
+            ? control.withholdsStatus()
+            : (!anybody || method.equals(WHO_AM_I)) && !control.isCurrent();
     if (early && !caller.server()) {
-      throw new Refusal(
-          Reason.UNAVAILABLE, "this server is learning who may do what: try again in a moment");
+      throw learning();
     }
     AccessTable table = control.table();
     if (enforced(table)) {
@@ -120,6 +121,12 @@ public final class CallAccess<Q, A> {
     if (table.initialized() && !anybody && !always && !method.equals(HEARTBEAT)) {
       beginCounting(table);
     }
+  }
+
+  private static Refusal learning() {
+    return new Refusal(
+        Reason.UNAVAILABLE,
+        "this server is learning who may do what from the catalog's leader: try again in a moment");
   }
 
   /** Refuses others than operators if the method is for those. */
@@ -242,6 +249,11 @@ public final class CallAccess<Q, A> {
     AccessTable table = control.table();
     if (table == decided && rule.id() != null && rule.id().applyAsLong(request) == allowed) {
       return request;
+    }
+    if (request instanceof GetServerStatusRequest status
+        && status.getChecksums()
+        && control.mayBeStale()) {
+      throw learning();
     }
     if (rule.needs() == Needs.SERVER
         && !caller.server()
@@ -385,9 +397,25 @@ public final class CallAccess<Q, A> {
         control.audit().done(name(table), caller.from(), method, model, detail);
       }
     }
+    if (response instanceof ServerStatus status && control.awaitsGrants()) {
+      return healthOf(status);
+    }
     return rule.shown() == null || !enforced(table)
         ? response
         : rule.shown().of(response, identify(table), control.models());
+  }
+
+  /** The part of a status that anybody may see, for a server that can't check tokens. */
+  @SuppressWarnings("unchecked") // the response's own type
+  private A healthOf(ServerStatus status) {
+    return (A)
+        ServerStatus.newBuilder()
+            .setServer(status.getServer())
+            .addAllNotReady(status.getNotReadyList())
+            .setDiskFull(status.getDiskFull())
+            .setCatalog(status.getCatalog())
+            .addAllReplicas(status.getReplicasList())
+            .build();
   }
 
   /** Writes a failure of the call to the audit log, if its success would be there. */

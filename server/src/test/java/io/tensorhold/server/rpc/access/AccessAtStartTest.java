@@ -4,9 +4,13 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.google.protobuf.ByteString;
+import io.grpc.MethodDescriptor;
 import io.tensorhold.proto.v1.AccessGrpc;
 import io.tensorhold.proto.v1.ChangeAccessRequest;
+import io.tensorhold.proto.v1.ClusterGrpc;
+import io.tensorhold.proto.v1.GetServerStatusRequest;
 import io.tensorhold.proto.v1.Server;
+import io.tensorhold.proto.v1.ServerStatus;
 import io.tensorhold.server.admin.StoredRows;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.CatalogCache;
@@ -89,6 +93,53 @@ class AccessAtStartTest {
   @Test
   void anOpenClusterIsServedWithoutALeader() {
     assertThat(servesWithoutLeader(new LocalCatalog())).isTrue();
+  }
+
+  /** It may have been down during {@code access on}. */
+  @Test
+  void onlyALeaderConfirmsThatAClusterWithIdentitiesIsOpen() {
+    assertThat(servesWithoutLeader(initialized())).isFalse();
+  }
+
+  private static <Q, A> CallAccess<Q, A> begin(
+      AccessControl access, MethodDescriptor<Q, A> method) {
+    Caller anybody = new Caller(false, null, List.of(), "test");
+    String name = method.getFullMethodName().replace("tensorhold.v1.", "");
+    var call =
+        new CallAccess<>(access, name, method.getType(), new MethodRules().of(method), anybody);
+    call.begin();
+    return call;
+  }
+
+  @Test
+  void aServerThatWaitsForALeaderOnlyGivesItsStatus() {
+    LocalCatalog open = initialized();
+    open.fence = new CompletableFuture<>();
+    open.age = Duration.ofMinutes(1);
+    try (AccessControl access = start(open)) {
+      var status = begin(access, ClusterGrpc.getGetServerStatusMethod());
+      var _ = status.check(GetServerStatusRequest.getDefaultInstance());
+      var checksums = GetServerStatusRequest.newBuilder().setChecksums(true).build();
+      assertThatThrownBy(() -> status.check(checksums)).hasMessageContaining("learning");
+      assertThatThrownBy(() -> begin(access, AccessGrpc.getWhoAmIMethod()))
+          .hasMessageContaining("learning");
+    }
+  }
+
+  /** The second of two servers has no catalog, and so can check no token. */
+  @Test
+  void aClosedServerWithoutACatalogGivesItsHealth() {
+    start(initialized()).close();
+    LocalCatalog none = new LocalCatalog();
+    none.fence = new CompletableFuture<>();
+    none.members = List.of();
+    try (AccessControl access = start(none)) {
+      var status = begin(access, ClusterGrpc.getGetServerStatusMethod());
+      ServerStatus shown =
+          status.shown(ServerStatus.newBuilder().addNotReady("why").setDiskFreeBytes(1).build());
+      assertThat(shown.getNotReadyList()).containsExactly("why");
+      assertThat(shown.getDiskFreeBytes()).isZero();
+    }
   }
 
   /** After a crash the catalog is that of its last snapshot until a leader commits the rest. */
