@@ -24,7 +24,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongSupplier;
 import java.util.function.Predicate;
@@ -56,12 +55,6 @@ import org.jspecify.annotations.Nullable;
  * one of its ranks had been taken over.
  */
 final class BspBarrier {
-  /**
-   * How long ranks that give different hyper-parameters have to replace them: one may wait here
-   * that its worker has given up.
-   */
-  private static final long DISPUTE_NANOS = TimeUnit.SECONDS.toNanos(1);
-
   private final Kernels kernels;
   private final PushSink sink;
   private final Roster roster;
@@ -365,7 +358,7 @@ final class BspBarrier {
       Set<Integer> excluded,
       Map<Arrival, PushAck> answers) {
     List<Arrival> arrivals = BspStep.arrivals(items);
-    if (BspStep.disputed(arrivals, nanos.getAsLong(), DISPUTE_NANOS)) {
+    if (!memory.isAgreed(step, arrivals, nanos.getAsLong())) {
       return null;
     }
     ClientPush any = arrivals.getFirst().push;

@@ -550,25 +550,4 @@ final class BspStep {
     }
     return ready.values();
   }
-
-  /**
-   * Whether ranks give different hyper-parameters for the step, and may still replace them.
-   *
-   * @throws Refusal naming them if the last one has come some time ago
-   */
-  static boolean disputed(List<Arrival> arrivals, long now, long patience) {
-    ClientPush first = arrivals.getFirst().push;
-    try {
-      for (Arrival other : arrivals) {
-        ClientPush push = other.push;
-        first.ofStep().hyper().requireSame(first.rank(), push.ofStep().hyper(), push.rank());
-      }
-      return false;
-    } catch (Refusal different) {
-      if (arrivals.stream().anyMatch(arrival -> now - arrival.since < patience)) {
-        return true;
-      }
-      throw different;
-    }
-  }
 }

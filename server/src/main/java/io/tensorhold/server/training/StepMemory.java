@@ -1,9 +1,12 @@
 package io.tensorhold.server.training;
 
 import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.Leadership;
+import io.tensorhold.server.training.BspStep.Arrival;
 import java.util.HashMap;
 import java.util.HashSet;
+import java.util.List;
 import java.util.Map;
 import java.util.Set;
 
@@ -23,6 +26,8 @@ final class StepMemory {
    * made has had other tensors than the others, and must not take it for counted.
    */
   private final Map<BspStep.Key, Content> contents = new HashMap<>();
+
+  private final Map<BspStep.Key, Dispute> disputes = new HashMap<>();
 
   private record Content(long modelId, Set<BlockKey> blocks) {}
 
@@ -45,6 +50,27 @@ final class StepMemory {
     }
   }
 
+  /**
+   * Whether the mean of some pushes may be made now; see {@link Dispute}.
+   *
+   * @throws Refusal if their hyper-parameters differ, or they are to be sent again
+   */
+  boolean isAgreed(BspStep step, List<Arrival> arrivals, long now) {
+    Refusal difference = Dispute.difference(arrivals);
+    if (difference != null) {
+      Dispute dispute = disputes.computeIfAbsent(step.key, _ -> new Dispute(step.modelId));
+      if (dispute.isConfirmed(step, arrivals, now)) {
+        throw difference;
+      }
+      return false;
+    }
+    Dispute earlier = disputes.get(step.key);
+    return earlier == null
+        || arrivals.size() == step.spec.getWorkers()
+        || arrivals.getFirst().push.needs().any() // nobody brings factors for what was given up
+        || earlier.isConfirmed(step, arrivals, now);
+  }
+
   /** Notes what is applied, or may be. */
   void applied(StepBatch batch) {
     Content content = contents.get(batch.step().key);
@@ -62,6 +88,7 @@ final class StepMemory {
   /** Forgets steps of terms other than the one in which this server leads. */
   void drop(Leadership now) {
     norms.keySet().removeIf(step -> !now.leads() || step.term() != now.term());
+    disputes.keySet().removeIf(step -> !now.leads() || step.term() != now.term());
     contents.keySet().removeIf(step -> !now.leads() || step.term() != now.term());
   }
 
@@ -71,6 +98,12 @@ final class StepMemory {
    * @param waiting steps with pushes that wait
    */
   void forget(Set<BspStep.Key> waiting) {
+    disputes
+        .entrySet()
+        .removeIf(
+            step ->
+                !waiting.contains(step.getKey())
+                    && isOver(step.getKey(), step.getValue().modelId, 0));
     norms
         .entrySet()
         .removeIf(

@@ -1,5 +1,6 @@
 package io.tensorhold.server.training;
 
+import io.tensorhold.proto.v1.HyperGroup;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
@@ -23,10 +24,26 @@ final class ClientPushes {
   private final Set<ParameterRecord> parameters;
 
   ClientPushes(ModelSpec spec, ParameterRecord parameter, StepNeeds needs) {
+    this(spec, parameter, needs, ModelHyper.NONE);
+  }
+
+  /** The same pushes with a learning rate of their own. */
+  ClientPushes withRate(double rate) {
+    ModelSpec.Builder spec = model.model().getSpec().toBuilder();
+    spec.getOptimizerBuilder().setKind("sgd").putHyper("lr", 1);
+    spec.getParametersBuilder(0).setCodecValue(parameters.iterator().next().codec().id());
+    HyperGroup group = HyperGroup.newBuilder().putHyper("lr", rate).build();
+    ModelHyper hyper = ModelHyper.of(spec.build(), List.of()).with(List.of(group));
+    return new ClientPushes(
+        spec.clearParameters().build(), parameters.iterator().next(), model.needs(), hyper);
+  }
+
+  private ClientPushes(
+      ModelSpec spec, ParameterRecord parameter, StepNeeds needs, ModelHyper hyper) {
     ModelSpec.Builder named =
         spec.toBuilder().addParameters(ParameterSpec.newBuilder().setId(parameter.id()));
     Model of = Model.newBuilder().setId(parameter.id()).setSpec(named).build();
-    this.model = new CachedModel(of, Map.of(parameter.id(), parameter), needs, ModelHyper.NONE);
+    this.model = new CachedModel(of, Map.of(parameter.id(), parameter), needs, hyper);
     this.parameters = Set.of(parameter);
   }
 
@@ -72,7 +89,7 @@ final class ClientPushes {
             factors,
             withoutPayload,
             false,
-            ModelHyper.NONE),
+            model.hyper()),
         0,
         0,
         new CompletableFuture<>());

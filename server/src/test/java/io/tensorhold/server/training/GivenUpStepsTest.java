@@ -30,7 +30,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** BSP steps that two ranks give up, or have yet to make. The clock stands still. */
+/** BSP steps that two ranks give up, or have yet to make. */
 class GivenUpStepsTest {
   private static final int ELEMENTS = 256;
   private static final int BYTES = 4 * ELEMENTS;
@@ -73,21 +73,34 @@ class GivenUpStepsTest {
 
   private void holdAtMost(int gradients) {
     buffer = new GradientBuffer((long) gradients * BYTES, () -> 0);
-    barrier = new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> 0, () -> false);
+    barrier =
+        new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> shard.nanos, () -> false);
   }
 
   /** Sends a block as one of the parts of a step, while no step before the open one is awaited. */
   private CompletableFuture<PushAck> push(int rank, long step, long open, int block, int parts) {
+    Tag tag = new Tag(10 + rank, step * BLOCKS + block, open * BLOCKS);
+    return push(PUSHES, tag, step, open, new Message(rank, block, parts, 0));
+  }
+
+  /** Sends step 1 as one block; the rank has given up its earlier attempts. */
+  private CompletableFuture<PushAck> attempt(int rank, int attempt, double rate) {
+    Tag tag = new Tag(10 + rank, attempt, attempt);
+    return push(PUSHES.withRate(rate), tag, 1, 1, new Message(rank, 0, 1, Double.hashCode(rate)));
+  }
+
+  private CompletableFuture<PushAck> push(
+      ClientPushes pushes, Tag tag, long step, long open, Message message) {
     RefCountedMemory payload = RefCountedMemory.allocate(0, BYTES);
     payload.content().fill((byte) 0);
     BlockPush push =
         new BlockPush(
-            List.of(new Tag(10 + rank, step * BLOCKS + block, open * BLOCKS)),
+            List.of(tag),
             Operation.GRADIENT,
-            List.of(new Part(1, block, Codec.F32, BYTES, new int[0])),
+            List.of(new Part(1, message.part(), Codec.F32, BYTES, new int[0])),
             payload);
     try {
-      return barrier.contribute(PUSHES.of(push, step, open, new Message(rank, block, parts, 0)), 1);
+      return barrier.contribute(pushes.of(push, step, open, message), 1);
     } finally {
       push.release();
     }
@@ -107,6 +120,44 @@ class GivenUpStepsTest {
     while (!shard.idle()) {
       shard.commit(true);
     }
+  }
+
+  private void settleLater() {
+    shard.nanos += 5_000_000_000L;
+    settle();
+  }
+
+  @Test
+  void ranksThatKeepDifferentRatesAreRefused() {
+    var _ = List.of(attempt(0, 1, 0.2), attempt(1, 1, 0.1));
+    settleLater();
+    var again = List.of(attempt(0, 1, 0.2), attempt(1, 1, 0.1));
+    settleLater();
+    again.forEach(one -> assertThat(one.exceptionNow()).hasMessageContaining("0.2 on rank 0"));
+    assertThat(applied).isEmpty();
+  }
+
+  @Test
+  void rateThatWasGivenUpFailsNoLaterAttempt() {
+    var _ = attempt(0, 1, 0.2);
+    CompletableFuture<PushAck> early = attempt(1, 2, 0.1);
+    settleLater();
+    assertThat(early.exceptionNow()).hasMessageContaining("send this gradient again");
+    early = attempt(1, 2, 0.1);
+    settleLater();
+    var _ = attempt(0, 2, 0.1);
+    settle();
+    assertThat(early).isCompleted();
+  }
+
+  @Test
+  void restOfARefusedStepIsNotAppliedWhenItsRanksGoOn() {
+    var _ = List.of(attempt(0, 1, 0.2), attempt(1, 1, 0.1));
+    settleLater();
+    var _ = attempt(0, 1, 0.2); // then another shard refuses the step
+    step(2, 2);
+    settleLater();
+    assertThat(applied).containsExactly(2L);
   }
 
   @Test
