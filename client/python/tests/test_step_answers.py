@@ -51,6 +51,23 @@ def test_step_waits_on_however_close_to_its_next_deadline_it_is_looked_at(monkey
         assert all(asyncio.run(extensions(deadline)))
 
 
+def test_shard_of_a_waiting_step_may_miss_one_poll(monkeypatch):
+    wait = training_pb2.StepWait(step=1, waiting=[0], missing=[1])
+    waiting = [training_pb2.ShardSteps(waits=[wait])]
+    polls = iter([waiting, [], waiting, [], []])
+
+    async def status(*_: object) -> training_pb2.TrainingStatus:
+        return training_pb2.TrainingStatus(shards=next(polls))
+
+    async def extensions() -> list[float]:
+        waits = _waits.StepWaits(SimpleNamespace(deadline=1), 1, "model", 0)
+        return [await waits.more(0) for _ in range(5)]
+
+    monkeypatch.setattr(_waits, "training_status", status)
+    monkeypatch.setattr(_waits, "time", SimpleNamespace(monotonic=itertools.count().__next__))
+    assert asyncio.run(extensions()) == [1, 1, 1, 1, 0]
+
+
 def test_step_of_an_abandoned_worker_logs_no_traceback(client, name, caplog):
     gc.collect()  # what other tests have left
     caplog.clear()

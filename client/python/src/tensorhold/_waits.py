@@ -69,6 +69,7 @@ class StepWaits:
     A push is acknowledged when all ranks have sent theirs, which may take as long as the model's
     straggler policy allows; the client's deadline is for servers that do not answer. So once it has
     passed, the servers are asked whom the step waits for: once a deadline, for all of its pushes.
+    A shard that has answered while the step waited may miss the next poll, as in an election.
     """
 
     def __init__(self, cluster: Cluster, model_id: int, name: str, rank: int) -> None:
@@ -78,6 +79,8 @@ class StepWaits:
         """time.monotonic() until which the last answer counts."""
         self._shards: set[int] = set()
         """Shards whose pushes may take until then."""
+        self._excused: set[int] = set()
+        """Shards that may miss the next poll."""
         self._ended = False
         """Whether the last answer named nobody, and no push was answered since."""
 
@@ -94,18 +97,26 @@ class StepWaits:
                 left = self._cluster.deadline
         return left if shard in self._shards else 0.0
 
+    async def look(self) -> training_pb2.TrainingStatus:
+        """Asks the servers whom the step waits for."""
+        status = await training_status(self._cluster, self._model_id)
+        if waits(status, self._rank):
+            self._excused.update(one.shard for one in status.shards)
+        return status
+
     async def log(self) -> training_pb2.TrainingStatus:
         """Asks the servers whom the step waits for, and logs it."""
-        status = await training_status(self._cluster, self._model_id)
+        status = await self.look()
         if missing := waits(status, self._rank):
             logger.warning("rank %d of %s: %s", self._rank, self._name, "; ".join(missing))
         return status
 
     async def _ask(self) -> None:
+        excused, self._excused = self._excused, set()
         status = await self.log()
         missing = waits(status, self._rank)
         given_up = self._ended and not missing
-        self._shards = set() if given_up else {one.shard for one in status.shards}
+        self._shards = set() if given_up else excused | {one.shard for one in status.shards}
         self._ended = not missing and not given_up
         self._until = time.monotonic() + self._cluster.deadline
 
@@ -121,7 +132,7 @@ class WaitNotice:
 
     @contextlib.contextmanager
     def during(self, step: StepWaits, deadline: float) -> Iterator[None]:
-        """Logs once, if the block takes longer than the delay."""
+        """Logs once, if the block takes longer than the delay; looks after half the deadline."""
         loop = asyncio.get_running_loop()
         pending: list[asyncio.TimerHandle | asyncio.Task[object]] = []
 
@@ -129,6 +140,10 @@ class WaitNotice:
             self._seconds *= 2
             pending.append(loop.create_task(step.log()))
 
+        def look() -> None:
+            pending.append(loop.create_task(step.look()))
+
+        pending.append(loop.call_later(deadline / 2, look))
         if self._seconds < deadline:
             pending.append(loop.call_later(self._seconds, ask))
         try:

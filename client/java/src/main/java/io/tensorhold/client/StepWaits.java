@@ -14,7 +14,7 @@ import org.slf4j.LoggerFactory;
  * <p>A push of a step is acknowledged when all ranks have sent theirs, which may take as long as
  * the model's straggler policy allows; the client's deadline is for servers that do not answer. So
  * once it has passed, the servers are asked whom the step waits for: once a deadline, for all
- * pushes.
+ * pushes. They are also asked after half of the first, since {@link WaitingShards} may miss a poll.
  */
 final class StepWaits {
   private static final Logger logger = LoggerFactory.getLogger(Worker.class);
@@ -24,7 +24,11 @@ final class StepWaits {
   private final ModelHandle model;
   private final int rank;
   private final long deadlineNanos;
+  private final WaitingShards waiting;
   private boolean asking;
+
+  /** When the servers were last asked after half a deadline. */
+  private long halfwayAt = System.nanoTime();
 
   /** Wait after which a step is logged; doubles each time, so slow jobs log a few lines only. */
   private long noticeNanos = Duration.ofSeconds(2).toNanos();
@@ -46,6 +50,7 @@ final class StepWaits {
     this.model = model;
     this.rank = rank;
     this.deadlineNanos = cluster.options().deadline().toNanos();
+    this.waiting = new WaitingShards(deadlineNanos);
   }
 
   /** Notes that a push was answered: then the others have a deadline more. */
@@ -61,8 +66,13 @@ final class StepWaits {
     return asking || shards.contains(shard);
   }
 
-  /** Logs whom a step waits for, once, well before its deadline. Does not block. */
+  /** Asks and logs whom a step waits for, well before its deadline. Does not block. */
   synchronized void notice(long step, long nanosLeft) {
+    long half = deadlineNanos / 2;
+    if (nanosLeft > 0 && nanosLeft <= half && System.nanoTime() - halfwayAt >= half) {
+      halfwayAt = System.nanoTime();
+      cluster.execute(() -> noteMissing(view()));
+    }
     if (step > noticedStep && nanosLeft > 0 && deadlineNanos - nanosLeft >= noticeNanos) {
       noticedStep = step;
       noticeNanos *= 2;
@@ -71,11 +81,12 @@ final class StepWaits {
   }
 
   private void ask() {
+    long askedAt = System.nanoTime();
     TrainingView view = NO_ANSWER;
     try {
       view = view();
     } finally {
-      answered(view);
+      answered(view, askedAt);
     }
   }
 
@@ -87,23 +98,32 @@ final class StepWaits {
     }
   }
 
-  private List<String> logMissing(TrainingView view) {
+  private static Set<Integer> shardsOf(TrainingView view) {
+    return view.shards().stream().map(ShardSteps::getShard).collect(Collectors.toSet());
+  }
+
+  private synchronized List<String> noteMissing(TrainingView view) {
     List<String> missing = view.waits(model.id(), wait -> wait.getWaitingList().contains(rank));
+    if (!missing.isEmpty()) {
+      waiting.add(shardsOf(view), System.nanoTime());
+    }
+    return missing;
+  }
+
+  private List<String> logMissing(TrainingView view) {
+    List<String> missing = noteMissing(view);
     if (!missing.isEmpty()) {
       logger.warn("rank {} of {}: {}", rank, model.name(), String.join("; ", missing));
     }
     return missing;
   }
 
-  private void answered(TrainingView view) {
+  private void answered(TrainingView view, long askedAt) {
     List<String> missing = logMissing(view);
     synchronized (this) {
       long now = System.nanoTime();
       boolean late = missing.isEmpty() && ended && now - until < deadlineNanos;
-      shards =
-          late
-              ? Set.of()
-              : view.shards().stream().map(ShardSteps::getShard).collect(Collectors.toSet());
+      shards = late ? Set.of() : waiting.alive(shardsOf(view), askedAt);
       ended = missing.isEmpty() && !late;
       until = now + deadlineNanos;
       asking = false;

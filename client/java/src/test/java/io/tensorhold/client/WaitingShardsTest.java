@@ -1,0 +1,17 @@
+package io.tensorhold.client;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import java.util.Set;
+import org.junit.jupiter.api.Test;
+
+class WaitingShardsTest {
+  @Test
+  void shardOfAWaitingStepMayMissOnePoll() {
+    WaitingShards shards = new WaitingShards(30);
+    assertThat(shards.alive(Set.of(0), 0)).containsOnly(0);
+    shards.add(Set.of(0, 1), 0);
+    assertThat(shards.alive(Set.of(0), 31)).containsOnly(0, 1);
+    assertThat(shards.alive(Set.of(0), 62)).containsOnly(0);
+  }
+}
