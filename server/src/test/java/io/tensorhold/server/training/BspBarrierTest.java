@@ -59,7 +59,7 @@ import org.junit.jupiter.api.io.TempDir;
  */
 @org.junit.jupiter.api.Tag("long")
 class BspBarrierTest {
-  private static final int SCHEDULES = 2000;
+  private static final int SCHEDULES = "1".equals(System.getenv("TENSORHOLD_LONG")) ? 10_000 : 500;
   private static final int WORKERS = 4;
   private static final int STEPS = 6;
   private static final int BLOCKS = 5;
