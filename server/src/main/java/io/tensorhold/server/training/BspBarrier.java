@@ -358,7 +358,8 @@ final class BspBarrier {
       Set<Integer> excluded,
       Map<Arrival, PushAck> answers) {
     List<Arrival> arrivals = BspStep.arrivals(items);
-    if (!memory.isAgreed(step, arrivals, nanos.getAsLong())) {
+    if (!memory.isAgreed(
+        step, arrivals, () -> !steps.givenUpBy(step.key).isEmpty(), nanos.getAsLong())) {
       return null;
     }
     ClientPush any = arrivals.getFirst().push;

@@ -10,8 +10,8 @@ import java.util.concurrent.TimeUnit;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A bulk synchronous step whose ranks have given different hyper-parameters on this shard. The lock
- * of {@link BspBarrier} guards it.
+ * A bulk synchronous step that a shard may have refused for all ranks: they give different
+ * hyper-parameters here, or one has gone on without it. The lock of {@link BspBarrier} guards it.
  *
  * <p>A worker gives up all pushes of a step when one is refused, and shards are not told. What is
  * left here must neither fail the next attempt of another rank, nor be applied when that rank goes
@@ -65,7 +65,7 @@ final class Dispute {
     step.progressed(now); // their ranks are not late
     throw new Refusal(
             Reason.UNAVAILABLE,
-            "ranks have given different hyper-parameters for the step: send this gradient again, unless it was given up")
+            "the step may have failed for other ranks: send this gradient again, unless it was given up")
         .with(ClientPush.SEND_AGAIN, true);
   }
 }

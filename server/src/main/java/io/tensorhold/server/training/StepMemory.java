@@ -9,6 +9,7 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.BooleanSupplier;
 
 /**
  * What a shard's leader remembers of bulk synchronous steps, apart from the pushes that wait. The
@@ -53,22 +54,26 @@ final class StepMemory {
   /**
    * Whether the mean of some pushes may be made now; see {@link Dispute}.
    *
+   * @param goneOn whether a rank has gone on to a later step without this one
    * @throws Refusal if their hyper-parameters differ, or they are to be sent again
    */
-  boolean isAgreed(BspStep step, List<Arrival> arrivals, long now) {
+  boolean isAgreed(BspStep step, List<Arrival> arrivals, BooleanSupplier goneOn, long now) {
     Refusal difference = Dispute.difference(arrivals);
     if (difference != null) {
-      Dispute dispute = disputes.computeIfAbsent(step.key, _ -> new Dispute(step.modelId));
-      if (dispute.isConfirmed(step, arrivals, now)) {
+      if (dispute(step).isConfirmed(step, arrivals, now)) {
         throw difference;
       }
       return false;
     }
-    Dispute earlier = disputes.get(step.key);
-    return earlier == null
-        || arrivals.size() == step.spec.getWorkers()
+    return arrivals.size() == step.spec.getWorkers()
         || arrivals.getFirst().push.needs().any() // nobody brings factors for what was given up
-        || earlier.isConfirmed(step, arrivals, now);
+        || sink.members(step.key.model(), step.key.number()) != null // a part of it is made
+        || !(disputes.containsKey(step.key) || goneOn.getAsBoolean())
+        || dispute(step).isConfirmed(step, arrivals, now);
+  }
+
+  private Dispute dispute(BspStep step) {
+    return disputes.computeIfAbsent(step.key, _ -> new Dispute(step.modelId));
   }
 
   /** Notes what is applied, or may be. */

@@ -90,7 +90,7 @@ final class WaitingSteps {
    * The ranks that have gone on to a later step, and make no more of this one. Other shards may
    * have made it without them, or their workers have failed.
    */
-  private Set<Integer> givenUpBy(BspStep.Key earlier) {
+  Set<Integer> givenUpBy(BspStep.Key earlier) {
     Set<Integer> ranks = new TreeSet<>();
     for (BspStep later : steps.tailMap(earlier, false).values()) {
       if (later.key.term() != earlier.term() || later.key.model() != earlier.model()) {

@@ -161,6 +161,24 @@ class GivenUpStepsTest {
   }
 
   @Test
+  void restOfAStepThatOnlyAnotherShardHasRefusedIsNotApplied() {
+    var _ = attempt(0, 1, 0.2);
+    step(2, 2);
+    settleLater();
+    assertThat(applied).containsExactly(2L);
+  }
+
+  @Test
+  void rankThatStillWaitsMakesTheStepThatAnotherHasLeftOut() {
+    var _ = List.of(attempt(0, 1, 0.2), push(1, 2, 2, 0, 1));
+    settleLater();
+    CompletableFuture<PushAck> again = attempt(0, 1, 0.2);
+    settle();
+    assertThat(again).isCompleted();
+    assertThat(applied).containsExactly(1L);
+  }
+
+  @Test
   void droppedGradientsThatTheirWorkerHasGivenUpHoldUpNobody() {
     holdAtMost(2);
     List<CompletableFuture<PushAck>> ofZero = new ArrayList<>();
