@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 import numpy as np
 import pytest
 from test_joining_midway import wait_until
@@ -207,3 +209,67 @@ def test_a_step_whose_norm_is_not_finite_leaves_no_gradient(client, name):
         together(refused, 2)
         together(again, 2)
     assert (client.pull(name)["w"] == -2).all()
+
+
+def waits_at_shard(worker: tensorhold.Worker) -> bool:
+    shards = worker._loop.run(worker.core._steps())
+    waits = (wait for shard in shards for wait in shard.waits)
+    return any(worker.rank in wait.waiting and wait.missing for wait in waits)
+
+
+def sent(worker: tensorhold.Worker, gradient: np.ndarray | None):
+    """A step that is not finished; one without a gradient is skipped."""
+    step = worker.begin(worker.plan([[worker.model["w"]]]))
+    if gradient is None:
+        step.skip()
+    worker.send(step, 0, {"w": gradient})
+    return step
+
+
+@pytest.mark.parametrize("first", [(np.nan, 100), (100, np.inf)])
+def test_the_step_after_a_norm_that_is_not_finite_waits_for_a_slower_rank(client, name, first):
+    clipped = Optimizer("sgd", {"lr": 1}, clip_norm=1e6)
+    client.create_model(
+        name, {"w": SPREAD}, optimizer=clipped, consistency="bsp", workers=2, allow_nonfinite=True
+    )
+    gradients = np.full((2, ONES.size), 100, np.float32)
+    gradients[:, 0] = first
+    with (
+        ThreadPoolExecutor(1) as thread,
+        client.join(name, 0) as fast,
+        client.join(name, 1) as slow,
+    ):
+        step = sent(slow, gradients[1])
+        with pytest.raises(tensorhold.InvalidError, match="NONFINITE"):
+            fast.step({"w": gradients[0]})
+        again = thread.submit(fast.step, {"w": ONES})
+        wait_until(lambda: again.done() or waits_at_shard(fast))
+        assert not again.done()
+        with pytest.raises(tensorhold.InvalidError, match="NONFINITE"):
+            slow.finish(step)
+        slow.step({"w": 3 * ONES})
+        again.result()
+    assert (client.pull(name)["w"] == -2).all()
+
+
+def test_a_rank_that_brings_its_factors_last_learns_of_a_skip(client, name):
+    clipped = Optimizer("sgd", {"lr": 1}, clip_norm=1)
+    client.create_model(name, {"w": SPREAD}, optimizer=clipped, consistency="bsp", workers=2)
+    with client.join(name, 0) as fast, client.join(name, 1) as slow:
+        for gradient in None, ONES:
+            step = sent(slow, ONES)
+            fast.finish(sent(fast, gradient))
+            slow.finish(step)
+            assert step.skipped == (gradient is None)
+
+
+def test_a_skipped_step_leaves_no_residual(client, name):
+    client.create_model(name, {"w": (2,)}, optimizer=SGD, consistency="bsp", workers=2)
+    half = tensorhold.GradientCodec("topk", fraction=0.5, error_feedback=True)
+    zeros = np.zeros(2, np.float32)
+    with client.join(name, 0) as other, client.join(name, 1, gradients=half) as worker:
+        for own, others in ([4, 2], zeros), ([50, 100], None), ([0, 0], zeros):
+            step = sent(worker, np.float32(own))
+            other.finish(sent(other, others))
+            worker.finish(step)
+    assert client.pull(name)["w"].tolist() == [-2, -1]

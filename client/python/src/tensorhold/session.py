@@ -338,6 +338,8 @@ class WorkerCore:
         self._kept.made(step.number)
         self._begun = self.unfinished = None
         self.failed = False
+        if step.skipped:
+            self.encoder.begin()  # restores the residuals
         self.encoder.made()
         self.session.numbers.kept_from = None
 

@@ -142,7 +142,7 @@ final class BspBarrier {
   private void answer(BspStep.Key key, ClientPush push, Outcome objection) {
     try {
       PushAck ack = PushAck.of(objection, 0, key.term());
-      push.done().complete(ack.with(sink.factors(key.model(), key.number())));
+      push.done().complete(locked(() -> memory.repeated(key, ack)));
     } catch (Refusal refused) {
       push.done().completeExceptionally(refused);
     }
@@ -291,7 +291,7 @@ final class BspBarrier {
             refuse(push, failure);
           } else {
             PushAck ack = new PushAck(done.logIndex(), done.term(), true);
-            push.done().complete(ack.with(sink.factors(key.model(), key.number())));
+            push.done().complete(locked(() -> memory.repeated(key, ack)));
             buffer.release(push);
           }
           proceedNext(key);
@@ -308,6 +308,7 @@ final class BspBarrier {
     List<StepBatch> batches = new ArrayList<>();
     Map<Arrival, PushAck> measured = new LinkedHashMap<>();
     Map<Arrival, Throwable> failed = new LinkedHashMap<>();
+    List<Arrival> nonFinite;
     synchronized (this) {
       if (steps.first(step.key) != step || !steps.unfinished(step).isEmpty()) {
         return;
@@ -342,11 +343,22 @@ final class BspBarrier {
           measure(step, arrival, excluded, measured);
         }
       }
+      // Their ranks give the step up one by one: the next attempt of the first must not find these.
+      nonFinite =
+          measured.keySet().stream()
+              .filter(
+                  one ->
+                      measured.get(one).hasNonFiniteNorm()
+                          && !one.underWay()
+                          && !failed.containsKey(one))
+              .toList();
+      nonFinite.forEach(step::remove);
       steps.removeIfEmpty(step);
     }
     failed.forEach((arrival, why) -> refuse(arrival.push, why));
     measured.keySet().forEach(arrival -> buffer.measured(arrival.push));
     measured.forEach((arrival, sums) -> arrival.push.done().complete(sums));
+    nonFinite.forEach(arrival -> buffer.release(arrival.push));
     batches.forEach(this::send);
   }
 

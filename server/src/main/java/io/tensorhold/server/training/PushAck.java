@@ -80,13 +80,20 @@ public record PushAck(
     return new PushAck(logIndex, term, duplicate, norms, factors, met, skipped);
   }
 
-  /** The same with the scale factors of its step. */
-  PushAck with(@Nullable ScaleFactors known) {
-    return new PushAck(logIndex, term, duplicate, null, known, rounds, skipped);
+  /** The same with the scale factors of its step, and whether that was skipped. */
+  PushAck with(@Nullable ScaleFactors known, boolean wasSkipped) {
+    return new PushAck(logIndex, term, duplicate, null, known, rounds, wasSkipped);
+  }
+
+  /** Whether it has norms, and that of the gradient is NaN or infinite. */
+  boolean hasNonFiniteNorm() {
+    return norms != null
+        && (norms.rows.containsKey(Double.MAX_EXPONENT + 1)
+            || norms.blocks.stream().anyMatch(block -> !Double.isFinite(block.gradient())));
   }
 
   /** The same as the answer to the ranks of a batch. */
   PushAck to(StepBatch batch) {
-    return new PushAck(logIndex, term, duplicate, null, batch.factors(), rounds, batch.skipped());
+    return with(batch.factors(), batch.skipped());
   }
 }

@@ -30,7 +30,7 @@ final class StepMemory {
 
   private final Map<BspStep.Key, Dispute> disputes = new HashMap<>();
 
-  private record Content(long modelId, Set<BlockKey> blocks) {}
+  private record Content(long modelId, Set<BlockKey> blocks, boolean skipped) {}
 
   StepMemory(PushSink sink, Roster roster) {
     this.sink = sink;
@@ -47,7 +47,7 @@ final class StepMemory {
   /** Notes a push that is part of a step now. */
   void begin(BspStep.Key key, ClientPush push) {
     if (sink.begunStep(key.model()) < key.number()) {
-      contents.putIfAbsent(key, new Content(push.modelId(), new HashSet<>()));
+      contents.putIfAbsent(key, new Content(push.modelId(), new HashSet<>(), false));
     }
   }
 
@@ -81,7 +81,16 @@ final class StepMemory {
     Content content = contents.get(batch.step().key);
     if (content != null) {
       batch.items().forEach(item -> content.blocks.add(item.key));
+      if (batch.skipped()) {
+        contents.put(batch.step().key, new Content(content.modelId, content.blocks, true));
+      }
     }
+  }
+
+  /** Completes the answer to a push that was applied before with how its step was made. */
+  PushAck repeated(BspStep.Key key, PushAck ack) {
+    Content made = contents.get(key);
+    return ack.with(sink.factors(key.model(), key.number()), made != null && made.skipped);
   }
 
   /** Whether a step was made without something that a push has. */
