@@ -20,6 +20,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.Predicate;
+import javax.net.ssl.SSLException;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -324,7 +325,8 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
 
   @Override
   public void exceptionCaught(ChannelHandlerContext context, Throwable cause) {
-    if (cause instanceof IOException) {
+    // Anybody can fail a handshake, at any rate. Netty wraps that in a DecoderException.
+    if (cause instanceof IOException || cause.getCause() instanceof SSLException) {
       log.debug("HTTP connection from {} ends", context.channel().remoteAddress(), cause);
     } else {
       log.warn("HTTP from {}: {}", context.channel().remoteAddress(), cause.toString());

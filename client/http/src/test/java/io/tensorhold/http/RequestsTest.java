@@ -2,15 +2,50 @@ package io.tensorhold.http;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import ch.qos.logback.classic.Level;
+import ch.qos.logback.classic.Logger;
+import ch.qos.logback.classic.spi.ILoggingEvent;
+import ch.qos.logback.core.read.ListAppender;
 import io.netty.channel.embedded.EmbeddedChannel;
+import io.netty.handler.codec.DecoderException;
 import io.netty.handler.codec.http.DefaultHttpRequest;
 import io.netty.handler.codec.http.HttpMethod;
 import io.netty.handler.codec.http.HttpVersion;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import javax.net.ssl.SSLHandshakeException;
 import org.junit.jupiter.api.Test;
+import org.slf4j.LoggerFactory;
 
 class RequestsTest {
+  @Test
+  void failedHandshakesAreNoWarnings() {
+    Logger logger = (Logger) LoggerFactory.getLogger(Requests.class);
+    Level before = logger.getLevel();
+    ListAppender<ILoggingEvent> events = new ListAppender<>();
+    events.start();
+    logger.addAppender(events);
+    logger.setLevel(Level.INFO);
+    try {
+      failWith(new DecoderException(new SSLHandshakeException("unknown_ca")));
+      assertThat(events.list).isEmpty();
+      failWith(new IllegalStateException("a fault of the server"));
+      assertThat(events.list).hasSize(1);
+    } finally {
+      logger.setLevel(before);
+      logger.detachAppender(events);
+    }
+  }
+
+  private static void failWith(Throwable cause) {
+    EmbeddedChannel channel = new EmbeddedChannel();
+    channel
+        .pipeline()
+        .addLast(new Requests(new Limits(), new Backlog(), _ -> true))
+        .fireExceptionCaught(cause);
+    assertThat(channel.isOpen()).isFalse();
+  }
+
   @Test
   void aClosedConnectionIsBusyUntilItsRequestEnds() throws Exception {
     CompletableFuture<Boolean> answer = new CompletableFuture<>();
