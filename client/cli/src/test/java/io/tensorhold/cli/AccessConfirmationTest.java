@@ -19,6 +19,8 @@ import io.tensorhold.proto.v1.ClusterGrpc;
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.GetAccessRequest;
 import io.tensorhold.proto.v1.GetClusterMapRequest;
+import io.tensorhold.proto.v1.WhoAmIRequest;
+import io.tensorhold.proto.v1.WhoAmIResponse;
 import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.channel.TokenHeader;
 import java.io.IOException;
@@ -79,6 +81,11 @@ class AccessConfirmationTest {
                   }
 
                   @Override
+                  public void whoAmI(WhoAmIRequest r, StreamObserver<WhoAmIResponse> to) {
+                    answer(to, WhoAmIResponse::getDefaultInstance);
+                  }
+
+                  @Override
                   public void getAccess(GetAccessRequest r, StreamObserver<AccessRules> to) {
                     answer(to, rules);
                   }
@@ -108,6 +115,14 @@ class AccessConfirmationTest {
   @AfterEach
   void stop() {
     servers.forEach(Server::shutdownNow);
+  }
+
+  @Test
+  void anyServerTellsWhoCallsWhileTheCatalogHasNoLeader() throws IOException {
+    map.clearCatalogLeader();
+    server("follower", () -> CLOSED);
+    RanCommand ran = access("whoami", "--timeout=10");
+    assertThat(ran.status()).as(ran.err()).isZero();
   }
 
   @Test

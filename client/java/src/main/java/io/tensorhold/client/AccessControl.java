@@ -170,14 +170,16 @@ public final class AccessControl {
     return cluster.access(stub -> stub.getAccess(GetAccessRequest.getDefaultInstance()));
   }
 
-  /** This client, as the cluster sees it. */
+  /** This client, as the cluster sees it; while the catalog has no leader, as any server does. */
   public WhoAmIResponse whoAmI() {
-    return cluster.access(stub -> stub.whoAmI(WhoAmIRequest.getDefaultInstance()));
+    return cluster.readCatalog(
+        AccessGrpc::newBlockingStub, stub -> stub.whoAmI(WhoAmIRequest.getDefaultInstance()));
   }
 
   /** The holder of a token, as the cluster sees it; without a name if the token is not valid. */
   public WhoAmIResponse whoAmI(BearerToken token) {
-    return cluster.access(
+    return cluster.readCatalog(
+        AccessGrpc::newBlockingStub,
         stub ->
             stub.withInterceptors(new TokenHeader(token))
                 .whoAmI(WhoAmIRequest.getDefaultInstance()));

@@ -348,10 +348,15 @@ final class ClusterConnection implements AutoCloseable {
 
   /** As {@link #catalog}; without a leader, any server may answer from its own copy. */
   <T> T readCatalog(Function<CatalogGrpc.CatalogBlockingStub, T> call) {
+    return readCatalog(CatalogGrpc::newBlockingStub, call);
+  }
+
+  /** The same for another service. */
+  <S extends AbstractStub<S>, T> T readCatalog(Function<Channel, S> service, Function<S, T> call) {
     var _ = map.recent(); // a leader that has stopped since would be waited for
     return catalogLeader(
         map -> map.getCatalogLeader().isEmpty() ? map.getAnsweredBy() : map.getCatalogLeader(),
-        CatalogGrpc::newBlockingStub,
+        service,
         ATTEMPT,
         deadlineNanos(),
         call);
