@@ -21,9 +21,6 @@ final class Callers implements AutoCloseable {
   /** Not a token of any cluster: callers must not get the rights of the server's own user. */
   private static final BearerToken NOBODY = BearerToken.of("nobody");
 
-  /** For so long, a cluster that was open is taken to be so still. */
-  private static final long OPEN_NANOS = 500_000_000;
-
   /** For so long, an identity is taken to have the same limits. */
   private static final long SEEN_NANOS = 1_000_000_000;
 
@@ -58,9 +55,6 @@ final class Callers implements AutoCloseable {
   private final Map<String, Caller> known = new LinkedHashMap<>(16, 0.75f, true);
   private @Nullable Caller nobody;
 
-  /** When the cluster was last seen to let everybody do everything. */
-  private volatile long openAt = System.nanoTime() - OPEN_NANOS - 1;
-
   Callers(ClientOptions cluster) {
     this.cluster = cluster;
   }
@@ -68,7 +62,6 @@ final class Callers implements AutoCloseable {
   /** The client for a request with a token, until {@link #end}; "" for one without. */
   Caller begin(String token) {
     TensorholdClient asking;
-    boolean ask;
     synchronized (this) {
       Caller caller = known.get(token);
       if (caller != null) {
@@ -79,9 +72,8 @@ final class Callers implements AutoCloseable {
         nobody = new Caller(cluster.withToken(NOBODY));
       }
       asking = nobody.client;
-      ask = System.nanoTime() - openAt > OPEN_NANOS;
     }
-    boolean valid = ask && isValid(token, asking); // others need not wait for the answer
+    boolean valid = isValid(token, asking); // others need not wait for the answer
     synchronized (this) {
       Caller caller =
           valid
@@ -93,7 +85,7 @@ final class Callers implements AutoCloseable {
     }
   }
 
-  /** Whether the cluster has access control and knows the token. */
+  /** Whether the cluster knows the token. An open one may be closed during the request. */
   private boolean isValid(String token, TensorholdClient asking) {
     BearerToken shown;
     try {
@@ -101,11 +93,7 @@ final class Callers implements AutoCloseable {
     } catch (IllegalArgumentException none) {
       return false;
     }
-    WhoAmIResponse holder = asking.access().whoAmI(shown);
-    if (!holder.getEnforced()) {
-      openAt = System.nanoTime();
-    }
-    return holder.getEnforced() && !holder.getIdentity().getName().isEmpty();
+    return !asking.access().whoAmI(shown).getIdentity().getName().isEmpty();
   }
 
   /** The identity of a caller whose calls may have to wait for a rate; else null. */
