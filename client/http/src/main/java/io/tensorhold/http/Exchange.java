@@ -49,6 +49,7 @@ final class Exchange {
   /** A client that takes less in a second is left; it can ask for the rest of a file. */
   private static final int LEAST_RATE = 8 << 10;
 
+  private final long arrived = System.nanoTime();
   private final Channel channel;
   private final HttpRequest request;
   private final Requests.Body body;
@@ -98,6 +99,11 @@ final class Exchange {
             .map(part -> QueryStringDecoder.decodeComponent(part.replace("+", "%2B")))
             .toList();
     set("X-Content-Type-Options", "nosniff"); // files of models are shown beside the console
+  }
+
+  /** When the request arrived, by {@link System#nanoTime}. */
+  long arrived() {
+    return arrived;
   }
 
   /** The client, as {@link Shares} know it. */

@@ -110,7 +110,7 @@ final class HubApi {
   private void file(
       TensorholdClient client, Exchange exchange, ModelHandle model, String revision, String path)
       throws IOException {
-    Revision found = revisions.find(client, model, revision);
+    Revision found = revisions.find(client, model, revision, exchange.arrived());
     exchange.set("X-Repo-Commit", found.commit());
     ModelFile file = found.snapshot().files().get(path);
     if (file == null) {

@@ -61,7 +61,9 @@ final class HubListings {
     String revision = kind + 1 < rest.size() ? rest.get(kind + 1) : Revisions.MAIN;
     switch (kind < rest.size() ? rest.get(kind) : "revision") {
       case "revision" ->
-          Answers.json(exchange, info(exchange, model, revisions.find(client, model, revision)));
+          Answers.json(
+              exchange,
+              info(exchange, model, revisions.find(client, model, revision, exchange.arrived())));
       case "refs" -> Answers.json(exchange, references(client, model));
       case "commits" -> Answers.json(exchange, commits(client, exchange, model, revision));
       case "auth-check" -> {
@@ -73,7 +75,7 @@ final class HubListings {
         Answers.json(exchange, Map.of());
       }
       case "paths-info" -> {
-        Revision found = revisions.find(client, model, revision);
+        Revision found = revisions.find(client, model, revision, exchange.arrived());
         NavigableSet<String> files = names(found);
         SortedSet<String> asked = new TreeSet<>(exchange.values("paths"));
         asked.removeIf(path -> !files.contains(path) && inside(files, path).isEmpty());
@@ -82,7 +84,10 @@ final class HubListings {
       default -> {
         String folder =
             String.join("/", rest.subList(Math.min(kind + 2, rest.size()), rest.size()));
-        tree(exchange, revisions.find(client, model, revision), folder.replaceFirst("/$", ""));
+        tree(
+            exchange,
+            revisions.find(client, model, revision, exchange.arrived()),
+            folder.replaceFirst("/$", ""));
       }
     }
   }
@@ -278,7 +283,7 @@ final class HubListings {
     Version last =
         revision.equals(Revisions.MAIN)
             ? client.versions(model).tags().get(revision)
-            : revisions.find(client, model, revision).version();
+            : revisions.find(client, model, revision, exchange.arrived()).version();
     String cursor = exchange.value(CURSOR);
     long end = last == null ? Long.MAX_VALUE : last.getId() + 1;
     long before = cursor.matches("\\d{1,18}") ? Long.parseLong(cursor) : end;

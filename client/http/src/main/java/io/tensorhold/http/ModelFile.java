@@ -2,7 +2,6 @@ package io.tensorhold.http;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.FolderLayout;
 import io.tensorhold.client.checkpoint.GgufLayout;
@@ -14,7 +13,6 @@ import io.tensorhold.proto.v1.BlockRange;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.FileNames;
 import java.io.IOException;
-import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -86,9 +84,10 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
   /**
    * All files of a model: its weights, and those that it was loaded with.
    *
+   * @param ggufEntries content of {@link #GGUF_ENTRIES}, if the model has it
    * @param heap is told the bytes of each header, and throws if they are too many
    */
-  static Map<String, ModelFile> of(ModelHandle model, Reader reader, LongConsumer heap)
+  static Map<String, ModelFile> of(ModelHandle model, ByteBuffer ggufEntries, LongConsumer heap)
       throws IOException {
     Map<String, ModelFile> files = new TreeMap<>();
     Map<String, Parameter> tensors = new LinkedHashMap<>();
@@ -97,8 +96,7 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     for (Map.Entry<String, Parameter> file : model.attachments().entrySet()) {
       Part content = new Part(file.getKey(), file.getValue(), Codec.RAW, 0);
       if (file.getKey().equals(GGUF_ENTRIES)) {
-        heap.accept(content.bytes());
-        files.put(GGUF, gguf(model, reader, content, tensors));
+        files.put(GGUF, gguf(model, ggufEntries, content, tensors));
       } else if (FileNames.isInside(file.getKey())) { // earlier releases took any name
         files.put(
             file.getKey(),
@@ -165,10 +163,8 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
 
   /** A model that came as GGUF, and so has what its engines need: its blocks are as stored. */
   private static ModelFile gguf(
-      ModelHandle model, Reader reader, Part entries, Map<String, Parameter> tensors)
+      ModelHandle model, ByteBuffer content, Part entries, Map<String, Parameter> tensors)
       throws IOException {
-    ByteBuffer content = ByteBuffer.allocate(Math.toIntExact(entries.bytes()));
-    reader.pull(entries.tensor(), null, MemorySegment.ofBuffer(content));
     Map<TensorSpec, Codec> stored = new LinkedHashMap<>();
     tensors.forEach(
         (name, tensor) ->

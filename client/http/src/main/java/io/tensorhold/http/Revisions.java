@@ -2,6 +2,7 @@ package io.tensorhold.http;
 
 import com.google.protobuf.ByteString;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Reader;
 import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
@@ -18,6 +19,7 @@ import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.WeakHashMap;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -25,13 +27,13 @@ import org.jspecify.annotations.Nullable;
  * version is tagged so; a version has its name, and its tags. Each has 40 digits besides that stand
  * for nothing else, as a commit has: those of a version follow from its number, those of the
  * present state from its content.
+ *
+ * <p>Thread-safe. A call to the cluster may wait for its caller's rate, so none is made under a
+ * lock that other callers need.
  */
 final class Revisions {
   /** The name of the present state, or a tag. */
   static final String MAIN = "main";
-
-  /** A present state that was looked at is taken to be the present one for so long. */
-  private static final Duration FRESH = Duration.ofSeconds(1);
 
   private static final int KEPT = 64;
   private static final int PIECE_BYTES = 2 << 20;
@@ -98,12 +100,26 @@ final class Revisions {
   private final Handles handles;
   private @Nullable String cluster;
 
+  /** A cached snapshot; guarded by itself. */
   private static final class State {
+    /** Requests of one client measure the present state in turn, and so share the results. */
+    private final Map<TensorholdClient, Object> turns = new WeakHashMap<>();
+
     /** Weak: those of models with many tensors don't all fit into the heap. */
     private WeakReference<@Nullable Snapshot> snapshot = new WeakReference<>(null);
 
     private String commit = "";
+
+    /** When the measuring of {@link #commit} began. */
     private long lookedAt;
+
+    synchronized Object turn(TensorholdClient client) {
+      return turns.computeIfAbsent(client, _ -> new Object());
+    }
+
+    synchronized @Nullable Snapshot snapshot() {
+      return snapshot.get();
+    }
   }
 
   Revisions(Handles handles) {
@@ -142,12 +158,32 @@ final class Revisions {
 
   /** A version of a model. */
   Revision of(TensorholdClient client, ModelHandle model, Version version) {
-    Snapshot snapshot = sealed(client, model, version);
-    if (snapshot.model().id() != model.id()) {
-      Lookup.count(snapshot.model());
+    State state = state(version.getModelId(), version.getId());
+    Snapshot known = state.snapshot();
+    if (known != null && known.model().id() != model.id()) {
+      Lookup.count(known.model());
     }
-    Reader reader = client.versions(snapshot.model()).reader(version.getName());
-    return new Revision(commit(client, version), snapshot, reader, version);
+    ModelHandle edition = known == null ? client.versions(model).model(version) : known.model();
+    Reader reader = reader(client.versions(edition), version);
+    if (known == null) {
+      known = sealed(state, edition, version, Snapshot.ggufEntries(edition, reader));
+    }
+    synchronized (state) {
+      recent.keep(state.snapshot, known.heapBytes());
+    }
+    return new Revision(commit(client, version), known, reader, version);
+  }
+
+  /** Readers are opened by name, which another version may have taken since this one was listed. */
+  private static Reader reader(ModelVersions versions, Version version) {
+    Reader reader = versions.reader(version.getName());
+    if (versions.get(version.getName()).getId() != version.getId()) {
+      throw new TensorholdException(
+          "VERSION_UNKNOWN",
+          "version \"%s\" was deleted meanwhile, and another has its name: ask again"
+              .formatted(version.getName()));
+    }
+    return reader;
   }
 
   /** What main is, without the 40 digits of a present state, which take a look at all blocks. */
@@ -163,11 +199,12 @@ final class Revisions {
   }
 
   private Snapshot unsealed(ModelHandle model, Reader reader) {
+    ByteBuffer entries = Snapshot.ggufEntries(model, reader);
     if (!Handles.isLarge(model)) {
-      return new Snapshot(model, 0, reader);
+      return new Snapshot(model, 0, entries);
     }
     synchronized (decoding) {
-      return new Snapshot(model, 0, reader);
+      return new Snapshot(model, 0, entries);
     }
   }
 
@@ -179,6 +216,14 @@ final class Revisions {
    * @throws TensorholdException VERSION_UNKNOWN if there is none
    */
   Revision find(TensorholdClient client, ModelHandle model, String name) {
+    return find(client, model, name, System.nanoTime());
+  }
+
+  /**
+   * The same for a request that arrived earlier, by {@link System#nanoTime}: a present state has
+   * all pushes that were acknowledged by then.
+   */
+  Revision find(TensorholdClient client, ModelHandle model, String name, long arrived) {
     if (!model.tables().isEmpty()) {
       throw new TensorholdException(
           "REQUEST_INVALID",
@@ -202,19 +247,12 @@ final class Revisions {
       return of(client, model, named);
     }
     if (name.equals("refs/heads/" + MAIN) || name.matches("refs/tags/(?!refs/).+")) {
-      return find(client, model, name.split("/", 3)[2]);
+      return find(client, model, name.split("/", 3)[2], arrived);
     }
-    State present = state(model.id(), 0);
-    Reader reader = client.reader(Duration.ZERO);
-    synchronized (present) {
-      Snapshot known = present.snapshot.get();
-      boolean fresh = System.nanoTime() - present.lookedAt < FRESH.toNanos();
-      if (known == null || (!fresh && !name.equals(present.commit))) {
-        known = look(client, model, reader, present);
-      }
-      recent.keep(present.snapshot, known.heapBytes());
-      if (name.equals(MAIN) || name.equals(present.commit)) {
-        return new Revision(present.commit, known, reader, null);
+    if (name.equals(MAIN) || name.matches("[0-9a-f]{40}")) {
+      Revision present = measured(client, model, name, arrived);
+      if (name.equals(MAIN) || name.equals(present.commit())) {
+        return present;
       }
     }
     throw new TensorholdException(
@@ -230,31 +268,63 @@ final class Revisions {
     }
   }
 
-  private Snapshot sealed(TensorholdClient client, ModelHandle model, Version version) {
-    State state = state(version.getModelId(), version.getId());
+  private Snapshot sealed(State state, ModelHandle edition, Version version, ByteBuffer entries) {
     synchronized (state) {
       Snapshot known = state.snapshot.get();
       if (known == null) {
-        synchronized (version.hasCommit() || Handles.isLarge(model) ? decoding : state) {
-          ModelHandle edition = client.versions(model).model(version);
-          Reader reader = client.versions(edition).reader(version.getName());
-          known = new Snapshot(edition, version.getId(), reader);
+        synchronized (version.hasCommit() || Handles.isLarge(edition) ? decoding : state) {
+          known = new Snapshot(edition, version.getId(), entries);
         }
         state.snapshot = new WeakReference<>(known);
       }
-      recent.keep(state.snapshot, known.heapBytes());
       return known;
     }
   }
 
-  private Snapshot look(TensorholdClient client, ModelHandle model, Reader reader, State present) {
+  /** The present state with its digits: the cached one if it is named, or new enough. */
+  private Revision measured(TensorholdClient client, ModelHandle model, String name, long arrived) {
+    State present = state(model.id(), 0);
+    Reader reader = client.reader(Duration.ZERO);
+    Revision known = cached(present, reader, name, arrived);
+    if (known != null) {
+      return known;
+    }
+    synchronized (present.turn(client)) {
+      known = cached(present, reader, name, arrived);
+      return known != null ? known : look(client, model, reader, present);
+    }
+  }
+
+  private @Nullable Revision cached(State present, Reader reader, String name, long arrived) {
+    synchronized (present) {
+      Snapshot known = present.snapshot.get();
+      if (known == null || (present.lookedAt - arrived < 0 && !name.equals(present.commit))) {
+        return null;
+      }
+      recent.keep(present.snapshot, known.heapBytes());
+      return new Revision(present.commit, known, reader, null);
+    }
+  }
+
+  private Revision look(TensorholdClient client, ModelHandle model, Reader reader, State present) {
+    long began = System.nanoTime();
     Snapshot now = unsealed(model, reader);
     Hash hash = new Hash().add(cluster(client)).add(model.id());
     now.files().forEach((path, file) -> hash.add(path).add(now.etag(reader, file)));
-    present.snapshot = new WeakReference<>(now);
-    present.commit = hash.hex(40);
-    present.lookedAt = System.nanoTime();
-    return now;
+    String commit = hash.hex(40);
+    synchronized (present) {
+      Snapshot known = present.snapshot.get();
+      if (known == null || began - present.lookedAt > 0) {
+        if (known == null || !commit.equals(present.commit)) { // else downloads go on sharing it
+          known = now;
+          present.snapshot = new WeakReference<>(now);
+          present.commit = commit;
+        }
+        present.lookedAt = began;
+      }
+      recent.keep(present.snapshot, known.heapBytes());
+      return new Revision(present.commit, known, reader, null);
+    }
   }
 
   private State state(long model, long version) {

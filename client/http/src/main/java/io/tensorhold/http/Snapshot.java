@@ -63,6 +63,9 @@ final class Snapshot {
   /** CRC-32C of each block of a tensor. */
   private final Map<Encoded, int[]> sums = new ConcurrentHashMap<>();
 
+  /** Tensors whose {@link #sums} are complete. */
+  private final Set<Encoded> measured = ConcurrentHashMap.newKeySet();
+
   /** Heap for checksums and file headers, which the size of the description does not bound. */
   private long declaredBytes;
 
@@ -73,24 +76,44 @@ final class Snapshot {
   }
 
   /**
-   * A state that is not looked at yet.
+   * A state that is not looked at yet. Makes no call to the cluster.
    *
-   * @param version 0: the present state
+   * @param version 0: the present state. Its files must get their ETags before threads share it
+   * @param ggufEntries see {@link #ggufEntries}
    */
-  Snapshot(ModelHandle model, long version, Reader reader) {
+  Snapshot(ModelHandle model, long version, ByteBuffer ggufEntries) {
+    this.declaredBytes = ggufEntries.capacity();
     this.model = model;
     this.version = version;
     this.describedBytes = heapBytes(model.model().getSpec());
     model.model().getSpec().getFilesList().forEach(file -> uploaded.put(file.getName(), file));
     reserve(Integer.BYTES * EditionWriter.all(model).stream().mapToLong(Parameter::blocks).sum());
     try {
-      this.files = ModelFile.of(model, reader, this::reserve);
+      this.files = ModelFile.of(model, ggufEntries, this::reserve);
     } catch (IOException e) {
       throw new TensorholdException("REQUEST_INVALID", e.getMessage());
     }
   }
 
+  /** Pulls the GGUF entries of a model; empty if it has none. */
+  static ByteBuffer ggufEntries(ModelHandle model, Reader reader) {
+    Parameter entries = model.attachments().get(ModelFile.GGUF_ENTRIES);
+    if (entries == null) {
+      return ByteBuffer.allocate(0);
+    }
+    long bytes = entries.bytes(Codec.RAW);
+    admit(model, 0, bytes);
+    ByteBuffer content = ByteBuffer.allocate(Math.toIntExact(bytes));
+    reader.pull(entries, null, MemorySegment.ofBuffer(content));
+    return content;
+  }
+
   private void reserve(long bytes) {
+    admit(model, declaredBytes, bytes);
+    declaredBytes += bytes;
+  }
+
+  private static void admit(ModelHandle model, long declaredBytes, long bytes) {
     if (bytes > MAX_DECLARED_BYTES - declaredBytes) {
       throw new TensorholdException(
           "REQUEST_INVALID",
@@ -98,7 +121,6 @@ final class Snapshot {
                   + " limit=%d; use tensorhold export, or raise TENSORHOLD_HEAP of the server")
               .formatted(model.name(), Math.max(bytes, declaredBytes + bytes), MAX_DECLARED_BYTES));
     }
-    declaredBytes += bytes;
     Lookup.countHeap(bytes);
   }
 
@@ -145,14 +167,17 @@ final class Snapshot {
     return hash.hex(64);
   }
 
-  /** Asks for the checksums of tensors whose are not known yet. */
-  private synchronized void measure(Reader reader, List<Part> parts) {
+  /**
+   * Asks for the checksums of tensors whose are not known yet. It holds no lock, since the reader
+   * may wait for a rate: threads that measure a version at once write the same values.
+   */
+  private void measure(Reader reader, List<Part> parts) {
     Map<Codec, List<BlockRange>> missing = new TreeMap<>();
     Set<Encoded> asked = new HashSet<>();
     for (Part part : parts) {
       Parameter one = part.tensor();
-      if (!sums.containsKey(Encoded.of(part)) && asked.add(Encoded.of(part))) {
-        sums.put(Encoded.of(part), new int[one.blocks()]);
+      if (!measured.contains(Encoded.of(part)) && asked.add(Encoded.of(part))) {
+        sums.computeIfAbsent(Encoded.of(part), _ -> new int[one.blocks()]);
         for (int first = 0; first < one.blocks(); first += BATCH_BLOCKS) {
           missing
               .computeIfAbsent(part.codec(), codec -> new ArrayList<>())
@@ -161,15 +186,8 @@ final class Snapshot {
         }
       }
     }
-    boolean whole = false;
-    try {
-      missing.forEach((codec, ranges) -> pullSums(reader, codec, ranges));
-      whole = true;
-    } finally {
-      if (!whole) {
-        sums.keySet().removeAll(asked);
-      }
-    }
+    missing.forEach((codec, ranges) -> pullSums(reader, codec, ranges));
+    measured.addAll(asked);
   }
 
   /** Pulls the checksums of ranges, fewer than twice {@link #BATCH_BLOCKS} at a time. */

@@ -1,0 +1,182 @@
+package io.tensorhold.http;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.tensorhold.client.ClientOptions;
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.NewModel;
+import io.tensorhold.client.Session;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.internal.AnswerGate;
+import io.tensorhold.http.Revisions.Revision;
+import io.tensorhold.numerics.Codec;
+import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.Version;
+import io.tensorhold.server.app.ServerConfig;
+import io.tensorhold.server.app.TensorholdServer;
+import io.tensorhold.wire.BearerToken;
+import java.io.IOException;
+import java.lang.foreign.MemorySegment;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** What other clients do between the steps of a request. */
+class ConcurrentChangesTest {
+  private static TensorholdServer server;
+  private static ClientOptions options;
+  private static TensorholdClient client;
+  private static TensorholdClient other;
+
+  private final Revisions revisions = new Revisions(new Handles());
+
+  @BeforeAll
+  static void start(@TempDir Path data) throws IOException {
+    String api;
+    String raft;
+    try (ServerSocket one = new ServerSocket(0, 1, InetAddress.getLoopbackAddress());
+        ServerSocket two = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+      api = "127.0.0.1:" + one.getLocalPort();
+      raft = "127.0.0.1:" + two.getLocalPort();
+    }
+    ServerConfig d = ServerConfig.DEFAULTS;
+    server =
+        TensorholdServer.start(
+            new ServerConfig(
+                data.toString(),
+                api,
+                "",
+                false,
+                "",
+                1,
+                1,
+                new ServerConfig.Raft(
+                    raft, "", 1000, 2000, "64MiB", 64, "0B", 0, "never", 1000, "beside"),
+                d.tls(),
+                new ServerConfig.Memory("64MiB", "8MiB"),
+                new ServerConfig.Disk("1MiB"),
+                d.training(),
+                d.metrics(),
+                d.http(),
+                d.log(),
+                d.upgrade()));
+    options = new ClientOptions(List.of(api));
+    client = TensorholdClient.connect(options);
+    other = TensorholdClient.connect(options);
+  }
+
+  @AfterAll
+  static void stop() {
+    client.close();
+    other.close();
+    server.close();
+  }
+
+  private static void addOne(Session session, ModelHandle model) {
+    MemorySegment one = MemorySegment.ofArray(new float[] {1});
+    session.push(model.parameter("w"), Operation.ADD, Codec.F32, one).join();
+  }
+
+  /** Runs a lookup, with hooks before each of its calls, and whenever it counts bytes. */
+  private static void intercepted(Runnable lookup, Runnable atCall, Runnable atCount) {
+    AnswerGate gate =
+        new AnswerGate() {
+          @Override
+          public boolean admitsCall(String method) {
+            atCall.run();
+            return true;
+          }
+
+          @Override
+          public boolean admitsAnswer(int bytes) {
+            atCount.run();
+            return true;
+          }
+        };
+    ScopedValue.where(AnswerGate.PRESENT, gate).run(lookup);
+  }
+
+  private static void inAnotherThread(Runnable work) {
+    assertThat(CompletableFuture.runAsync(work, Thread::startVirtualThread))
+        .succeedsWithin(10, TimeUnit.SECONDS);
+  }
+
+  @Test
+  void mainHasEveryAcknowledgedPush() {
+    ModelHandle model = client.create(new NewModel("pushed").tensor("w", 1));
+    try (Session session = client.openSession("pushed")) {
+      addOne(session, model);
+      Revision before = revisions.find(client, model, "main");
+      assertThat(revisions.find(client, model, "main").snapshot()).isSameAs(before.snapshot());
+      addOne(session, model);
+      assertThat(revisions.find(client, model, "main").commit()).isNotEqualTo(before.commit());
+    }
+  }
+
+  @Test
+  void versionThatTakesTheNameOfAnotherIsNotReadInItsPlace() {
+    ModelHandle model = client.create(new NewModel("resealed").tensor("w", 1));
+    ModelVersions versions = client.versions(model);
+    Version listed = versions.seal("best");
+    versions.delete("best");
+    versions.seal("best");
+    assertThatThrownBy(() -> revisions.of(client, model, listed)).hasMessageContaining("deleted");
+  }
+
+  @Test
+  void waitingCallerDoesNotBlockLookupsOfAVersion() {
+    NewModel large = new NewModel("large");
+    for (int i = 0; i < Handles.MANY_TENSORS; i++) {
+      large = large.tensor("w" + i, 1);
+    }
+    ModelHandle model = client.create(large);
+    Version version = client.versions(model).seal("first");
+    intercepted(
+        () -> revisions.of(client, model, version),
+        () -> inAnotherThread(() -> revisions.of(other, model, version)),
+        () -> {});
+  }
+
+  @Test
+  void waitingCallerDoesNotBlockLookupsOfThePresentState() {
+    ModelHandle model = client.create(new NewModel("present").tensor("w", 1));
+    AtomicInteger unanswered = new AtomicInteger();
+    intercepted(
+        () -> revisions.find(client, model, "main"),
+        unanswered::incrementAndGet,
+        () -> {
+          if (unanswered.getAndSet(0) == 0) { // no answer is counted, but the snapshot
+            inAnotherThread(() -> revisions.find(other, model, "main"));
+          }
+        });
+  }
+
+  @Test
+  void requestWithATokenGoesOnWhenTheClusterIsClosed() {
+    String token = client.access().init(true);
+    try (Callers callers = new Callers(options);
+        TensorholdClient operator =
+            TensorholdClient.connect(options.withToken(BearerToken.of(token)))) {
+      Callers.Caller stranger = callers.begin("hf_unknown");
+      Callers.Caller holder = callers.begin(token);
+      operator.access().enforce(true);
+      try {
+        Callers.requireKnown(holder);
+        assertThatThrownBy(() -> Callers.requireKnown(stranger))
+            .hasMessageContaining("no valid token");
+      } finally {
+        operator.access().enforce(false);
+      }
+    }
+  }
+}
