@@ -119,6 +119,8 @@ class _Rows(torch.nn.Module):
     _like: torch.Tensor
     _pinned = 0
     """Id of the version whose rows it looks up; 0: the present rows."""
+    _had_worker = False
+    """Whether it was pickled with a worker, which stays in its process."""
 
     def __init__(
         self, client: Client, table: Table, padding_idx: int | str | None, worker: Worker | None, *,
@@ -175,17 +177,24 @@ class _Rows(torch.nn.Module):
     def __getstate__(self) -> dict[str, Any]:
         own = ("_process", "_session", "_pushes", "_fetched", "_noted")
         state = super().__getstate__()  # type: ignore[no-untyped-call]
+        if self._worker is not None:
+            state |= {"_worker": None, "_had_worker": True}
         return {name: value for name, value in state.items() if name not in own}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         super().__setstate__(state)  # type: ignore[no-untyped-call]
         self._start()
 
+    def __copy__(self: E) -> E:
+        made = type(self).__new__(type(self))
+        made.__setstate__(self.__getstate__() | {"_worker": self._worker})
+        return made
+
     def __deepcopy__(self: E, memo: dict[int, Any]) -> E:
         # Nobody would update a copy of the scaler, so gradients would be divided by an old scale.
         made = memo[id(self)] = type(self).__new__(type(self))
         made.__setstate__(copy.deepcopy(self.__getstate__() | {"scaler": None}, memo))
-        made.scaler = self.scaler
+        made.scaler, made._worker = self.scaler, self._worker
         return made
 
     def _save_to_state_dict(
@@ -424,7 +433,7 @@ class _Rows(torch.nn.Module):
 
 
 def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
-    """Gives a worker those of a module's embeddings whose own is closed or was replaced by it.
+    """Gives a worker those of a module's embeddings whose own is gone or was replaced by it.
 
     Warns of those that train the table of a related model instead, as after a rollback.
     """
@@ -443,7 +452,9 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
                     f"worker.model.table(…)",
                     stacklevel=3,
                 )
-        elif former is not None and (former.core.closed or former.rank == worker.rank):
+        elif former is None:
+            one._worker = worker if one._had_worker else None
+        elif former.core.closed or former.rank == worker.rank:
             one._worker = worker
 
 
