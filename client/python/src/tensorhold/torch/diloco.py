@@ -67,6 +67,13 @@ class DiLoCo:
     ) -> None:
         if every < 1:
             raise error("REQUEST_INVALID", f"every: value={every} allowed=from 1")
+        for place, group in enumerate(optimizer.param_groups if worker.model.tables else ()):
+            if not group["params"]:
+                warnings.warn(
+                    f"parameter group {place} of the inner optimizer is empty: rows of an "
+                    f"embedding step with their table's options, as of TableSpec(…, optimizer=)",
+                    stacklevel=2,
+                )
         given = module_of(named_parameters)
         pairs = given.named_parameters() if isinstance(given, torch.nn.Module) else given
         listed = [one for group in groups_of(pairs) for one in group["params"]]
