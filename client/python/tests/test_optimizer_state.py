@@ -178,10 +178,12 @@ def test_values_of_the_program_stay_in_the_state(client, name):
     with client.join(name, 0, 1) as worker:
         optimizer = RemoteOptimizer(net, worker)
         optimizer.state["epoch"] = 3
+        optimizer.state["losses"]["first"] = 2
         net(torch.ones(1)).backward()
         optimizer.step()
         saved = optimizer.state_dict()
         optimizer.state.update(epoch=4, best=0.5)
         optimizer.load_state_dict(saved)
         assert (optimizer.state["epoch"], optimizer.state.get("best")) == (3, None)
+        assert optimizer.state["losses"] == {"first": 2}
         assert optimizer.state[net.bias]["step"] == 1

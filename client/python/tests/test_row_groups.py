@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import copy
+import pickle
 
 import pytest
 import torch
 from torch.optim import lr_scheduler
 
 from tensorhold import Optimizer, TableSpec
-from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, create_from_module
+from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
 SCHEDULES = {
     "own": lambda one: lr_scheduler.LambdaLR(one, [lambda i: 0.5**i, lambda i: 1 + i]),
@@ -139,3 +140,69 @@ def test_groups_without_l1_do_not_get_the_models(client, name):
         optimizer.step()
         assert (net.weight.item(), words([0]).item()) == (1, 1)
         words.close()
+
+
+def test_parameters_without_a_dict_are_a_group_too(job):
+    net, words, worker = job
+    rows, dense = (RemoteOptimizer(one.parameters(), worker) for one in (words, net))
+    rows.param_groups[0]["lr"] = 0.25
+    assert rate_of_rows(words, dense, rows) == 0.25
+
+
+def test_an_optimizer_of_the_whole_module_ends_a_phase_of_rows_alone(job):
+    net, words, worker = job
+    net.words = words
+    rows = RemoteOptimizer([{"params": words.parameters(), "lr": 0.25}], worker)
+    assert rate_of_rows(words, RemoteOptimizer(net, worker), rows) == 0.25  # side by side
+    whole = RemoteOptimizer(net.parameters(), worker)
+    assert rate_of_rows(words, whole) == 1
+    rows.step()
+    assert rate_of_rows(words, whole, rows) == 0.25
+
+
+@pytest.mark.parametrize("inside", [False, True])
+def test_an_optimizer_that_begins_with_rows_finds_its_module(client, name, inside):
+    net = torch.nn.BatchNorm1d(2)
+    model = create_from_module(
+        client, name, net, tables={"t": TableSpec(2)}, optimizer="sgd", consistency="bsp", workers=1
+    )
+    net.weight.data.fill_(7)
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, model.table("t"), worker=worker)
+        net.words = words if inside else None
+        optimizer = RemoteOptimizer([{"params": words.parameters()}], worker)
+        assert net.weight[0] == (1 if inside else 7)
+        optimizer.add_param_group({"params": net.parameters()})
+        assert net.weight[0] == 1
+        net(words(IDS)).sum().backward()
+        optimizer.step()
+    assert client.pull(name)["num_batches_tracked"] == 1
+
+
+def test_sparse_adam_warns_of_a_second_optimizer(client, name):
+    net, tables = torch.nn.Linear(1, 1), {"t": TableSpec(1, optimizer=Optimizer("sparse_adam"))}
+    create_from_module(
+        client, name, net, tables=tables, optimizer="adam", consistency="bsp", workers=1
+    )
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, worker.model.table("t"), worker=worker)
+        both = [RemoteOptimizer(net, worker)]
+        with pytest.warns(UserWarning, match="sparse_adam of t counts"):
+            both.append(RemoteOptimizer(words.parameters(), worker))
+
+
+def test_a_pickled_embedding_gets_the_worker_of_its_next_optimizer(job):
+    _, words, worker = job
+    loaded = pickle.loads(pickle.dumps(words))
+    with loaded.client:
+        assert loaded.eval()(IDS).equal(words(IDS))
+        optimizer = RemoteOptimizer(loaded.parameters(), worker)
+        for one in loaded.train(), copy.copy(words), copy.deepcopy(words):
+            assert rate_of_rows(one, optimizer) == 1
+
+
+def test_diloco_warns_of_an_inner_group_of_rows(job):
+    net, words, worker = job
+    groups = [{"params": net.parameters()}, {"params": words.parameters(), "lr": 0.25}]
+    with pytest.warns(UserWarning, match="group 1 of the inner optimizer is empty"):
+        DiLoCo(net, torch.optim.SGD(groups), worker, 2)

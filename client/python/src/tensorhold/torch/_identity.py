@@ -221,6 +221,19 @@ def whole_module(
     return found_in, names
 
 
+def module_around(
+    parts: Sequence[Any], model: Model, names: Mapping[str, str]
+) -> torch.nn.Module | None:
+    """The module that a model was made of, if it has one of these layers without parameters."""
+    wanted, stored = {id(one) for one in parts}, set(model)
+    for module, _ in _live_modules(_MADE_OF.get((model.name, model.id))) if stored else ():
+        if wanted.isdisjoint(map(id, module.modules())):
+            continue
+        if stored <= {names.get(key, key) for key in module.state_dict(keep_vars=True)}:
+            return module
+    return None
+
+
 def _places(
     own: Sequence[str], tensors: Sequence[torch.Tensor], model: Model
 ) -> Iterator[tuple[str, tuple[str, ...]]]:

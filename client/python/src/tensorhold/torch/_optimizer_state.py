@@ -26,7 +26,7 @@ States = dict[torch.Tensor, dict[str, Any]]
 class StoredState(defaultdict[torch.Tensor, Any]):
     """The state of an optimizer whose state is in the store: it is pulled when somebody looks.
 
-    It is never empty: PyTorch's checkpoints would have such an optimizer make a step. Plain values
+    It is never empty: PyTorch's checkpoints would have such an optimizer make a step. Values
     that the program puts under keys of its own stay in this process.
 
     Args:
@@ -49,15 +49,17 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         super().clear()
         super().update(own)
 
-    def load_own(self, states: Mapping[Any, Any]) -> None:
+    def load_own(self, state_dict: Mapping[str, Any]) -> None:
         """Replaces the program's own entries by those of a state dict."""
         for key in _own(dict(super().items())):
             super().__delitem__(key)
-        super().update(_own(states))
+        stored, entries = of_tensors(state_dict), _own(state_dict["state"])
+        super().update({key: one for key, one in entries.items() if key not in stored})
 
     def edited(self) -> bool:
         """Whether the program has changed what was pulled."""
-        now, pulled = dict(super().items()), self._pulled
+        now = {key: one for key, one in dict(super().items()).items() if torch.is_tensor(key)}
+        pulled = self._pulled
         return pulled is not None and not pulled.is_of(now)
 
     async def store(self) -> None:
@@ -193,11 +195,13 @@ class Origin:
 
 
 def _own(states: Mapping[Any, Any]) -> dict[Any, Any]:
-    return {
-        key: one
-        for key, one in states.items()
-        if not torch.is_tensor(key) and not isinstance(one, Mapping)
-    }
+    return {key: one for key, one in states.items() if not torch.is_tensor(key)}
+
+
+def of_tensors(state_dict: Mapping[str, Any]) -> dict[Any, Any]:
+    """The states of an optimizer's state dict, without the program's own entries."""
+    ids = {one for group in state_dict["param_groups"] for one in group["params"]}
+    return {key: one for key, one in state_dict["state"].items() if key in ids}
 
 
 def _checksums(states: Mapping[Any, Mapping[str, Any]]) -> dict[tuple[Any, str], Any]:

@@ -32,6 +32,7 @@ from tensorhold.torch._groups import (
 from tensorhold.torch._identity import (
     FROZEN,
     groups_of,
+    module_around,
     module_of,
     named,
     names_given,
@@ -43,6 +44,7 @@ from tensorhold.torch._optimizer_state import (
     Origin,
     States,
     StoredState,
+    of_tensors,
     store_states,
 )
 from tensorhold.torch._overlap import Overlap
@@ -55,7 +57,7 @@ from tensorhold.torch._scaling import (
     stepping_scaler,
     take_tables,
 )
-from tensorhold.torch._schedules import beside, offer
+from tensorhold.torch._schedules import beside, note_step, offer
 from tensorhold.torch.embedding import hand_over
 from tensorhold.worker import Worker
 
@@ -136,9 +138,14 @@ class RemoteOptimizer(torch.optim.Optimizer):
         given = module_of(named_parameters)
         own: Mapping[str, str] = names or {}
         if isinstance(given, torch.nn.Module):
-            groups = [{"params": list(given.parameters())}]
+            parts = [given]
+            group = with_tables({"params": given}, worker.model)
+            groups = [group | {"params": list(given.parameters())}]
         else:
+            parts = []
             if not isinstance(given, (torch.Tensor, Mapping, set)):
+                given = list(given)
+                parts = [module_of(one.get("params")) for one in given if isinstance(one, dict)]
                 given = [with_tables(one, worker.model) for one in given]
             groups = groups_of(given)
         members = [one for group in groups for one in group["params"]]
@@ -154,6 +161,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self.worker = worker
         if module is None:
             module, own = whole_module(given, members, worker.model, own)
+            if rows and not tensors:
+                module = module_around(parts, worker.model, own)
             if module is None and isinstance(given, torch.nn.Module):
                 module = given  # an error names what the model lacks
         else:
@@ -163,6 +172,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if (
             isinstance(named_parameters, torch.nn.Module)
             and module is not None
+            and not rows
             and {id(one) for one in module.parameters()} == {id(one) for one in tensors}
         ):
             groups = laid_out(worker.model, module, own) or groups
@@ -214,7 +224,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         }
         """Until the first step: autograd's counters of tensors that took the model's values."""
         keep_freed_memory(self._exchange.tensors.values())
-        offer(worker, self)
+        offer(worker, self, parts)
         hand_over(module, worker)
 
     def _in_diloco(self) -> bool:
@@ -267,7 +277,18 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Tensors that are about to be trained, with their names in the model."""
         if self._made and (buffers := self._exchange.edits.buffers):
             buffers.send_now()  # until now, the program trained or set them itself
+            self._find_module(members)
         return named(members, self.worker.model, self._module, self._names, self._exchange.tensors)
+
+    def _find_module(self, members: list[Any]) -> None:
+        """Takes the module of its first tensors, if it was made without any."""
+        if self._stored or (self._module is not None and [*self._module.parameters()]):
+            return
+        module, names = whole_module(None, members, self.worker.model, self._names)
+        if module is not None:
+            self._module, self._names = module, names
+            self._take_turn()
+            hand_over(module, self.worker)
 
     def _train(self, members: list[tuple[str, torch.Tensor]]) -> None:
         """Trains tensors from now on; not those whose name is empty."""
@@ -404,6 +425,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             with torch.enable_grad():
                 loss = closure()
         self._warn_of_replaced()
+        note_step(self)
         if self.worker.unfinished is None:  # else that step is retried, which has its gradients
             self._begin_attempt()
         take_tables(self.worker)
@@ -495,7 +517,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             state = super().state_dict()
         finally:
             self._stored_state.forget()
-        self._read = self._moment(), Origin(state["state"])
+        self._read = self._moment(), Origin(of_tensors(state))
         return state
 
     def _moment(self) -> tuple[int, int]:
@@ -521,7 +543,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             except BaseException:
                 self.param_groups = before
                 raise
-            self._stored_state.load_own(loaded["state"])
+            self._stored_state.load_own(loaded)
 
         self._follow_groups()
         before = self.param_groups
@@ -540,7 +562,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         # Accelerate loads what it has just read. Other workers may have made steps meanwhile.
         self._exchange.edits.send_states(but=self._stored_state)  # or they would follow this one
         moment, read = self._read or (None, Origin({}))
-        if moment == self._moment() and read.is_of(loaded["state"]) and not self._in_diloco():
+        if moment == self._moment() and read.is_of(of_tensors(loaded)) and not self._in_diloco():
             self._stored_state.forget()  # with what was changed there since
             return
         ids = (one for group in loaded["param_groups"] for one in group["params"])
