@@ -3,16 +3,23 @@ package io.tensorhold.simulation;
 import java.lang.reflect.Field;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.function.Predicate;
 
 /**
  * Simulated threads that wait to enter a {@code synchronized} block.
  *
  * <p>The JVM makes such a thread runnable by a thread of its own, the unblocker, and so in real
  * time. Simulated time must not pass until that has happened: on a busy machine minutes would.
+ *
+ * <p>Its lambdas are constants. Linking one takes a monitor of the JDK, which may have been
+ * promised to the blocked thread, and only the caller can run that thread.
  */
 final class Monitors {
   private static final Field RELEASED = releasedField();
   private static final Thread UNBLOCKER = unblocker();
+  private static final Predicate<Host> IS_DEAD = Host::dead;
+  private static final Predicate<Thread> IS_RELEASED = Monitors::isReleased;
+  private static final Predicate<Thread> HAS_ENTERED = Monitors::hasEntered;
 
   private final Map<Thread, Host> blocked = new HashMap<>();
 
@@ -20,6 +27,7 @@ final class Monitors {
     try {
       Field field = Class.forName("java.lang.VirtualThread").getDeclaredField("onWaitingList");
       field.setAccessible(true);
+      var _ = field.getBoolean(Thread.ofVirtual().unstarted(() -> {})); // links its accessor
       return field;
     } catch (ReflectiveOperationException e) {
       throw new IllegalStateException("threads that wait for monitors: this needs JDK 25", e);
@@ -46,15 +54,19 @@ final class Monitors {
    */
   void awaitReleased() {
     if (!blocked.isEmpty()) {
-      blocked.values().removeIf(Host::dead); // these may wait forever
+      blocked.values().removeIf(IS_DEAD); // these may wait forever
     }
     if (blocked.isEmpty()) {
       return;
     }
-    while (blocked.keySet().stream().anyMatch(Monitors::isReleased) || !unblockerWaits()) {
+    while (blocked.keySet().stream().anyMatch(IS_RELEASED) || !unblockerWaits()) {
       Thread.onSpinWait();
     }
-    blocked.keySet().removeIf(thread -> thread.getState() != Thread.State.BLOCKED);
+    blocked.keySet().removeIf(HAS_ENTERED);
+  }
+
+  private static boolean hasEntered(Thread thread) {
+    return thread.getState() != Thread.State.BLOCKED;
   }
 
   private static boolean isReleased(Thread thread) {

@@ -248,9 +248,12 @@ public final class Simulation {
     for (Task task = fromOutside.poll(); task != null; task = fromOutside.poll()) {
       all.add(task);
     }
-    all.sort(Comparator.comparingLong(Simulation::threadId)); // real threads have any order
+    all.sort(BY_THREAD); // real threads have any order
     ready.addAll(all);
   }
+
+  /** A constant for the reason that {@link Monitors} gives. */
+  private static final Comparator<Task> BY_THREAD = Comparator.comparingLong(Simulation::threadId);
 
   private static long threadId(Task task) {
     return task.run instanceof Slice slice ? slice.thread.threadId() : 0;
