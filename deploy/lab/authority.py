@@ -1,4 +1,4 @@
-"""Certificate authorities as docs/operations.md makes them, with `openssl`, and what servers show to new connections."""
+"""Certificate authorities as docs/tls.md makes them, with `openssl`, and what servers show to new connections."""
 
 import os
 import socket

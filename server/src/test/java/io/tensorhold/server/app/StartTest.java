@@ -432,7 +432,7 @@ class StartTest {
     assertThat(config.raft()).isEqualTo(ServerConfig.DEFAULTS.raft());
   }
 
-  /** A shell has them for clients, as docs/operations.md says. */
+  /** A shell has them for clients, as docs/tls.md says. */
   @Test
   void variablesOfClientsDoNotChangeAServer() throws IOException {
     Path file = folder.resolve("server.yaml");
