@@ -9,7 +9,7 @@ from __future__ import annotations
 import gc
 import inspect
 import types
-import weakref
+import warnings
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -21,6 +21,7 @@ from tensorhold.errors import error
 from tensorhold.model import Model
 from tensorhold.torch._creation import parameters_of, params_of
 from tensorhold.torch._parts import require_place
+from tensorhold.torch._sources import reassembled, source_of
 from tensorhold.torch.state import require_values
 
 Group = dict[str, Any]
@@ -115,17 +116,6 @@ def _live_modules(*first: Any) -> Iterator[tuple[torch.nn.Module, dict[int, str]
                 continue
 
 
-_MADE_OF: weakref.WeakValueDictionary[tuple[str, int], torch.nn.Module] = (
-    weakref.WeakValueDictionary()
-)
-"""The modules that this process has created models of, by name and id of the model."""
-
-
-def remember(model: Model, module: torch.nn.Module) -> None:
-    """Notes that a model was created of a module."""
-    _MADE_OF[model.name, model.id] = module
-
-
 @dataclass(frozen=True)
 class _Holder:
     """A module that has the tensors."""
@@ -166,8 +156,10 @@ def whole_module(
     said = tuple(names.get(one[0], one[0]) for one in chosen if isinstance(one, tuple))
     whole: list[_Holder] = []
     parts: list[_Holder] = []
-    made_of = _MADE_OF.get((model.name, model.id))
+    made_of = source_of(model)
+    ids, has_buffers = {id(one) for one in wanted}, False
     for module, known in _live_modules(made_of, given):
+        has_buffers |= not ids.isdisjoint(known) and bool([*module.buffers()])
         if all(id(one) in known for one in wanted):
             own = [names.get(known[id(one)], known[id(one)]) for one in wanted]
             found = [_Holder(module, *one) for one in _places(own, wanted, model)]
@@ -177,6 +169,9 @@ def whole_module(
             parts += found
             if whole and module is made_of:
                 break
+    container = None if whole or names else reassembled(model)
+    if container is not None and ids <= {id(one) for one in container.parameters()}:
+        return container, names
     holders = whole or parts
     at_word = (  # no module says these names, so they are the caller's
         not whole
@@ -212,6 +207,8 @@ def whole_module(
                 "make the optimizer first, or give the module, as in RemoteOptimizer(parameters, "
                 "worker, module=net)",
             )
+        if has_buffers and not parts and not isinstance(given, torch.nn.Module):
+            _warn_of_buffers(model)
         return None, names
     found_in, prefix = outer[0].module, outer[0].prefix
     if not at_word:
@@ -221,12 +218,22 @@ def whole_module(
     return found_in, names
 
 
+def _warn_of_buffers(model: Model) -> None:
+    if not all(one._trainable for one in model.values()):
+        warnings.warn(
+            f'no module has all these tensors under the names of model "{model.name}", so the '
+            f"buffers of their layers are neither loaded nor stored: give a module around them, "
+            f"such as an nn.ModuleDict",
+            stacklevel=4,
+        )
+
+
 def module_around(
     parts: Sequence[Any], model: Model, names: Mapping[str, str]
 ) -> torch.nn.Module | None:
     """The module that a model was made of, if it has one of these layers without parameters."""
     wanted, stored = {id(one) for one in parts}, set(model)
-    for module, _ in _live_modules(_MADE_OF.get((model.name, model.id))) if stored else ():
+    for module, _ in _live_modules(reassembled(model), source_of(model)) if stored else ():
         if wanted.isdisjoint(map(id, module.modules())):
             continue
         if stored <= {names.get(key, key) for key in module.state_dict(keep_vars=True)}:

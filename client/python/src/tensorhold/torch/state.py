@@ -28,6 +28,7 @@ from tensorhold.torch._creation import existing, optimizers, parameters_of
 from tensorhold.torch._holders import send_before_restoring, tell_pulled
 from tensorhold.torch._loading import load_copies
 from tensorhold.torch._progress import in_portions
+from tensorhold.torch._sources import remember
 
 Array = NDArray[Any]
 TIED = "tied"
@@ -200,7 +201,6 @@ def create_from_module(
         ExistsError: MODEL_EXISTS; with `exist_ok`, it has other parameters or options.
     """
     from tensorhold.torch._groups import layout, warn_of_layout  # these import this module
-    from tensorhold.torch._identity import remember
     from tensorhold.torch._optimizer_state import create_states
 
     known, own = optimizers(module, optimizer, groups)
