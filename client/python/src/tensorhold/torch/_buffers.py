@@ -273,6 +273,7 @@ class Buffers:
         with self._lock:
             state = _state(self._modules)
             self._warn_of_left_out(state, exactly)
+            self._warn_of_truncated(state)
             if exactly:
                 self._warn_of_removed(state)
             for stored, tensor in state.items():
@@ -295,6 +296,20 @@ class Buffers:
                         tensor if converted else np.array(_to_stored(model[stored], tensor))
                     )
         return changed
+
+    def _warn_of_truncated(self, state: Mapping[str, torch.Tensor]) -> None:
+        """Tells once of a buffer that began as integers, and has values that these can't hold."""
+        for name, first in self._dtypes.items():
+            now = state.get(name)
+            if now is None or now.dtype == first or first.is_floating_point or first.is_complex:
+                continue
+            if name not in self._left_out and not now.to(first).to(now.dtype).equal(now):
+                self._left_out.add(name)
+                warnings.warn(
+                    f'{name} is {now.dtype} now, and model "{self._core.model.name}" stores it '
+                    f"truncated to {first}: register it as {now.dtype} before the model is created",
+                    stacklevel=2,
+                )
 
     def _warn_of_removed(self, state: Mapping[str, torch.Tensor]) -> None:
         """Tells once of untrained tensors that the module has dropped, such as a pruning mask."""
