@@ -379,15 +379,25 @@ class DiLoCo:
 
     @torch.no_grad()
     def _take_over(self) -> None:
-        for name, sent in self._sent.items():
-            one = self._tensors[name]
-            since = one.detach().to("cpu", torch.float32) - sent
-            one.copy_(self._updated[name] + since)
-            self._receive(name, self._updated[name])
+        values = {
+            name: self._updated[name] + (self._tensors[name].to("cpu", torch.float32) - sent)
+            for name, sent in self._sent.items()
+        }
+        try:
+            self._assign(values)
+        except KeyboardInterrupt:  # the step stays pending: taking it over again must add nothing
+            self._assign(values)
+            self._sent = {name: self._received[name].clone() for name in values}
+            raise
         self._pending = None
         self._unsent_steps -= self._sent_work[0]
         self._unsent_samples -= self._sent_work[1]
         self._buffers.stepped()
+
+    def _assign(self, values: Mapping[str, torch.Tensor]) -> None:
+        for name, one in values.items():
+            self._tensors[name].copy_(one)
+            self._receive(name, self._updated[name])
 
     def __deepcopy__(self, _: object) -> DiLoCo:
         # Not an error: libraries copy what holds an optimizer, such as a module with its trainer.
