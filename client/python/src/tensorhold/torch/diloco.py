@@ -17,7 +17,7 @@ from tensorhold.model import Model
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._holders import Filled, add_holder
-from tensorhold.torch._identity import groups_of, module_of, named, tensors_of, whole_module
+from tensorhold.torch._identity import FROZEN, groups_of, module_of, named, tensors_of, whole_module
 from tensorhold.torch._memory import require_own_memory
 from tensorhold.torch._scaling import (
     drop_rows_on_overflow,
@@ -81,12 +81,15 @@ class DiLoCo:
         module, names = whole_module(given, members, worker.model, {})
         self._tensors = dict(named(members, worker.model, module, names, ()))
         frozen = [one for one in listed if not tensors_of([one])[0].requires_grad]
-        self._frozen = {
+        stored = {
             name: one
             for name, one in named(frozen, worker.model, module, names, self._tensors)
-            if name in worker.model and worker.model[name].optimizer
+            if name in worker.model
         }
+        self._frozen = {name: one for name, one in stored.items() if worker.model[name].optimizer}
         """Those that the model can train, and that are trained once they are thawed."""
+        self._untrainable = {name: one for name, one in stored.items() if name not in self._frozen}
+        """The other frozen ones, until the program is warned of their gradients."""
         known = worker.core.before_leaving
         parts = known if isinstance(known, _Parts) else _Parts()
         self._parts = parts
@@ -176,6 +179,21 @@ class DiLoCo:
         if self._worker.model.consistency == "quorum":
             self._pull_unseen()
 
+    def _warn_of_untrainable(self) -> None:
+        thawed = [
+            name
+            for name, one in self._untrainable.items()
+            if one.requires_grad and one.grad is not None
+        ]
+        for name in thawed:
+            del self._untrainable[name]
+        if thawed:
+            warnings.warn(
+                f"outer steps leave out {', '.join(thawed[:5])} ({len(thawed)} in all), so each "
+                f"rank trains its own, and rank 0's are stored. {FROZEN}",
+                stacklevel=3,
+            )
+
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As the inner optimizer's; rows' gradients since the last inner step are dropped too."""
         self._worker.core.forget_rows()
@@ -236,6 +254,7 @@ class DiLoCo:
         if self not in self._parts.all:
             self._take_turn()
         self._add_thawed()
+        self._warn_of_untrainable()
         require_own_memory(self._tensors)
         loss = None if overflow else self._optimizer.step(closure)
         take_tables(self._worker)

@@ -306,6 +306,12 @@ class RemoteOptimizer(torch.optim.Optimizer):
     def _follow_groups(self) -> None:
         """Trains what is in `param_groups`, whose lists the program may have changed."""
         listed = dict.fromkeys(one for group in self.param_groups for one in group["params"])
+        if len(listed) < sum(len(group["params"]) for group in self.param_groups):
+            warnings.warn(
+                "a tensor is in the parameter groups more than once: the store makes one step of "
+                "it, where torch.optim makes one for each time that it is listed",
+                stacklevel=1,
+            )
         if listed.keys() == self._known:
             return
         trained_here = self._exchange.tensors

@@ -1,0 +1,106 @@
+"""Layers without a module around them, and changes that a model can't follow."""
+
+from __future__ import annotations
+
+import gc
+import weakref
+
+import pytest
+import torch
+from torch import nn
+
+from tensorhold import Optimizer
+from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
+
+ALONE = {"optimizer": Optimizer("sgd", {"lr": 0.5}), "consistency": "bsp", "workers": 1}
+
+
+def step(net, optimizer):
+    optimizer.zero_grad()
+    net(torch.ones(2, 2)).sum().backward()
+    optimizer.step()
+
+
+@pytest.mark.parametrize("given", ["all", "head", "diloco"])
+def test_layers_outlive_the_container_that_the_model_was_made_of(client, name, given):
+    body, head = nn.BatchNorm1d(2), nn.Linear(2, 2)
+    create_from_module(client, name, nn.Sequential(nn.ModuleDict({"body": body}), head), **ALONE)
+    client.push(name, {"0.body.num_batches_tracked": 5})
+    tensors = [*head.parameters(), *(() if given == "head" else body.parameters())]
+    with client.join(name, 0, 1) as worker:
+        if given == "diloco":
+            optimizer = DiLoCo(tensors, torch.optim.SGD(tensors), worker, 1)
+        else:
+            optimizer = RemoteOptimizer(tensors, worker)
+        step(lambda x: head(body(x)), optimizer)
+    assert client.pull(name)["0.body.num_batches_tracked"] == 6
+
+
+def test_creating_a_model_keeps_no_layer_alive(client, name):
+    net = nn.Sequential(nn.Linear(2, 2))
+    create_from_module(client, name, net, **ALONE)
+    layer = weakref.ref(net[0])
+    del net
+    gc.collect()
+    assert layer() is None
+
+
+def test_buffers_of_layers_without_a_common_module_are_told(client, name):
+    create_from_module(client, name, nn.Sequential(nn.BatchNorm1d(2), nn.Linear(2, 2)), **ALONE)
+    body, head = nn.BatchNorm1d(2), nn.Linear(2, 2)
+    with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="neither loaded"):
+        RemoteOptimizer([*body.named_parameters("0"), *head.named_parameters("1")], worker)
+
+
+def test_fractions_in_a_buffer_of_integers_are_told(client, name):
+    net = nn.Linear(2, 2)
+    net.register_buffer("mean", torch.tensor(0))
+    create_from_module(client, name, net, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        RemoteOptimizer(net, worker)
+        net.mean = net.mean + 1.0
+        client.versions(name).seal("whole")
+        net.mean = net.mean + 0.5
+        with pytest.warns(UserWarning, match="mean is torch.float32 now"):
+            client.versions(name).seal("fraction")
+
+
+def test_an_outer_step_is_taken_over_once_despite_ctrl_c(client, name):
+    net = nn.Linear(2, 2)
+    expected = net.weight.detach() - 1
+    create_from_module(client, name, net, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, torch.optim.SGD(net.parameters(), 1), worker, 1)
+
+        def interrupt(*_):
+            del outer._receive
+            raise KeyboardInterrupt
+
+        outer._receive = interrupt
+        with pytest.raises(KeyboardInterrupt):
+            step(net, outer)
+        outer.sync()
+    assert worker.last_step == 1
+    torch.testing.assert_close(torch.from_numpy(client.pull(name)["weight"]), expected)
+
+
+def test_diloco_tells_of_a_thawed_tensor_that_the_model_does_not_train(client, name):
+    net = nn.Linear(2, 2)
+    net.bias.requires_grad_(False)
+    create_from_module(client, name, net, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, torch.optim.SGD(net.parameters()), worker, 1)
+        step(net, outer)
+        with pytest.warns(UserWarning, match="outer steps leave out bias"):
+            step(net.requires_grad_(), outer)
+        step(net, outer)
+
+
+def test_a_tensor_that_is_listed_twice_is_told(client, name):
+    net = nn.Linear(2, 2)
+    create_from_module(client, name, net, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        optimizer.param_groups[0]["params"].append(net.bias)
+        with pytest.warns(UserWarning, match="more than once"):
+            step(net, optimizer)
