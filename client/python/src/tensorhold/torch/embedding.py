@@ -9,9 +9,7 @@ from __future__ import annotations
 import concurrent.futures
 import copy
 import os
-import threading
 import warnings
-import weakref
 from collections.abc import Sequence
 from typing import Any, TypeVar
 
@@ -19,11 +17,11 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from tensorhold._loop import in_thread
 from tensorhold.client import Client, Session
 from tensorhold.errors import error
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
+from tensorhold.torch._row_gradients import Backward, Pending
 from tensorhold.torch._scaling import report_rows, sent_without_scaler
 from tensorhold.torch._schedules import present
 from tensorhold.versions import Version
@@ -38,79 +36,6 @@ E = TypeVar("E", bound="_Rows")
 
 def _has_failed(push: concurrent.futures.Future[None]) -> bool:
     return push.done() and push.exception() is not None
-
-
-class _Pending:
-    """Pushes of a client's embeddings over a table that are under way.
-
-    Whoever reads through the same client waits for them: an embedding, a seal, a checkpoint, a
-    state dict. A failure is for the embedding that pushed to report.
-    """
-
-    def __init__(self) -> None:
-        self._pushes: set[concurrent.futures.Future[None]] = set()
-
-    @classmethod
-    def of(cls, client: Client, table: Table) -> _Pending:
-        known = client.core.cluster.local_state
-        _, found = known.setdefault((cls, table.model.id, table.id), (table.model.id, cls()))
-        assert isinstance(found, cls)
-        return found
-
-    def add(self, push: concurrent.futures.Future[None]) -> None:
-        self._pushes.add(push)
-        push.add_done_callback(self._pushes.discard)
-
-    def wait(self) -> None:
-        concurrent.futures.wait(self._pushes.copy())
-
-    async def __call__(self) -> None:
-        if self._pushes:
-            await in_thread(self.wait)
-
-
-class _Backward:
-    """The gradients of rows that a backward pass has computed so far.
-
-    They leave together when it ends, so that a row makes one step however often it was looked up.
-    Only the pass itself refers to this object: if it fails, its gradients are gone.
-    """
-
-    _lock = threading.Lock()
-    _running: weakref.WeakValueDictionary[int, _Backward] = weakref.WeakValueDictionary()
-
-    def __init__(self) -> None:
-        self.ended = False
-        self._tables: dict[tuple[object, int], list[tuple[_Rows, Keys, Values]]] = {}
-        self._texts: list[tuple[_Rows, list[str]]] = []
-        """Of ids that these gradients may admit."""
-
-    @classmethod
-    def current(cls) -> _Backward | None:
-        """That of the pass that calls this; None outside of one."""
-        number = torch._C._current_graph_task_id()
-        if number < 0:
-            return None
-        with cls._lock:
-            found = cls._running.get(number)
-            if found is None:
-                found = cls._running[number] = cls()
-                engine = torch.autograd.Variable._execution_engine
-                engine.queue_callback(found._end)
-        return found
-
-    def add(self, embedding: _Rows, keys: Keys, gradients: Values, texts: list[str]) -> None:
-        of = (embedding._worker or embedding.client, embedding.table.id)
-        self._tables.setdefault(of, []).append((embedding, keys, gradients))
-        self._texts.append((embedding, texts))
-
-    def _end(self) -> None:
-        self.ended = True
-        for parts in self._tables.values():
-            embeddings, keys, gradients = zip(*parts, strict=True)
-            embeddings[0]._send(np.concatenate(keys), np.concatenate(gradients), set(embeddings))
-        for embedding, texts in self._texts:
-            embedding._noted.update(dict.fromkeys(texts, embedding._steps()))
 
 
 class _Rows(torch.nn.Module):
@@ -351,7 +276,7 @@ class _Rows(torch.nn.Module):
 
     def _begin_latest(self, keys: Keys) -> concurrent.futures.Future[Any]:
         self.flush()  # what this process has pushed is in what it pulls
-        _Pending.of(self.client, self.table).wait()
+        Pending.of(self.client, self.table).wait()
         return self._begin(keys)
 
     def _latest(self, keys: Keys) -> torch.Tensor:
@@ -378,7 +303,7 @@ class _Rows(torch.nn.Module):
     def _collector(self, keys: Keys, padding: int | None, texts: list[str]) -> Any:
         # Not None if this forward is a part of a backward pass: that of a checkpoint, which runs a
         # pass of its own within. The gradients belong to the whole.
-        around = _Backward.current()
+        around = Backward.current()
 
         def collect(values: torch.Tensor) -> None:
             assert values.grad is not None
@@ -387,7 +312,7 @@ class _Rows(torch.nn.Module):
             kept = keys
             if padding is not None:
                 kept, gradient = np.delete(keys, padding), np.delete(gradient, padding, axis=0)
-            backward = _Backward.current() if around is None or around.ended else around
+            backward = Backward.current() if around is None or around.ended else around
             assert backward is not None
             backward.add(self, kept, gradient, texts)
 
@@ -414,7 +339,7 @@ class _Rows(torch.nn.Module):
         elif len(keys):
             hyper = present(self.client, self.table)
             push = self._own_session().push_rows(self.table, keys, gradients, "gradient", hyper)
-            _Pending.of(self.client, self.table).add(push)
+            Pending.of(self.client, self.table).add(push)
             for one in embeddings:
                 one._pushes = [old for old in one._pushes if not old.done() or old.exception()]
                 one._pushes.append(push)

@@ -1,0 +1,92 @@
+"""Gradients of an embedding's rows, from a backward pass until the store has them."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import threading
+import weakref
+from typing import TYPE_CHECKING
+
+import numpy as np
+import torch
+
+from tensorhold._loop import in_thread
+from tensorhold._rows import Keys, Values
+from tensorhold.client import Client
+from tensorhold.tables import Table
+
+if TYPE_CHECKING:
+    from tensorhold.torch.embedding import _Rows
+
+
+class Pending:
+    """Pushes of a client's embeddings over a table that are under way.
+
+    Whoever reads through the same client waits for them: an embedding, a seal, a checkpoint, a
+    state dict. A failure is for the embedding that pushed to report.
+    """
+
+    def __init__(self) -> None:
+        self._pushes: set[concurrent.futures.Future[None]] = set()
+
+    @classmethod
+    def of(cls, client: Client, table: Table) -> Pending:
+        known = client.core.cluster.local_state
+        _, found = known.setdefault((cls, table.model.id, table.id), (table.model.id, cls()))
+        assert isinstance(found, cls)
+        return found
+
+    def add(self, push: concurrent.futures.Future[None]) -> None:
+        self._pushes.add(push)
+        push.add_done_callback(self._pushes.discard)
+
+    def wait(self) -> None:
+        concurrent.futures.wait(self._pushes.copy())
+
+    async def __call__(self) -> None:
+        if self._pushes:
+            await in_thread(self.wait)
+
+
+class Backward:
+    """The gradients of rows that a backward pass has computed so far.
+
+    They leave together when it ends, so that a row makes one step however often it was looked up.
+    Only the pass itself refers to this object: if it fails, its gradients are gone.
+    """
+
+    _lock = threading.Lock()
+    _running: weakref.WeakValueDictionary[int, Backward] = weakref.WeakValueDictionary()
+
+    def __init__(self) -> None:
+        self.ended = False
+        self._tables: dict[tuple[object, int], list[tuple[_Rows, Keys, Values]]] = {}
+        self._texts: list[tuple[_Rows, list[str]]] = []
+        """Of ids that these gradients may admit."""
+
+    @classmethod
+    def current(cls) -> Backward | None:
+        """That of the pass that calls this; None outside of one."""
+        number = torch._C._current_graph_task_id()
+        if number < 0:
+            return None
+        with cls._lock:
+            found = cls._running.get(number)
+            if found is None:
+                found = cls._running[number] = cls()
+                engine = torch.autograd.Variable._execution_engine
+                engine.queue_callback(found._end)
+        return found
+
+    def add(self, embedding: _Rows, keys: Keys, gradients: Values, texts: list[str]) -> None:
+        of = (embedding._worker or embedding.client, embedding.table.id)
+        self._tables.setdefault(of, []).append((embedding, keys, gradients))
+        self._texts.append((embedding, texts))
+
+    def _end(self) -> None:
+        self.ended = True
+        for parts in self._tables.values():
+            embeddings, keys, gradients = zip(*parts, strict=True)
+            embeddings[0]._send(np.concatenate(keys), np.concatenate(gradients), set(embeddings))
+        for embedding, texts in self._texts:
+            embedding._noted.update(dict.fromkeys(texts, embedding._steps()))
