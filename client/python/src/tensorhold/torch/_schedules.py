@@ -1,13 +1,9 @@
-"""Rates for rows that leave without their optimizer's step: under ASP, or with another's."""
+"""Rates for rows of an ASP model, which leave without their optimizer's step."""
 
 from __future__ import annotations
 
-import warnings
 import weakref
-from collections.abc import Iterable
 from typing import TYPE_CHECKING
-
-import torch
 
 from tensorhold._hyper import Hyper
 from tensorhold.client import Client
@@ -21,60 +17,13 @@ _OPTIMIZERS: weakref.WeakValueDictionary[tuple[str, int], RemoteOptimizer] = (
     weakref.WeakValueDictionary()
 )
 """The latest of this process, by cluster and model."""
-_IN_USE: weakref.WeakKeyDictionary[Worker, list[weakref.ref[RemoteOptimizer]]] = (
-    weakref.WeakKeyDictionary()
-)
-"""Each worker's optimizers, the latest last, until a later one has any of their tensors."""
-_STEPPED: weakref.WeakSet[RemoteOptimizer] = weakref.WeakSet()
-"""Those that have made a step without dense tensors."""
 
 
-def offer(worker: Worker, optimizer: RemoteOptimizer, parts: Iterable[object]) -> None:
-    """Registers an optimizer. An ASP model's tables follow its schedule until its worker ends.
-
-    Args:
-        parts: what may be modules whose `parameters()` it was given.
-    """
-    names = optimizer._exchange.tensors.keys()
-    others = [one for one in beside(optimizer) if names.isdisjoint(one._exchange.tensors)]
-    modules = [one for one in parts if isinstance(one, torch.nn.Module)]
-    others = [one for one in others if not _is_earlier_phase(one, modules)]
-    counting = [one.name for one in worker.model.tables.values() if one.optimizer == "sparse_adam"]
-    if others and counting:
-        warnings.warn(
-            f"sparse_adam of {', '.join(counting)} counts the steps of all optimizers of a worker, "
-            f"so its bias correction runs ahead of SparseAdam's if several step for each batch: "
-            f"use one RemoteOptimizer with a group for each",
-            stacklevel=3,
-        )
-    _IN_USE[worker] = [weakref.ref(one) for one in (*others, optimizer)]
+def offer(worker: Worker, optimizer: RemoteOptimizer) -> None:
+    """Has an ASP model's tables follow an optimizer's schedule until its worker ends."""
     if worker.model.consistency == "asp":
         cluster = worker.core.session.cluster.map.latest.cluster_id
         _OPTIMIZERS[cluster, worker.model.id] = optimizer
-
-
-def _is_earlier_phase(optimizer: RemoteOptimizer, modules: list[torch.nn.Module]) -> bool:
-    """Whether it has trained only rows, and a later optimizer's modules look up some of them."""
-    from tensorhold.torch._groups import TABLES  # these import this module
-    from tensorhold.torch._table_rows import looked_up
-
-    if optimizer._exchange.tensors or optimizer not in _STEPPED:
-        return False
-    tables = {name for group in optimizer.param_groups for name in group.get(TABLES, ())}
-    return any(tables & looked_up(optimizer.worker.model, one) for one in modules)
-
-
-def note_step(optimizer: RemoteOptimizer) -> None:
-    """Keeps an optimizer of rows alone in use, also if a later one had replaced it."""
-    if not optimizer._exchange.tensors:
-        _STEPPED.add(optimizer)
-        _IN_USE[optimizer.worker] = [weakref.ref(one) for one in (*beside(optimizer), optimizer)]
-
-
-def beside(optimizer: RemoteOptimizer) -> list[RemoteOptimizer]:
-    """The other optimizers of its worker that were not replaced, the latest last."""
-    live = [ref() for ref in _IN_USE.get(optimizer.worker, ())]
-    return [one for one in live if one is not None and one is not optimizer]
 
 
 def present(client: Client, table: Table) -> Hyper | None:

@@ -40,6 +40,7 @@ from tensorhold.torch._identity import (
     trained,
     whole_module,
 )
+from tensorhold.torch._in_use import beside, note_step, register
 from tensorhold.torch._optimizer_state import (
     Origin,
     States,
@@ -57,7 +58,7 @@ from tensorhold.torch._scaling import (
     stepping_scaler,
     take_tables,
 )
-from tensorhold.torch._schedules import beside, note_step, offer
+from tensorhold.torch._schedules import offer
 from tensorhold.torch.embedding import hand_over
 from tensorhold.worker import Worker
 
@@ -224,7 +225,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         }
         """Until the first step: autograd's counters of tensors that took the model's values."""
         keep_freed_memory(self._exchange.tensors.values())
-        offer(worker, self, parts)
+        register(worker, self, parts)
+        offer(worker, self)
         hand_over(module, worker)
 
     def _in_diloco(self) -> bool:

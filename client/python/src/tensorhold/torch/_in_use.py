@@ -1,0 +1,66 @@
+"""The optimizers that a worker uses side by side: rows leave with the step of any of them."""
+
+from __future__ import annotations
+
+import warnings
+import weakref
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+import torch
+
+from tensorhold.torch._groups import TABLES
+from tensorhold.torch._table_rows import looked_up
+from tensorhold.worker import Worker
+
+if TYPE_CHECKING:
+    from tensorhold.torch.optimizer import RemoteOptimizer
+
+_IN_USE: weakref.WeakKeyDictionary[Worker, list[weakref.ref[RemoteOptimizer]]] = (
+    weakref.WeakKeyDictionary()
+)
+"""Each worker's optimizers, the latest last, until a later one has any of their tensors."""
+_STEPPED: weakref.WeakSet[RemoteOptimizer] = weakref.WeakSet()
+"""Those that have made a step without dense tensors."""
+
+
+def register(worker: Worker, optimizer: RemoteOptimizer, parts: Iterable[object]) -> None:
+    """Puts a new optimizer in use, in place of those that it replaces.
+
+    Args:
+        parts: what may be modules whose `parameters()` it was given.
+    """
+    names = optimizer._exchange.tensors.keys()
+    others = [one for one in beside(optimizer) if names.isdisjoint(one._exchange.tensors)]
+    modules = [one for one in parts if isinstance(one, torch.nn.Module)]
+    others = [one for one in others if not _is_earlier_phase(one, modules)]
+    counting = [one.name for one in worker.model.tables.values() if one.optimizer == "sparse_adam"]
+    if others and counting:
+        warnings.warn(
+            f"sparse_adam of {', '.join(counting)} counts the steps of all optimizers of a worker, "
+            f"so its bias correction runs ahead of SparseAdam's if several step for each batch: "
+            f"use one RemoteOptimizer with a group for each",
+            stacklevel=3,
+        )
+    _IN_USE[worker] = [weakref.ref(one) for one in (*others, optimizer)]
+
+
+def _is_earlier_phase(optimizer: RemoteOptimizer, modules: list[torch.nn.Module]) -> bool:
+    """Whether it has trained only rows, and a later optimizer's modules look up some of them."""
+    if optimizer._exchange.tensors or optimizer not in _STEPPED:
+        return False
+    tables = {name for group in optimizer.param_groups for name in group.get(TABLES, ())}
+    return any(tables & looked_up(optimizer.worker.model, one) for one in modules)
+
+
+def note_step(optimizer: RemoteOptimizer) -> None:
+    """Keeps an optimizer of rows alone in use, also if a later one had replaced it."""
+    if not optimizer._exchange.tensors:
+        _STEPPED.add(optimizer)
+        _IN_USE[optimizer.worker] = [weakref.ref(one) for one in (*beside(optimizer), optimizer)]
+
+
+def beside(optimizer: RemoteOptimizer) -> list[RemoteOptimizer]:
+    """The other optimizers of its worker that were not replaced, the latest last."""
+    live = [ref() for ref in _IN_USE.get(optimizer.worker, ())]
+    return [one for one in live if one is not None and one is not optimizer]
