@@ -58,13 +58,17 @@ class Exchange:
         self._model_options = ModelOptions(worker)
         _LIVE[self] = None
 
+    def in_diloco(self) -> bool:
+        """Whether a DiLoCo has taken its turn with any of its tensors."""
+        return any(name in self.edits.outer for name in self.tensors)
+
     def is_alone(self) -> bool:
         """Whether a backward pass can only be meant for its step, which may then begin early.
 
         A worker has one step at a time, so another optimizer's would break it off. One that was
         replaced, or whose worker is closed, may live on in a schedule or a notebook's results.
         """
-        if any(name in self.edits.outer for name in self.tensors):
+        if self.in_diloco():
             return False
         later = False
         for other in _of_open_workers():

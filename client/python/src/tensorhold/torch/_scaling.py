@@ -134,3 +134,27 @@ def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler | None, worker: 
     return bool(worker.model.tables) and all(
         one.grad is None for group in optimizer.param_groups for one in group["params"]
     )
+
+
+def unscale(optimizer: torch.optim.Optimizer, worker: Worker) -> None:
+    """What a GradScaler does that leaves the rest to `step`: it sets these attributes."""
+    found, scale = getattr(optimizer, "found_inf", None), getattr(optimizer, "grad_scale", None)
+    inverse = None if scale is None else scale.double().reciprocal().float()
+    if found:
+        worker.core.forget_rows()
+    for group in optimizer.param_groups if found is not None else ():
+        for tensor in group["params"]:
+            if found:
+                tensor.grad = None
+            elif inverse is not None and tensor.grad is not None:
+                tensor.grad.mul_(inverse.to(tensor.grad.device))
+
+
+def scale_again(optimizer: torch.optim.Optimizer) -> None:
+    """Undoes `unscale` after a step that failed, since a GradScaler may ask for it again."""
+    # It removes these only if the step returns, and multiplies a scale that it finds.
+    scale, _ = (vars(optimizer).pop(one, None) for one in ("grad_scale", "found_inf"))
+    for group in optimizer.param_groups if scale is not None else ():
+        for tensor in group["params"]:
+            if tensor.grad is not None:
+                tensor.grad.mul_(scale.to(tensor.grad.device))

@@ -41,13 +41,7 @@ from tensorhold.torch._identity import (
     whole_module,
 )
 from tensorhold.torch._in_use import beside, note_step, register
-from tensorhold.torch._optimizer_state import (
-    Origin,
-    States,
-    StoredState,
-    of_tensors,
-    store_states,
-)
+from tensorhold.torch._optimizer_state import StoredState
 from tensorhold.torch._overlap import Overlap
 from tensorhold.torch._parts import as_said, require_place, unwrapped
 from tensorhold.torch._refused import Attempt
@@ -55,10 +49,13 @@ from tensorhold.torch._scaling import (
     has_waiting_ranks,
     leaves_step_to,
     report_overflow,
+    scale_again,
     stepping_scaler,
     take_tables,
+    unscale,
 )
 from tensorhold.torch._schedules import offer
+from tensorhold.torch._state_loader import StateLoader
 from tensorhold.torch.embedding import hand_over
 from tensorhold.worker import Worker
 
@@ -199,10 +196,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if overlap:
             self._overlap = Overlap(self._exchange, weakref.WeakMethod(self._hyper), keep_gradients)
             weakref.finalize(self, self._overlap.close)
-        self._read: tuple[tuple[int, int], Origin] | None = None
-        """What `state_dict` gave last, and at which `_moment`."""
         trained_here = self._exchange.tensors  # a cycle would keep the hooks of an old optimizer
         self._stored_state = StoredState(worker, trained_here)
+        self._loader = StateLoader(self._exchange, self._stored_state)
         self._plain: list[torch.Tensor] | None = None
         """The first tensor, if any, of a group that began with the model's own options."""
         self._told_empty: set[int] = set()
@@ -218,20 +214,11 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._exchange.edits.warn_of_other_models(trained_here.values())
         buffers = self._take_turn()
         self._made = True
-        self._overwritten = {
-            name: trained_here[name]._version
-            for name in buffers.overwritten
-            if name in trained_here
-        }
-        """Until the first step: autograd's counters of tensors that took the model's values."""
+        self._loader.note_overwritten(buffers.overwritten)
         keep_freed_memory(self._exchange.tensors.values())
         register(worker, self, parts)
         offer(worker, self)
         hand_over(module, worker)
-
-    def _in_diloco(self) -> bool:
-        """Whether a DiLoCo has taken its turn with any of its tensors."""
-        return any(name in self._exchange.edits.outer for name in self._exchange.tensors)
 
     def _take_turn(self) -> Buffers:
         """Begins at the model's values, in place of other optimizers of its tensors."""
@@ -381,28 +368,6 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._scalers[:] = [] if scaler is None else [scaler]
         return self._overlap is None and leaves_step_to(self, scaler, self.worker)
 
-    def _unscale(self) -> None:
-        """What a GradScaler does that leaves the rest to `step`: it sets these attributes."""
-        found, scale = getattr(self, "found_inf", None), getattr(self, "grad_scale", None)
-        inverse = None if scale is None else scale.double().reciprocal().float()
-        if found:
-            self.worker.core.forget_rows()
-        for group in self.param_groups if found is not None else ():
-            for tensor in group["params"]:
-                if found:
-                    tensor.grad = None
-                elif inverse is not None and tensor.grad is not None:
-                    tensor.grad.mul_(inverse.to(tensor.grad.device))
-
-    def _scale_again(self) -> None:
-        """Undoes `_unscale` after a step that failed, since a GradScaler may ask for it again."""
-        # It removes these only if the step returns, and multiplies a scale that it finds.
-        scale, _ = (vars(self).pop(one, None) for one in ("grad_scale", "found_inf"))
-        for group in self.param_groups if scale is not None else ():
-            for tensor in group["params"]:
-                if tensor.grad is not None:
-                    tensor.grad.mul_(scale.to(tensor.grad.device))
-
     def _warn_of_replaced(self) -> None:
         """Tells once of tensors that the module has replaced, which are trained no more."""
         if self._module is None:
@@ -438,7 +403,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self._begin_attempt()
         take_tables(self.worker)
         had = [one for one in self._exchange.tensors.values() if one.grad is not None]
-        self._unscale()
+        unscale(self, self.worker)
         made: Exchange | None = self._exchange
         step = self.worker.unfinished
         try:
@@ -447,7 +412,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             elif self._overlap is None or not self._overlap.finish():
                 step = self._send()
         except BaseException:
-            self._scale_again()
+            scale_again(self)
             for attempt in self._attempts:
                 attempt.refused()
             raise
@@ -463,8 +428,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if not self._exchange.keeps_gradients:
             super().zero_grad()
         self._freed = [one for one in had if one.grad is None]
-        self._overwritten = {}
-        self._read = None
+        self._loader.stepped()
         if buffers := self._exchange.edits.buffers:
             buffers.stepped()
         return loss
@@ -482,7 +446,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Makes a step of what is in `.grad`."""
         exchange = self._exchange
         self._follow_groups()
-        if self._in_diloco():
+        if self._exchange.in_diloco():
             self._take_turn()
         step = exchange.begin(self._hyper())
         if getattr(self, "found_inf", False) and has_waiting_ranks(self.worker):
@@ -525,12 +489,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
             state = super().state_dict()
         finally:
             self._stored_state.forget()
-        self._read = self._moment(), Origin(of_tensors(state))
+        self._loader.note_read(state)
         return state
-
-    def _moment(self) -> tuple[int, int]:
-        """Changes with everything that this worker does to the state in the store."""
-        return self.worker.last_step, self._exchange.edits.states_stored
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         """Goes on from a state of this class, or of torch.optim's optimizer of the model's kind.
@@ -547,7 +507,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         def store_state(_: object) -> None:
             self._loading = False
             try:
-                self._store_loaded(loaded)
+                self._loader.store_loaded(loaded, self.param_groups)
             except BaseException:
                 self.param_groups = before
                 raise
@@ -565,73 +525,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
             finally:
                 self._loading = False
 
-    def _store_loaded(self, loaded: Mapping[str, Any]) -> None:
-        """Stores the state of a state dict whose groups the optimizer has taken over."""
-        # Accelerate loads what it has just read. Other workers may have made steps meanwhile.
-        self._exchange.edits.send_states(but=self._stored_state)  # or they would follow this one
-        moment, read = self._read or (None, Origin({}))
-        if moment == self._moment() and read.is_of(of_tensors(loaded)) and not self._in_diloco():
-            self._stored_state.forget()  # with what was changed there since
-            return
-        ids = (one for group in loaded["param_groups"] for one in group["params"])
-        tensors = (one for group in self.param_groups for one in group["params"])
-        given = {one: loaded["state"].get(i, {}) for i, one in zip(ids, tensors, strict=True)}
-        self._warn_of_overwritten()
-        self._store(given)
-
-    def _warn_of_overwritten(self) -> None:
-        """Tells of a state that is loaded without the weights that were loaded for it before."""
-        tensors, counters = self._exchange.edits.tensors, self._overwritten
-        if (
-            counters
-            and self.worker.rank == 0
-            and all(tensors[name]._version == one for name, one in counters.items())
-        ):
-            warnings.warn(
-                f"a state is loaded, and the module has the weights of model "
-                f'"{self.worker.model.name}": they replaced its own when the RemoteOptimizer was '
-                f"made. To go on from files, load the module's after that, or create the model of "
-                f"the loaded module",
-                stacklevel=1,
-            )
-
     def _store_edited(self) -> None:
-        """Stores what the program has changed of the state."""
         self._follow_groups()
-        if self._stored_state.edited():
-            self.worker._loop.run(self._exchange.edits.send_state(self._stored_state))
-            self._read = None
-            self._stored_state.forget()
-
-    @torch.no_grad()
-    def _end_dilocos(self) -> None:
-        """Takes its tensors, as they are, from DiLoCos; these send the steps of their others."""
-        edits, tensors = self._exchange.edits, self._exchange.tensors
-        if edits.diloco and edits.buffers and self._in_diloco():
-            loaded = {one: one.clone() for one in tensors.values()}
-            edits.diloco.pulled(loaded.__contains__, self.worker.model)
-            edits.buffers.end_round()
-            for one, values in loaded.items():
-                one.copy_(values)
-            edits.buffers.send_now()
-            edits.buffers.trains(tensors)
-
-    def _store(self, states: States) -> None:
-        """Has the store take over rank 0's state of the tensors, and their values."""
-        self._end_dilocos()
-        if self.worker.rank == 0:
-            edits, tensors = self._exchange.edits, self._exchange.tensors
-            self.worker._loop.run(self.worker.core._require_rank())
-            self.worker._loop.run(edits.send_all())  # also those that look like mere rounding
-            edits.states_stored += 1
-            self.worker._loop.run(store_states(self.worker, tensors, states, with_values=True))
-            for name, tensor in tensors.items():
-                edits.watch(name, tensor)
-        model = self.worker.model
-        for name in self._exchange.tensors:  # the state's step count is no number of missed steps
-            model._renew_pulls(model[name])
-        self._read = None
-        self._stored_state.forget()
+        self._loader.store_edited()
 
     def __deepcopy__(self, _: object) -> RemoteOptimizer:
         # Not an error: libraries copy what holds an optimizer, such as a module with its trainer.

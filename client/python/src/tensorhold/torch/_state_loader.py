@@ -1,0 +1,112 @@
+"""Optimizer state that the program loads or changes, on its way to the store."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import torch
+
+from tensorhold.torch._exchange import Exchange
+from tensorhold.torch._identity import Group
+from tensorhold.torch._optimizer_state import Origin, States, StoredState, of_tensors, store_states
+
+
+class StateLoader:
+    """Stores the state of a RemoteOptimizer's tensors. It holds no reference to the optimizer."""
+
+    def __init__(self, exchange: Exchange, stored_state: StoredState) -> None:
+        self._worker, self._exchange, self._stored_state = exchange.worker, exchange, stored_state
+        self._read: tuple[tuple[int, int], Origin] | None = None
+        """What `state_dict` gave last, and at which `_moment`."""
+        self._overwritten: dict[str, int] = {}
+        """Until the first step: autograd's counters of tensors that took the model's values."""
+
+    def note_overwritten(self, names: Iterable[str]) -> None:
+        """Notes which tensors took the model's values when the optimizer was made."""
+        tensors = self._exchange.tensors
+        self._overwritten = {name: tensors[name]._version for name in names if name in tensors}
+
+    def note_read(self, state_dict: Mapping[str, Any]) -> None:
+        """Notes what `state_dict` gives, so that loading it at once stores nothing."""
+        self._read = self._moment(), Origin(of_tensors(state_dict))
+
+    def stepped(self) -> None:
+        """Forgets both, since a step has changed the tensors and their state."""
+        self._overwritten, self._read = {}, None
+
+    def _moment(self) -> tuple[int, int]:
+        """Changes with everything that this worker does to the state in the store."""
+        return self._worker.last_step, self._exchange.edits.states_stored
+
+    def store_loaded(self, loaded: Mapping[str, Any], groups: Iterable[Group]) -> None:
+        """Stores the state of a state dict whose groups the optimizer has taken over."""
+        # Accelerate loads what it has just read. Other workers may have made steps meanwhile.
+        self._exchange.edits.send_states(but=self._stored_state)  # or they would follow this one
+        moment, read = self._read or (None, Origin({}))
+        if (
+            moment == self._moment()
+            and read.is_of(of_tensors(loaded))
+            and not self._exchange.in_diloco()
+        ):
+            self._stored_state.forget()  # with what was changed there since
+            return
+        ids = (one for group in loaded["param_groups"] for one in group["params"])
+        tensors = (one for group in groups for one in group["params"])
+        given = {one: loaded["state"].get(i, {}) for i, one in zip(ids, tensors, strict=True)}
+        self._warn_of_overwritten()
+        self._store(given)
+
+    def _warn_of_overwritten(self) -> None:
+        """Tells of a state that is loaded without the weights that were loaded for it before."""
+        tensors, counters = self._exchange.edits.tensors, self._overwritten
+        if (
+            counters
+            and self._worker.rank == 0
+            and all(tensors[name]._version == one for name, one in counters.items())
+        ):
+            warnings.warn(
+                f"a state is loaded, and the module has the weights of model "
+                f'"{self._worker.model.name}": they replaced its own when the RemoteOptimizer was '
+                f"made. To go on from files, load the module's after that, or create the model of "
+                f"the loaded module",
+                stacklevel=1,
+            )
+
+    def store_edited(self) -> None:
+        """Stores what the program has changed of the state."""
+        if self._stored_state.edited():
+            self._worker._loop.run(self._exchange.edits.send_state(self._stored_state))
+            self._read = None
+            self._stored_state.forget()
+
+    @torch.no_grad()
+    def _end_dilocos(self) -> None:
+        """Takes its tensors, as they are, from DiLoCos; these send the steps of their others."""
+        edits, tensors = self._exchange.edits, self._exchange.tensors
+        if edits.diloco and edits.buffers and self._exchange.in_diloco():
+            loaded = {one: one.clone() for one in tensors.values()}
+            edits.diloco.pulled(loaded.__contains__, self._worker.model)
+            edits.buffers.end_round()
+            for one, values in loaded.items():
+                one.copy_(values)
+            edits.buffers.send_now()
+            edits.buffers.trains(tensors)
+
+    def _store(self, states: States) -> None:
+        """Has the store take over rank 0's state of the tensors, and their values."""
+        self._end_dilocos()
+        if self._worker.rank == 0:
+            edits, tensors = self._exchange.edits, self._exchange.tensors
+            self._worker._loop.run(self._worker.core._require_rank())
+            self._worker._loop.run(edits.send_all())  # also those that look like mere rounding
+            edits.states_stored += 1
+            self._worker._loop.run(store_states(self._worker, tensors, states, with_values=True))
+            for name, tensor in tensors.items():
+                edits.watch(name, tensor)
+        model = self._worker.model
+        for name in self._exchange.tensors:  # the state's step count is no number of missed steps
+            model._renew_pulls(model[name])
+        self._read = None
+        self._stored_state.forget()
