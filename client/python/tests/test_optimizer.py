@@ -264,7 +264,7 @@ def test_layers_keep_their_weights_in_a_part_that_numbers_them_anew(client, name
 def test_layers_that_may_be_others_are_refused(client, name):
     """The module that the model was made of is gone, and a part of it counts from 0."""
     layers = [nn.Linear(4, 4) for _ in range(4)]
-    create_from_module(client, name, nn.Sequential(*layers), optimizer="sgd")
+    create_from_module(client, name, copy.deepcopy(nn.Sequential(*layers)), optimizer="sgd")
     gc.collect()
     with client.join(name, 0, 1) as worker:
         part = nn.Sequential(*layers[1:3])
@@ -278,7 +278,7 @@ def test_a_tied_layer_does_not_hide_the_place_of_its_tower(client, name):
     """The model has it under the name of the first tower, and of the second as another name."""
     tied = nn.Linear(4, 4)
     towers = {one: nn.Sequential(tied, nn.Linear(4, 4)) for one in ("user", "item")}
-    create_from_module(client, name, nn.ModuleDict(towers), optimizer="sgd")
+    create_from_module(client, name, copy.deepcopy(nn.ModuleDict(towers)), optimizer="sgd")
     gc.collect()
     before = copy.deepcopy(towers["item"])
     with client.join(name, 0, 1) as worker:
@@ -293,7 +293,9 @@ def test_a_tied_layer_does_not_hide_the_place_of_its_tower(client, name):
 def test_names_that_are_given_count_in_a_process_that_has_only_a_part(client, name):
     """Which tower it has, or which layers, nothing else can say."""
     layers = [nn.Linear(4, 4) for _ in range(4)]
-    create_from_module(client, name, nn.Sequential(*layers), optimizer="sgd", consistency="asp")
+    create_from_module(
+        client, name, copy.deepcopy(nn.Sequential(*layers)), optimizer="sgd", consistency="asp"
+    )
     gc.collect()
     part = nn.Sequential(*layers[1:3])  # where they are layers 0 and 1
     given = [(f"{i}.{key}", one) for i in (1, 2) for key, one in layers[i].named_parameters()]
