@@ -7,6 +7,7 @@ import static io.tensorhold.cli.UploadedFiles.text;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.cli.UploadedFiles.Tensor;
+import io.tensorhold.client.NewModel;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -15,6 +16,7 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
@@ -76,5 +78,35 @@ class UploadHeapTest extends Uploading {
         upload.get();
       }
     }
+  }
+
+  @Test
+  void tiesAreLimitedBeforeTheyBecomeAliases() throws Exception {
+    String ties =
+        IntStream.rangeClosed(0, 10_000)
+            .mapToObj("\"%d\": \"w\""::formatted)
+            .collect(Collectors.joining(",", "{", "}"));
+    List<Tensor> tensors = List.of(new Tensor("w", "U8", 1, 0));
+    byte[] index =
+        text("{\"metadata\": %s, \"weight_map\": {\"w\": \"a.safetensors\"}}".formatted(ties));
+    String name = created("team/many-ties");
+    for (Map<String, byte[]> files :
+        List.of(
+            Map.of(WEIGHTS, safetensors(ties, tensors)),
+            Map.of(WEIGHTS + ".index.json", index, "a.safetensors", safetensors(tensors)))) {
+      assertThat(hub.commit(name, files).said()).startsWith("400").contains("limit=10000");
+    }
+  }
+
+  @Test
+  void headersOfLoadedWeightsThatStayCount() throws Exception {
+    NewModel model = new NewModel("team/long-loaded");
+    for (int i = 0; i < 6000; i++) {
+      model = model.tensor(i + "x".repeat(500), 1);
+    }
+    String name = client.create(model).name();
+    String said = hub.commit(name, Map.of("notes", text("notes"))).said();
+    client.delete(name, false);
+    assertThat(said).startsWith("400").contains("bytes of the headers");
   }
 }

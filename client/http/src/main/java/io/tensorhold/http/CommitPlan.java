@@ -17,6 +17,7 @@ import io.tensorhold.http.CommitRequest.Known;
 import io.tensorhold.http.CommitRequest.Sent;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.numerics.DType;
+import io.tensorhold.proto.v1.AliasSpec;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.UploadedFile;
@@ -75,6 +76,7 @@ final class CommitPlan {
   /** Of files that stay and have to be read. */
   private final Map<String, Spool.File> copies = new HashMap<>();
 
+  private final Map<String, AliasSpec> formerAliases = new HashMap<>();
   private final ModelSpec.Builder spec;
   private final Map<String, Source> sources = new HashMap<>();
 
@@ -91,6 +93,9 @@ final class CommitPlan {
     this.spool = spool;
     this.kept = new HashMap<>(before.snapshot().files());
     this.spec = ModelSpec.newBuilder().setName(name);
+    for (AliasSpec alias : model().model().getSpec().getAliasesList()) {
+      formerAliases.put(alias.getName(), alias);
+    }
     for (Change change : request.changes()) {
       apply(change);
     }
@@ -122,6 +127,7 @@ final class CommitPlan {
           sameWeights
               ? model().model().getSpec().getMetadataMap()
               : FolderLayout.metadataOf(called));
+      requireSmallHeads();
       String whole = called + ".safetensors";
       TiedWeights.addTo(
           spec, whole, weights.contains(whole) ? null : spooled(whole + ".index.json").path());
@@ -366,9 +372,7 @@ final class CommitPlan {
     }
     for (ModelFile.Part part : file.parts()) {
       if (model().aliases().containsKey(part.name())) {
-        had.getAliasesList().stream()
-            .filter(alias -> alias.getName().equals(part.name()))
-            .forEach(spec::addAliases);
+        spec.addAliases(formerAliases.get(part.name()));
       } else {
         long index = part.tensor().id() - had.getParameters(0).getId();
         spec.addParameters(had.getParameters((int) index));
@@ -393,6 +397,7 @@ final class CommitPlan {
     }
     Map<String, String> metadata = new HashMap<>(spec.getMetadataMap());
     SafetensorsLayout layout = layout(path, metadata);
+    TiedWeights.requireFew(metadata.size());
     spec.putAllMetadata(metadata);
     for (SafetensorsLayout.Extent tensor : layout.extents()) {
       spec.addParameters(
@@ -442,6 +447,21 @@ final class CommitPlan {
               .formatted(path, others + bytes, HEAD_BYTES));
     }
     return (int) bytes;
+  }
+
+  /** The same limit with the files that stay: a model that was loaded may have far more. */
+  private void requireSmallHeads() {
+    long bytes =
+        spec.getFilesList().stream()
+            .filter(file -> file.getTensorsCount() > 0)
+            .mapToLong(file -> file.getHead().size() - Long.BYTES)
+            .sum();
+    if (bytes > HEAD_BYTES) {
+      throw new TensorholdException(
+          "LIMIT",
+          "bytes of the headers of all weights: value=%d limit=%d; tensorhold load takes more"
+              .formatted(bytes, HEAD_BYTES));
+    }
   }
 
   /** Takes a stored file as if it had been sent, since it gets another name or form. */

@@ -38,7 +38,20 @@ final class TiedWeights {
   /** So much of an index is read; its metadata comes first. */
   private static final int INDEX_BYTES = 1 << 20;
 
+  /** Ten bytes of metadata become an alias of a kilobyte, and a commit holds several copies. */
+  private static final int MAX_ENTRIES = 10_000;
+
   private TiedWeights() {}
+
+  /** Refuses a commit with this many aliases and entries of metadata, if they are too many. */
+  static void requireFew(int entries) {
+    if (entries > MAX_ENTRIES) {
+      throw new TensorholdException(
+          "LIMIT",
+          "aliases and entries of metadata of a commit: value=%d or more, limit=%d; tensorhold load takes more"
+              .formatted(entries, MAX_ENTRIES));
+    }
+  }
 
   /**
    * Turns entries of the metadata into aliases of a specification that has all its files.
@@ -61,6 +74,7 @@ final class TiedWeights {
     }
     spec.getAliasesList().forEach(alias -> metadata.remove(alias.getName()));
     spec.getFilesList().forEach(file -> metadata.remove(file.getName()));
+    requireFew(spec.getAliasesCount() + metadata.size());
     List<String> keys = List.copyOf(metadata.keySet());
     try {
       SafetensorsLayout.takeAliases(Path.of(weights), metadata, tensors(spec))
@@ -101,6 +115,7 @@ final class TiedWeights {
             && at.getNestingDepth() == 2
             && field.equals(at.getParent().getCurrentName())) {
           into.putIfAbsent(json.currentName(), json.getText());
+          requireFew(into.size());
         }
       }
     } catch (JsonParseException cutOff) {
