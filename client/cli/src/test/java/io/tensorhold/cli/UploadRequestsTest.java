@@ -13,6 +13,9 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.examples.LocalCluster;
+import io.tensorhold.proto.v1.DType;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.wire.BearerToken;
 import java.nio.ByteBuffer;
@@ -362,5 +365,19 @@ class UploadRequestsTest extends Uploading {
     hub.commit(created("team/branch"), Map.of("README.md", text("card"))).json();
     JsonNode references = hub.get("/api/models/team/branch/refs").json();
     assertThat(references.get("tags").findValuesAsText("name")).containsExactly("commit-1");
+  }
+
+  @Test
+  void filesOfGitAreNeitherTakenNorServed() throws Exception {
+    String name = created("team/git");
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("team/git-attached");
+    ParameterSpec.Builder file =
+        ParameterSpec.newBuilder().setDtype(DType.U8).addDims(1).setAttachment(true);
+    for (String path : List.of(".git/config", "a/.GIT/config", ".git", "git~1/config")) {
+      assertThat(hub.commit(name, Map.of(path, text("x"))).said()).startsWith("400");
+      spec.addParameters(file.setName(path));
+    }
+    client.create(spec.addParameters(file.setName(".github/a.git")).build());
+    assertThat(hub.download(spec.getName(), "main")).containsOnlyKeys(".github/a.git");
   }
 }

@@ -7,7 +7,6 @@ import com.fasterxml.jackson.core.StreamReadConstraints;
 import com.google.protobuf.ByteString;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Commit;
-import io.tensorhold.wire.FileNames;
 import io.tensorhold.wire.VisibleText;
 import java.io.IOException;
 import java.io.InputStream;
@@ -196,11 +195,12 @@ final class CommitRequest implements AutoCloseable {
   /** The path of a file, if a repository can have it. */
   static String checked(String path) {
     if (path.getBytes(StandardCharsets.UTF_8).length > MAX_PATH_BYTES
-        || !FileNames.isInside(path)
+        || !StandardCharsets.UTF_8.newEncoder().canEncode(path)
+        || !ModelFile.isSafePath(path)
         || path.equals(ModelFile.GGUF_ENTRIES)) {
       throw new TensorholdException(
           "NAME_INVALID",
-          ("the path %s: allowed are up to %d bytes, without .., backslashes, control"
+          ("the path %s: allowed are up to %d bytes, without .., .git, backslashes, control"
                   + " characters, and a / or a drive such as C: in front, and not %s")
               .formatted(VisibleText.quote(path), MAX_PATH_BYTES, ModelFile.GGUF_ENTRIES));
     }

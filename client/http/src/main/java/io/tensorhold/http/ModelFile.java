@@ -21,6 +21,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.function.LongConsumer;
+import java.util.regex.Pattern;
 
 /**
  * A file that is made of a model's tensors when it is read: some bytes of its own, and tensors one
@@ -35,6 +36,9 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
 
   static final String GGUF_ENTRIES = "entries.gguf";
   private static final String GGUF = "model.gguf";
+
+  /** A part of a path that leads to .git, also on Windows and macOS. */
+  private static final Pattern GIT = Pattern.compile("(?i)(^|/)(\\.git|git~1)[. ]*([/:]|$)");
 
   /** Bytes that are no tensor's. */
   record Own(long begin, ByteBuffer bytes) {
@@ -97,20 +101,30 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
       Part content = new Part(file.getKey(), file.getValue(), Codec.RAW, 0);
       if (file.getKey().equals(GGUF_ENTRIES)) {
         files.put(GGUF, gguf(model, ggufEntries, content, tensors));
-      } else if (FileNames.isInside(file.getKey())) { // earlier releases took any name
+      } else if (isSafePath(file.getKey())) { // earlier releases took any name
         files.put(
             file.getKey(),
             new ModelFile(file.getKey(), List.of(), List.of(content), content.bytes()));
       }
     }
     List<UploadedFile> uploaded = model.uploadedWeights();
-    uploaded.forEach(file -> files.put(file.getName(), uploaded(model, file)));
+    uploaded.stream()
+        .filter(file -> isSafePath(file.getName()))
+        .forEach(file -> files.put(file.getName(), uploaded(model, file)));
     if (uploaded.isEmpty()
         && !tensors.isEmpty()
         && !model.attachments().containsKey(GGUF_ENTRIES)) {
       addSafetensors(model, tensors, files, heap);
     }
     return files;
+  }
+
+  /**
+   * Whether clients can safely write a file of this path. The Hub has none in .git, so its clients
+   * don't check: a download into a clone would replace the configuration, which can run commands.
+   */
+  static boolean isSafePath(String path) {
+    return FileNames.isInside(path) && !GIT.matcher(path).find();
   }
 
   private static ModelFile uploaded(ModelHandle model, UploadedFile file) {
