@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import struct
 import threading
@@ -19,6 +20,7 @@ from tensorhold._http2 import Connection
 from tensorhold._layout import shards_of
 from tensorhold._local import use_socket
 from tensorhold._pool import Pool
+from tensorhold._token import Token
 from tensorhold.v1 import cluster_pb2, data_pb2
 
 pytestmark = pytest.mark.long
@@ -311,6 +313,26 @@ def test_the_socket_of_another_server_is_not_used(server):
         answer = cluster_pb2.ClusterMap(local_socket=there, answered_by=answered_by)
         use_socket(pool, server.address, answer)
         assert pool.local == {}, there
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it changes an owner")
+def test_a_token_goes_to_no_socket_that_another_user_could_have_set_up(
+    server, client, tmp_path, monkeypatch
+):
+    link = tmp_path / "api.sock"
+    link.symlink_to(client.core.cluster.transport.pool.local[server.address])
+    os.lchown(link, 65534, -1)
+    monkeypatch.setattr("tensorhold._local._answered_by", lambda *_: "same")
+    answer = cluster_pb2.ClusterMap(local_socket=str(link), answered_by="same")
+    for mode, token, used in [
+        (0o755, "secret", True),
+        (0o1777, "", True),
+        (0o1777, "secret", False),
+    ]:
+        tmp_path.chmod(mode)
+        pool = Pool(Token(token))
+        use_socket(pool, server.address, answer)
+        assert bool(pool.local) == used
 
 
 def test_an_asyncio_client_can_be_used_in_the_next_event_loop(server, name):

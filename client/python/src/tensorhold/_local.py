@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 
 from tensorhold._http2 import Connection
 from tensorhold._pool import Pool
@@ -20,6 +21,8 @@ def use_socket(pool: Pool, address: str, answer: cluster_pb2.ClusterMap) -> None
     """
     if address in pool.local or not answer.local_socket or not os.path.exists(answer.local_socket):
         return
+    if pool.token.header() and not _is_trusted(Path(answer.local_socket)):
+        return
     try:
         connection = Connection(address, answer.local_socket)
     except TensorholdError:
@@ -31,6 +34,24 @@ def use_socket(pool: Pool, address: str, answer: cluster_pb2.ClusterMap) -> None
         pass
     finally:
         connection.close()
+
+
+def _is_trusted(path: Path) -> bool:
+    """Whether each part in a shared folder belongs to this user, root, or the folder's owner.
+
+    If a remote server has its data below a folder such as /tmp, any user of this host can listen
+    at that path and claim the server's id.
+    """
+    try:
+        real = Path(os.path.realpath(path, strict=True))
+        for part in (path, *path.parents, real, *real.parents):
+            folder = part.parent.stat()
+            trusted = (os.geteuid(), 0, folder.st_uid)
+            if folder.st_mode & 0o022 and part.lstat().st_uid not in trusted:
+                return False
+    except OSError:
+        return False
+    return True
 
 
 def _answered_by(connection: Connection, pool: Pool) -> str:

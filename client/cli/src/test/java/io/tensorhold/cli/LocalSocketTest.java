@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
@@ -9,6 +10,7 @@ import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.wire.BearerToken;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
@@ -118,6 +120,24 @@ class LocalSocketTest {
               List<String> now = SharedMemoryTest.mappedByServer();
               return now.size() == 1 && !now.contains(first);
             });
+      }
+    }
+  }
+
+  @Test
+  void tokenGoesToNoSocketThatAnotherUserCouldHaveSetUp() throws Exception {
+    assumeTrue(System.getProperty("user.name").equals("root"), "it changes an owner");
+    Path data = folder.resolve("data");
+    try (LocalServer server = new LocalServer(data, "64MiB")) {
+      Files.setAttribute(data, "unix:uid", 65534);
+      try (TensorholdClient client = AccessTest.connect(server, BearerToken.of("secret"))) {
+        assertThat(client.localServers()).containsExactly(server.address());
+      }
+      Files.setAttribute(folder, "unix:mode", 01777);
+      try (TensorholdClient client = AccessTest.connect(server, BearerToken.of("secret"));
+          TensorholdClient without = server.connect()) {
+        assertThat(client.localServers()).isEmpty();
+        assertThat(without.localServers()).containsExactly(server.address());
       }
     }
   }

@@ -25,7 +25,8 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>A server tells all clients the path of its socket. On another host that path leads nowhere, or
  * to another server with its data at the same place, so the socket is used only if the server that
- * answers there has the same id. Ids of servers are random and never reused.
+ * answers there has the same id. Ids of servers are random and never reused. They are no secret, so
+ * a client with a token or TLS first checks who controls the path.
  */
 public final class ServerConnection implements AutoCloseable {
   private static final int HELLO_SECONDS = 1;
@@ -35,6 +36,7 @@ public final class ServerConnection implements AutoCloseable {
 
   private final String address;
   private final TokenHeader token;
+  private final boolean secured;
   private final Sockets sockets = new Sockets();
   private final ManagedChannel tcp;
   private final List<Recall> recalls = new ArrayList<>();
@@ -55,6 +57,7 @@ public final class ServerConnection implements AutoCloseable {
       String address, String host, int port, @Nullable TlsIdentity tls, BearerToken token) {
     this.address = address;
     this.token = new TokenHeader(token);
+    this.secured = tls != null || !token.text().isEmpty();
     this.tcp =
         ChannelSettings.client(host, port, tls, sockets)
             .intercept(this.token, AnswerGate.INTERCEPTOR)
@@ -103,7 +106,7 @@ public final class ServerConnection implements AutoCloseable {
 
   /** Tries the socket that the server names in its map; TCP remains if anything fails. */
   public void tryLocal(ClusterMap answer) {
-    if (local != null || !socketExists(answer)) {
+    if (local != null || !mayUseSocket(answer)) {
       return;
     }
     ManagedChannel channel =
@@ -128,9 +131,12 @@ public final class ServerConnection implements AutoCloseable {
     }
   }
 
-  private static boolean socketExists(ClusterMap answer) {
+  private boolean mayUseSocket(ClusterMap answer) {
     try {
-      return !answer.getLocalSocket().isEmpty() && Files.exists(Path.of(answer.getLocalSocket()));
+      Path socket = Path.of(answer.getLocalSocket());
+      return !answer.getLocalSocket().isEmpty()
+          && Files.exists(socket)
+          && (!secured || SocketPaths.isTrusted(socket));
     } catch (InvalidPathException ofAnotherSystem) {
       return false;
     }
