@@ -7,13 +7,7 @@ import ch.qos.logback.classic.spi.ILoggingEvent;
 import ch.qos.logback.core.Appender;
 import ch.qos.logback.core.AppenderBase;
 import ch.qos.logback.core.ConsoleAppender;
-import ch.qos.logback.core.OutputStreamAppender;
 import ch.qos.logback.core.encoder.EncoderBase;
-import ch.qos.logback.core.rolling.FixedWindowRollingPolicy;
-import ch.qos.logback.core.rolling.RollingFileAppender;
-import ch.qos.logback.core.rolling.SizeBasedTriggeringPolicy;
-import ch.qos.logback.core.util.Duration;
-import ch.qos.logback.core.util.FileSize;
 import com.fasterxml.jackson.databind.json.JsonMapper;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import io.tensorhold.server.base.DataFiles;
@@ -26,8 +20,6 @@ import org.slf4j.LoggerFactory;
 /** Where the audit log goes: a file that is rotated, or standard output; one JSON object a line. */
 final class AuditFile extends EncoderBase<ILoggingEvent> {
   private static final JsonMapper JSON = new JsonMapper();
-  private static final long FILE_BYTES = 64L << 20;
-  private static final int FILES = 8;
 
   private AuditFile() {}
 
@@ -40,8 +32,7 @@ final class AuditFile extends EncoderBase<ILoggingEvent> {
     LoggerContext context = (LoggerContext) LoggerFactory.getILoggerFactory();
     boolean console = to.equals("-");
     String file = to.isBlank() ? files.audit().toString() : to;
-    Appender<ILoggingEvent> appender =
-        started(context, logger, console ? new ConsoleAppender<>() : rolling(context, file));
+    Appender<ILoggingEvent> appender = console ? console(context, logger) : rolling(context, file);
     if (!appender.isStarted()) {
       throw new StartFailure("log.audit: %s can't be written to".formatted(to));
     }
@@ -65,8 +56,8 @@ final class AuditFile extends EncoderBase<ILoggingEvent> {
     return logger;
   }
 
-  private static Appender<ILoggingEvent> started(
-      LoggerContext context, String name, OutputStreamAppender<ILoggingEvent> appender) {
+  private static Appender<ILoggingEvent> console(LoggerContext context, String name) {
+    ConsoleAppender<ILoggingEvent> appender = new ConsoleAppender<>();
     AuditFile lines = new AuditFile();
     lines.setContext(context);
     lines.start();
@@ -93,8 +84,7 @@ final class AuditFile extends EncoderBase<ILoggingEvent> {
     @Override
     protected void append(ILoggingEvent event) {
       if (own == null) {
-        LoggerContext loggers = (LoggerContext) getContext();
-        own = started(loggers, file, rolling(loggers, file));
+        own = rolling((LoggerContext) getContext(), file);
       }
       (own.isStarted() ? own : main).doAppend(event);
     }
@@ -108,24 +98,10 @@ final class AuditFile extends EncoderBase<ILoggingEvent> {
     }
   }
 
-  private static RollingFileAppender<ILoggingEvent> rolling(LoggerContext context, String file) {
-    RollingFileAppender<ILoggingEvent> appender = new RollingFileAppender<>();
+  private static Appender<ILoggingEvent> rolling(LoggerContext context, String file) {
+    RotatedFile appender = new RotatedFile(file, new AuditFile());
     appender.setContext(context);
-    appender.setFile(file);
-    FixedWindowRollingPolicy names = new FixedWindowRollingPolicy();
-    names.setContext(context);
-    names.setParent(appender);
-    names.setFileNamePattern(file + ".%i");
-    names.setMinIndex(1);
-    names.setMaxIndex(FILES);
-    names.start();
-    SizeBasedTriggeringPolicy<ILoggingEvent> size = new SizeBasedTriggeringPolicy<>();
-    size.setContext(context);
-    size.setMaxFileSize(new FileSize(FILE_BYTES));
-    size.setCheckIncrement(Duration.buildBySeconds(1));
-    size.start();
-    appender.setRollingPolicy(names);
-    appender.setTriggeringPolicy(size);
+    appender.start();
     return appender;
   }
 

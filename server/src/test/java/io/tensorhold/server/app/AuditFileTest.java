@@ -2,6 +2,9 @@ package io.tensorhold.server.app;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import ch.qos.logback.classic.Logger;
+import ch.qos.logback.classic.spi.ILoggingEvent;
+import ch.qos.logback.core.read.ListAppender;
 import io.tensorhold.server.base.DataFiles;
 import java.io.ByteArrayOutputStream;
 import java.io.PrintStream;
@@ -11,6 +14,8 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.condition.EnabledOnOs;
+import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.io.TempDir;
 import org.slf4j.LoggerFactory;
 
@@ -79,5 +84,51 @@ class AuditFileTest {
       log("audit.blocked.excess");
     }
     assertThat(Files.readString(files.audit())).endsWith(LINE);
+  }
+
+  @Test
+  void pathIsNoPattern() throws Exception {
+    Path file = folder.resolve("50%(1)/audit.log");
+    try (AutoCloseable _ = AuditFile.open("audit.odd", new DataFiles(folder), file.toString())) {
+      log("audit.odd");
+    }
+    assertThat(Files.readString(file)).endsWith(LINE);
+  }
+
+  @Test
+  @EnabledOnOs(OS.LINUX)
+  void linesGoToTheServersLogWhileTheDiskIsFull() throws Exception {
+    DataFiles files = new DataFiles(folder);
+    Files.createSymbolicLink(files.audit(), Path.of("/dev/full"));
+    Logger server = (Logger) LoggerFactory.getLogger("io.tensorhold.server.app");
+    ListAppender<ILoggingEvent> events = new ListAppender<>();
+    events.start();
+    server.addAppender(events);
+    try (AutoCloseable _ = AuditFile.open("audit.full", files, "")) {
+      log("audit.full");
+      Files.delete(files.audit());
+      log("audit.full");
+    } finally {
+      server.detachAppender(events);
+    }
+    assertThat(events.list).anyMatch(one -> one.getFormattedMessage().endsWith(LINE.strip()));
+    assertThat(Files.readString(files.audit())).endsWith(LINE).hasLineCount(1);
+  }
+
+  @Test
+  void rotationDropsTheOldestFile() throws Exception {
+    for (int i = 1; i <= 8; i++) {
+      Files.writeString(folder.resolve("audit.log." + i), "was " + i);
+    }
+    DataFiles files = new DataFiles(folder);
+    try (RandomAccessFile sparse = new RandomAccessFile(files.audit().toFile(), "rw")) {
+      sparse.setLength(64L << 20);
+    }
+    try (AutoCloseable _ = AuditFile.open("audit.oldest", files, "")) {
+      log("audit.oldest");
+    }
+    assertThat(folder.resolve("audit.log.2")).hasContent("was 1");
+    assertThat(folder.resolve("audit.log.8")).hasContent("was 7");
+    assertThat(folder.resolve("audit.log.9")).doesNotExist();
   }
 }

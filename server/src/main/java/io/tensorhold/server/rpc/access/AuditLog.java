@@ -171,12 +171,14 @@ public final class AuditLog {
 
   private static void write(
       Logger to, String who, String from, String method, String on, String result, String detail) {
+    // A long change of access must not hide its last grants.
+    boolean whole = method.equals("Access/ChangeAccess") && result.equals("OK");
     LoggingEventBuilder event =
         to.atInfo()
             .addKeyValue("who", who)
             .addKeyValue("from", from)
             .addKeyValue("method", method)
-            .addKeyValue("on", VisibleText.of(on, TEXT_BYTES))
+            .addKeyValue("on", whole ? VisibleText.of(on) : VisibleText.of(on, TEXT_BYTES))
             .addKeyValue("result", result);
     if (!detail.isEmpty()) {
       event = event.addKeyValue("detail", VisibleText.of(detail, 2 * TEXT_BYTES));

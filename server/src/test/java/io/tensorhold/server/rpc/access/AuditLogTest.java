@@ -80,4 +80,11 @@ class AuditLogTest {
     log.done("eve", "10.0.0.1", "Catalog/DeleteModel", "m", "");
     assertThat(events.list).hasSize(kept + 2);
   }
+
+  @Test
+  void changeOfAccessNamesAllItsGrants() {
+    String change = "add eve" + ", READ bert".repeat(500);
+    log.done("operator", "10.0.0.1", "Access/ChangeAccess", change, "");
+    assertThat(text(0)).contains(change);
+  }
 }
