@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import io.tensorhold.client.AccessControl;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.Grant;
+import io.tensorhold.proto.v1.Identity;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.Server;
 import java.time.Duration;
@@ -284,8 +285,14 @@ final class AccessCommand implements Callable<Integer> {
       List<Server> unconfirmed = new ArrayList<>();
       try (TensorholdClient client = globals.connect()) {
         client.access().onUnconfirmed(unconfirmed::add).withdraw(what.name, what.grants());
+        Identity caller = client.access().whoAmI().getIdentity();
+        // A caller that has given up its own grant to operate can't list the rules.
+        List<Identity> known =
+            caller.getGrantsList().contains(grant(Permission.OPERATE, ""))
+                ? client.access().rules().getIdentitiesList()
+                : List.of(caller);
         left =
-            client.access().rules().getIdentitiesList().stream()
+            known.stream()
                 .filter(identity -> identity.getName().equals(what.name))
                 .flatMap(identity -> identity.getGrantsList().stream())
                 .map(AccessListCommand::text)

@@ -40,6 +40,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.FileTime;
 import java.nio.file.attribute.PosixFilePermissions;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -135,6 +136,16 @@ class AccessTest {
       assertThat(run(server, operator, "access", "list").out())
           .contains("operator", "operate", "manage *", "trainer")
           .doesNotContain(made.out().strip());
+      assertThat(run(server, operator, "access", "grant", "cert:Jane Doe", "read", "b").status())
+          .isZero();
+      assertThat(run(server, operator, "access", "grant", "trainer", "operate").status()).isZero();
+      assertThat(run(server, trainer, "access", "withdraw", "trainer", "operate").out())
+          .contains("no such grant any more");
+      try (TensorholdClient client = connect(server, BearerToken.in(operator))) {
+        String expired = client.access().createToken("old", Instant.EPOCH, List.of());
+        assertThat(client.access().whoAmI(BearerToken.of(expired)).getIdentity().getName())
+            .isEmpty();
+      }
       assertThat(run(server, operator, "access", "revoke", "operator").err())
           .contains("nobody could change access");
       assertThat(run(server, operator, "access", "revoke", "trainer").status()).isZero();

@@ -123,7 +123,7 @@ public final class AccessControl {
   private static AccessToken hash(String token, @Nullable Instant expires) {
     return AccessToken.newBuilder()
         .setSha256(ByteString.copyFrom(BearerToken.sha256(token)))
-        .setExpiresUnixMs(expires == null ? 0 : expires.toEpochMilli())
+        .setExpiresUnixMs(expires == null ? 0 : Math.max(1, expires.toEpochMilli()))
         .build();
   }
 

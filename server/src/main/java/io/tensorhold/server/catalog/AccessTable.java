@@ -39,6 +39,11 @@ public final class AccessTable {
   static final String OPERATOR = "operator";
 
   private static final Pattern NAME = Pattern.compile("((cert|user):)?[^\\p{C}\\s:][^\\p{C}\\s]*");
+
+  /** A common name of several words, which release 0.2 refuses. */
+  private static final Pattern SPACED_NAME =
+      Pattern.compile("cert:[^\\p{C}\\s]++(?: ++[^\\p{C}\\s]++)++");
+
   private static final int NAME_CHARS = 256;
 
   /** Is in no model's name. */
@@ -130,8 +135,9 @@ public final class AccessTable {
 
   /** The format level of the cluster that a change needs. */
   static int level(ChangeAccessRequest request) {
-    return request.getAdd().getGrantsList().stream()
-            .anyMatch(grant -> grant.getPermission() == Permission.BACKUP)
+    return SPACED_NAME.matcher(request.getAdd().getName()).matches()
+            || request.getAdd().getGrantsList().stream()
+                .anyMatch(grant -> grant.getPermission() == Permission.BACKUP)
         ? FormatLevel.RELEASE_0_3
         : FormatLevel.RELEASE_0_2;
   }
@@ -214,7 +220,8 @@ public final class AccessTable {
 
   private void add(Map<String, Identity> identities, Identity more) {
     String name = more.getName();
-    if (name.length() > NAME_CHARS || !NAME.matcher(name).matches()) {
+    if (name.length() > NAME_CHARS
+        || !(NAME.matcher(name).matches() || SPACED_NAME.matcher(name).matches())) {
       throw new Refusal(
               Reason.NAME_INVALID,
               ("an identity's name: value=%s allowed=1 to %d visible characters without spaces,"

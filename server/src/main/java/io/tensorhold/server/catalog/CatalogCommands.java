@@ -144,7 +144,12 @@ final class CatalogCommands {
     if (!logged) {
       int level = AccessTable.level(request);
       members.requireLevel(
-          level, level == FormatLevel.RELEASE_0_2 ? "access control" : "a grant to back up");
+          level,
+          level == FormatLevel.RELEASE_0_2
+              ? "access control"
+              : request.getAdd().getName().contains(" ")
+                  ? "a name with spaces"
+                  : "a grant to back up");
     }
     AccessTable changed = access.with(request);
     return new Plan(
