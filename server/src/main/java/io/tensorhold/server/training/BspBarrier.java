@@ -2,6 +2,7 @@ package io.tensorhold.server.training;
 
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.StepWait;
+import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
@@ -54,7 +55,7 @@ import org.jspecify.annotations.Nullable;
  * late, and are looked at again then; so are all pushes of an entry that the log refused because
  * one of its ranks had been taken over.
  */
-final class BspBarrier {
+final class BspBarrier implements GradientBuffer.Holder {
   private final Kernels kernels;
   private final PushSink sink;
   private final Roster roster;
@@ -117,7 +118,7 @@ final class BspBarrier {
     push.push().retain();
     boolean held;
     try {
-      held = buffer.take(push, this::giveBack);
+      held = buffer.take(push, this);
     } catch (Refusal full) {
       push.push().release();
       push.done().completeExceptionally(full);
@@ -129,7 +130,13 @@ final class BspBarrier {
     return push.done();
   }
 
-  private synchronized @Nullable ClientPush giveBack(RefCountedMemory payload, boolean answered) {
+  @Override
+  public synchronized @Nullable BlockKey awaited(RefCountedMemory payload) {
+    return steps.awaited(payload);
+  }
+
+  @Override
+  public synchronized @Nullable ClientPush giveBack(RefCountedMemory payload, boolean answered) {
     return steps.giveBack(payload, answered);
   }
 
@@ -352,7 +359,7 @@ final class BspBarrier {
                           && !one.underWay()
                           && !failed.containsKey(one))
               .toList();
-      nonFinite.forEach(step::remove);
+      nonFinite.forEach(step::removeKeepingNorms);
       steps.removeIfEmpty(step);
     }
     failed.forEach((arrival, why) -> refuse(arrival.push, why));

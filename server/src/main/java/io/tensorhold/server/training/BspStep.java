@@ -68,10 +68,7 @@ final class BspStep {
 
     /** Whether it waits to be measured. */
     boolean asksForNorms() {
-      return push.needs().any()
-          && push.ofStep().factors() == null
-          && !push.done().isDone()
-          && !underWay();
+      return !push.suffice(push.ofStep().factors()) && !push.done().isDone() && !underWay();
     }
   }
 
@@ -379,10 +376,15 @@ final class BspStep {
 
   /** Removes an arrival of which nothing is under way. */
   void remove(Arrival arrival) {
+    removeKeepingNorms(arrival);
+    arrival.items.forEach(item -> item.measured = null);
+  }
+
+  /** The same, if pushes that share only some items with it are still to get the same norms. */
+  void removeKeepingNorms(Arrival arrival) {
     arrivals.remove(arrival);
     for (Item item : arrival.items) {
       item.gradients.remove(arrival.push.rank());
-      item.measured = null;
       if (item.gradients.isEmpty()) {
         items.remove(item.key);
       }

@@ -1,5 +1,6 @@
 package io.tensorhold.server.training;
 
+import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
@@ -29,7 +30,9 @@ import org.jspecify.annotations.Nullable;
  * as it holds one push of each rank of a model.
  *
  * <p>If ranks send in different orders, what the first push of a model waits for comes before the
- * rest, wherever it is in its own rank's order.
+ * rest, wherever it is in its own rank's order. If they also cut the step differently, that may be
+ * several pushes of each rank, which don't fit together. So its blocks are completed one by one:
+ * the pushes with the next one are <em>urgent</em>, and take the memory of all others of the model.
  */
 final class GradientBuffer {
   /** A model's turn lasts until it has made something and so long, or until it has made nothing. */
@@ -50,6 +53,9 @@ final class GradientBuffer {
      * @return the push, which is to be answered later unless it was; null if it stays
      */
     @Nullable ClientPush giveBack(RefCountedMemory payload, boolean answered);
+
+    /** The next block that the push of a payload waits for; null if there is none. */
+    @Nullable BlockKey awaited(RefCountedMemory payload);
   }
 
   private record Held(RefCountedMemory payload, long bytes, Holder holder) {}
@@ -160,14 +166,23 @@ final class GradientBuffer {
       places.put(payload(push), place);
       return true;
     }
-    if (!fits
-        && held.keySet().stream()
-            .allMatch(one -> one.model() == place.model() && areTogether(one, place))) {
+    if (!fits && isFilledByPartners(place)) {
       throw full(bytes);
     }
     push.push().release();
     dropped.put(place, new Dropped(push));
     return false;
+  }
+
+  /** Whether all that is held has to be here at the same time as a push. */
+  private boolean isFilledByPartners(SendPosition place) {
+    Predicate<SendPosition> urgent = urgent(place);
+    return held.keySet().stream()
+        .allMatch(
+            urgent.test(place)
+                ? urgent
+                : one ->
+                    one.model() == place.model() && areTogether(one, place) && !urgent.test(one));
   }
 
   /** Whether its session still has to send a part of an earlier step again. */
@@ -184,10 +199,33 @@ final class GradientBuffer {
   /** Drops gradients that can wait longer than a push, until that fits or there are none. */
   private void makeSpace(SendPosition place, long bytes) {
     if (taken + bytes > limit) {
-      drop(bytes, true, candidate -> true);
+      Predicate<SendPosition> urgent = urgent(place);
+      drop(bytes, true, urgent.negate());
       boolean isFirst = isFirst(place) || isWithHead(place);
-      drop(bytes, false, candidate -> yields(candidate, place, isFirst));
+      drop(bytes, false, candidate -> !urgent.test(candidate) && yields(candidate, place, isFirst));
+      drop(bytes, false, displacedBy(place, urgent));
     }
+  }
+
+  /** The urgent pushes of a push's model; none if it comes before all that wait. */
+  private Predicate<SendPosition> urgent(SendPosition place) {
+    SendPosition head = head(place.model());
+    if (head == null || head.compareMessage(place) > 0 || !leads(head)) {
+      return _ -> false;
+    }
+    Held first = held.get(head);
+    BlockKey block = first.holder.awaited(first.payload);
+    return one -> block != null && isWith(head, one) && one.content().contains(block);
+  }
+
+  /**
+   * The pushes of its model that make way for a push as a last resort, also those that it meets.
+   */
+  private Predicate<SendPosition> displacedBy(SendPosition place, Predicate<SendPosition> urgent) {
+    SendPosition head = head(place.model());
+    boolean displaces =
+        urgent.test(place) || (head != null && head.compareMessage(place) > 0 && leads(place));
+    return one -> displaces && one.model() == place.model() && !urgent.test(one);
   }
 
   /** Whether gradients can wait longer than others, which may be the first of their model. */
@@ -380,8 +418,15 @@ final class GradientBuffer {
    * earlier ones that are on their way: these take that memory first.
    */
   private boolean getsSpace(SendPosition place) {
-    return (leads(place) || isWithHead(place))
-        && held.keySet().stream().anyMatch(one -> yields(one, place, true));
+    if (!leads(place) && !isWithHead(place)) {
+      return false;
+    }
+    Predicate<SendPosition> urgent = urgent(place);
+    Predicate<SendPosition> displaced = displacedBy(place, urgent);
+    return (urgent.test(place) && held.keySet().stream().allMatch(urgent)) // it fits, or never will
+        || held.keySet().stream()
+            .anyMatch(
+                one -> displaced.test(one) || (!urgent.test(one) && yields(one, place, true)));
   }
 
   /** Bytes of the pushes that were asked for and are on their way. */

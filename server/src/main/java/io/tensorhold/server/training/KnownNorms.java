@@ -53,14 +53,31 @@ final class KnownNorms {
     this.modelId = modelId;
   }
 
+  /** Keeps the norms of an item that was just measured, for when its gradients are dropped. */
+  void keep(Item item) {
+    latest.put(item.key, Objects.requireNonNull(item.measured));
+  }
+
+  /**
+   * The norms of an item; null unless they are of all gradients that it has now, and under the
+   * scale that a push brings, if any.
+   */
+  @Nullable Measured of(Item item, Arrival arrival) {
+    ScaleFactors brought = arrival.push.ofStep().factors();
+    Measured measured = item.measured == null ? latest.get(item.key) : item.measured;
+    return measured != null
+            && measured.covers(item)
+            && (brought == null || brought.gradientScale() == measured.scale())
+        ? measured
+        : null;
+  }
+
   /** Notes that a rank is answered with the norms of what it has sent. */
   void tell(Arrival arrival) {
     Map<BlockKey, Measured> ofRank =
         told.computeIfAbsent(arrival.push.rank(), rank -> new HashMap<>());
     for (Item item : arrival.items) {
-      Measured measured = Objects.requireNonNull(item.measured);
-      ofRank.put(item.key, measured);
-      latest.put(item.key, measured);
+      ofRank.put(item.key, Objects.requireNonNull(item.measured));
     }
   }
 
@@ -79,8 +96,8 @@ final class KnownNorms {
    */
   boolean isMeasured(Arrival arrival) {
     for (Item item : arrival.items) {
-      Measured measured = item.measured == null ? latest.get(item.key) : item.measured;
-      if (measured == null || !measured.covers(item)) {
+      Measured measured = of(item, arrival);
+      if (measured == null) {
         return false;
       }
       item.measured = measured;

@@ -85,11 +85,14 @@ public record PushAck(
     return new PushAck(logIndex, term, duplicate, null, known, rounds, wasSkipped);
   }
 
-  /** Whether it has norms, and that of the gradient is NaN or infinite. */
+  /** Whether it has norms, and one of them is NaN or infinite. */
   boolean hasNonFiniteNorm() {
     return norms != null
         && (norms.rows.containsKey(Double.MAX_EXPONENT + 1)
-            || norms.blocks.stream().anyMatch(block -> !Double.isFinite(block.gradient())));
+            || norms.blocks.stream()
+                .anyMatch(
+                    block ->
+                        !Double.isFinite(block.gradient() + block.weights() + block.direction())));
   }
 
   /** The same as the answer to the ranks of a batch. */

@@ -66,6 +66,7 @@ final class StepNorms {
     } finally {
       mean.release();
     }
+    items.forEach(step.known::keep);
   }
 
   private void ofBlocks(

@@ -1,6 +1,7 @@
 package io.tensorhold.server.training;
 
 import io.tensorhold.proto.v1.StepWait;
+import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.training.BspStep.Arrival;
 import java.util.ArrayList;
@@ -139,6 +140,25 @@ final class WaitingSteps {
     if (step.isEmpty()) {
       steps.remove(step.key, step);
     }
+  }
+
+  /** The next block that a push waits for; see {@link GradientBuffer.Holder}. */
+  @Nullable BlockKey awaited(RefCountedMemory payload) {
+    for (BspStep step : steps.values()) {
+      for (Arrival arrival : step.arrivals) {
+        if (arrival.push.push().memory() == payload) {
+          boolean asksForNorms = arrival.asksForNorms();
+          Set<Integer> excluded = excluded(step);
+          return arrival.items.stream()
+              .filter(item -> !item.sent && !step.complete(item, excluded))
+              .filter(item -> !asksForNorms || step.known.of(item, arrival) == null)
+              .map(item -> item.key)
+              .findFirst()
+              .orElse(null);
+        }
+      }
+    }
+    return null;
   }
 
   /** Removes a push that is not under way; see {@link GradientBuffer.Holder}. */

@@ -8,6 +8,7 @@ import io.tensorhold.numerics.Kernels;
 import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.Rounding;
 import io.tensorhold.numerics.Schedule;
+import io.tensorhold.numerics.SquaredNorms;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.proto.v1.Consistency;
@@ -24,11 +25,13 @@ import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.wire.StepNeeds;
+import java.lang.foreign.ValueLayout;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
@@ -57,7 +60,7 @@ class UnscaledStepsTest {
   private static final ClientPushes PUSHES =
       new ClientPushes(
           SPEC,
-          new ParameterRecord(1, DType.F32, Codec.F32, ELEMENTS, ELEMENTS, CLIPPED),
+          new ParameterRecord(1, DType.F32, Codec.F32, 2 * ELEMENTS, ELEMENTS, CLIPPED),
           new StepNeeds(true, false));
 
   /** The step of each entry that was applied. */
@@ -89,17 +92,24 @@ class UnscaledStepsTest {
 
   /** Sends a step of one message, which gives up all earlier steps of the rank. */
   private CompletableFuture<PushAck> push(int rank, long step, @Nullable ScaleFactors factors) {
-    RefCountedMemory payload = RefCountedMemory.allocate(0, BYTES);
-    payload.content().fill((byte) 0);
+    return push(new Message(rank, 0, 1, 0), step, factors, 0, 0);
+  }
+
+  /** Sends a message whose blocks are zeros, but for the first element. */
+  private CompletableFuture<PushAck> push(
+      Message message, long step, @Nullable ScaleFactors factors, float first, int... blocks) {
+    RefCountedMemory payload = RefCountedMemory.allocate(0, (long) BYTES * blocks.length);
+    payload.content().fill((byte) 0).set(ValueLayout.JAVA_FLOAT_UNALIGNED, 0, first);
     BlockPush push =
         new BlockPush(
-            List.of(new Tag(10 + rank, ++seq, seq)),
+            List.of(new Tag(10 + message.rank(), ++seq, seq)),
             Operation.GRADIENT,
-            List.of(new Part(1, 0, Codec.F32, BYTES, new int[0])),
+            IntStream.of(blocks)
+                .mapToObj(block -> new Part(1, block, Codec.F32, BYTES, new int[0]))
+                .toList(),
             payload);
     try {
-      return barrier.contribute(
-          PUSHES.of(push, step, new Message(rank, 0, 1, 0), factors, false), 1);
+      return barrier.contribute(PUSHES.of(push, step, message, factors, false), 1);
     } finally {
       push.release();
     }
@@ -170,5 +180,24 @@ class UnscaledStepsTest {
     shard.commit(true);
     assertThat(scaled).isCompleted();
     assertThat(applied).containsExactly(1L);
+  }
+
+  @Test
+  void ranksThatCutAStepDifferentlyAllGetItsNonFiniteNorm() {
+    CompletableFuture<PushAck> whole = push(new Message(1, 0, 1, 0), 1, null, Float.NaN, 0, 1);
+    var _ = push(new Message(0, 0, 2, 0), 1, null, 0, 0);
+    var _ = push(new Message(0, 1, 2, 0), 1, null, 0, 1);
+    assertThat(whole).isCompletedWithValueMatching(PushAck::hasNonFiniteNorm);
+    assertThat(push(new Message(0, 0, 2, 1), 1, null, 1, 0)).as("the next attempt").isNotDone();
+  }
+
+  @Test
+  void normsOfLambAreCheckedLikeThatOfTheGradient() {
+    for (SquaredNorms block :
+        List.of(
+            new SquaredNorms(1, 0, 1, Double.NaN, 1), new SquaredNorms(1, 0, 1, 1, Double.NaN))) {
+      PushAck.Norms norms = new PushAck.Norms(1, List.of(block), Map.of(), 0);
+      assertThat(new PushAck(0, 1, false, norms, null).hasNonFiniteNorm()).isTrue();
+    }
   }
 }
