@@ -74,6 +74,7 @@ final class OverlayCheckpoint {
     try {
       logBlocks();
       tables.forEach(this::logRows);
+      queue.requireLead(term); // frozen rows end with the term: their pushes must not count
       pushes.forEach(entry -> await(queue.command(entry, Set.of(), 0)));
       state.overlay().blocksLogged(blocks);
       return new Checkpointed(lastIndex, blocks.size(), bytes);
@@ -107,6 +108,7 @@ final class OverlayCheckpoint {
   private CompletableFuture<PushAck> put(BlockKey key, MemorySegment block) {
     ParameterRecord parameter = Objects.requireNonNull(parameters.get(key.parameter()));
     long touched = Math.min(block.byteSize(), Limits.TOUCHED_BYTES);
+    queue.requireLead(term);
     return queue.command(LogEntry.put(key, block), Set.of(parameter), touched);
   }
 

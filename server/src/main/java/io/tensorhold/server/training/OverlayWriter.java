@@ -5,7 +5,6 @@ import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ParameterIds;
-import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.BlockPush;
@@ -180,7 +179,7 @@ final class OverlayWriter implements PushSink {
     push.retain();
     Supplier<CompletableFuture<PushAck>> work =
         () -> {
-          requireLead(term);
+          queue.requireLead(term);
           return applied(term, model, push, stepPart, parameters);
         };
     waiting.add(new Waiting(push, stepPart, work, later));
@@ -265,20 +264,13 @@ final class OverlayWriter implements PushSink {
     Supplier<CompletableFuture<PushAck>> later =
         () -> {
           try {
-            requireLead(term);
+            queue.requireLead(term);
             return apply(term, model, push, stepPart, parameters);
           } finally {
             push.release();
           }
         };
     return new Delayed(this, parameters, stepPart, later, done);
-  }
-
-  private void requireLead(long term) {
-    Leadership now = log.leadership();
-    if (!now.leads() || now.term() != term) {
-      throw now.notLeader();
-    }
   }
 
   /** Logs what changed of a model since its last checkpoint, when those before it have ended. */
@@ -290,7 +282,7 @@ final class OverlayWriter implements PushSink {
     ParameterIds ids = ParameterIds.of(model);
     return inTurn(
         () -> {
-          requireLead(term);
+          queue.requireLead(term);
           return new OverlayCheckpoint(queue, term, parameters, ids.first(), ids.last()).log();
         });
   }
@@ -345,7 +337,7 @@ final class OverlayWriter implements PushSink {
    */
   private CompletableFuture<PushAck> seal(
       Map<Long, ParameterRecord> parameters, long term, VersionChange version) {
-    requireLead(term);
+    queue.requireLead(term);
     OverlayCheckpoint now =
         new OverlayCheckpoint(queue, term, parameters, version.first(), version.last());
     return inTurn(

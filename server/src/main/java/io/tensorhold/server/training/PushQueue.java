@@ -4,6 +4,7 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.AppendResult;
+import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.BlockPush;
@@ -111,6 +112,14 @@ final class PushQueue implements PushSink {
   PushQueue(ShardLog log, LongSupplier nanos) {
     this.log = log;
     this.gate = new VersionGate(log, nanos, () -> true);
+  }
+
+  /** Refuses work that began in a term in which this server no longer leads the shard. */
+  void requireLead(long term) {
+    Leadership now = log.leadership();
+    if (!now.leads() || now.term() != term) {
+      throw now.notLeader();
+    }
   }
 
   /** Holds pushes while a version is sealed. */

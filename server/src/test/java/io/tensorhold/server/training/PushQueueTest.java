@@ -131,7 +131,7 @@ class PushQueueTest {
 
     @Override
     public Leadership leadership() {
-      return new Leadership(true, "me", 1, "leader");
+      return new Leadership(true, "me", shard.term, "leader");
     }
 
     @Override
@@ -325,6 +325,17 @@ class PushQueueTest {
     List<Long> rows = new ArrayList<>();
     shard.state.rows().forEach(TABLE, (key, row) -> rows.add(key.key()));
     assertThat(rows).containsExactlyInAnyOrder(1L, 2L);
+  }
+
+  @Test
+  void checkpointEndsWithItsTerm() {
+    addRow(1);
+    OverlayCheckpoint begun = new OverlayCheckpoint(queue, 1, RECORDS, 1, 2);
+    shard.state.dropOverlay(++shard.term);
+    var checkpoint = begun.log();
+    applyAll(checkpoint);
+    assertThat(checkpoint).isCompletedExceptionally();
+    assertThat(shard.state.applied(5, 1)).as("the push of the lost row").isFalse();
   }
 
   @Test
