@@ -115,10 +115,7 @@ final class CatalogCommands {
         case PAUSE_EVICTION -> pause(command.getPauseEviction());
         case FREED -> Plan.of(reply -> models.remove(command.getFreed().getModelId()));
         case JOIN_MODEL -> join(command.getJoinModel(), command.getNewSession(), atIndex, logged);
-        case END_SESSION -> {
-          CatalogCommand.EndSession end = command.getEndSession();
-          yield Plan.of(reply -> workers.end(end.getSession(), end.getFinished()));
-        }
+        case END_SESSION -> Plan.of(reply -> workers.end(command.getEndSession()));
         case OPEN_SESSION -> Plan.of(reply -> reply.setId(open(command.getNewSession())));
         case JOIN -> members.join(command.getJoin(), atIndex);
         case PLACE -> Plan.of(reply -> members.place(command.getPlace(), atIndex));

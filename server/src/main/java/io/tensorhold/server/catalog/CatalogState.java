@@ -13,6 +13,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
+import io.tensorhold.server.catalog.log.CatalogWorker;
 import io.tensorhold.server.catalog.log.NewSession;
 import java.util.Collection;
 import java.util.List;
@@ -167,9 +168,9 @@ public final class CatalogState {
 
   /**
    * The worker whose session has ended before it had finished, while its rank has had no other;
-   * null if there is none, or it ended before the snapshot that this replica began with.
+   * null if there is none.
    */
-  public synchronized @Nullable WorkerSession lostWorker(long session) {
+  public synchronized @Nullable CatalogWorker lostWorker(long session) {
     return workers.lost(session);
   }
 

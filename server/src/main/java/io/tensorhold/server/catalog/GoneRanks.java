@@ -41,8 +41,8 @@ final class GoneRanks {
    * @param program label of the worker that has finished, if its job may go on; else empty
    * @param process of its last worker; 0 if that did not say
    * @param afterLoss whether the last workers were lost since
-   * @param lost its last worker, unless that has finished. Snapshots don't have it, so no command
-   *     may depend on it
+   * @param lost its last worker, unless that has finished. Snapshots of earlier releases don't have
+   *     it, so no command may depend on it
    */
   private record Mark(
       int rounds,
@@ -51,7 +51,7 @@ final class GoneRanks {
       String program,
       long process,
       boolean afterLoss,
-      @Nullable WorkerSession lost) {
+      @Nullable CatalogWorker lost) {
     /** Whether a request is that of the program that has finished. */
     boolean continuedBy(JoinModelRequest request) {
       return !program.isEmpty()
@@ -70,6 +70,18 @@ final class GoneRanks {
       boolean goesOn = !loss || (process != 0 && !losers.contains(process));
       return new Mark(
           rounds, finished, true, goesOn ? program : "", process, afterLoss || loss, lost);
+    }
+
+    CatalogGoneRank.Builder stored() {
+      CatalogGoneRank.Builder stored =
+          CatalogGoneRank.newBuilder()
+              .setRounds(rounds)
+              .setFinished(finished)
+              .setAwaited(interrupted)
+              .setProgram(program)
+              .setProcess(process)
+              .setAfterLoss(afterLoss);
+      return lost == null ? stored : stored.setLost(lost);
     }
 
     GoneRank kind(int earliest) {
@@ -131,15 +143,15 @@ final class GoneRanks {
     Mark mark =
         finished
             ? new Mark(rounds + 1, true, false, worker.getLabel(), gone.getProcess(), false, null)
-            : new Mark(rounds, false, false, "", gone.getProcess(), false, worker);
+            : new Mark(rounds, false, false, "", gone.getProcess(), false, gone);
     marks.computeIfAbsent(worker.getModelId(), id -> new TreeMap<>()).put(worker.getRank(), mark);
   }
 
   /** The worker with a session's number, if it was lost and has no successor; else null. */
-  @Nullable WorkerSession lost(long session) {
+  @Nullable CatalogWorker lost(long session) {
     for (TreeMap<Integer, Mark> known : marks.values()) {
       for (Mark mark : known.values()) {
-        if (mark.lost != null && mark.lost.getSession() == session) {
+        if (mark.lost != null && mark.lost.getSession().getSession() == session) {
           return mark.lost;
         }
       }
@@ -184,16 +196,7 @@ final class GoneRanks {
             (model, some) ->
                 some.forEach(
                     (rank, mark) ->
-                        snapshot
-                            .addGoneRanksBuilder()
-                            .setModelId(model)
-                            .setRank(rank)
-                            .setRounds(mark.rounds)
-                            .setFinished(mark.finished)
-                            .setAwaited(mark.interrupted)
-                            .setProgram(mark.program)
-                            .setProcess(mark.process)
-                            .setAfterLoss(mark.afterLoss)));
+                        snapshot.addGoneRanks(mark.stored().setModelId(model).setRank(rank))));
   }
 
   /** Reads the marks; {@link #update} makes the view of them. */
@@ -213,7 +216,7 @@ final class GoneRanks {
                   one.getProgram(),
                   one.getProcess(),
                   one.getAfterLoss(),
-                  null));
+                  one.hasLost() ? one.getLost() : null));
     }
   }
 

@@ -8,6 +8,7 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.SessionNumber;
+import io.tensorhold.server.catalog.log.CatalogCommand.EndSession;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.CatalogWorker;
 import java.util.Arrays;
@@ -218,18 +219,16 @@ final class WorkerSessions {
     }
   }
 
-  /**
-   * Ends a session.
-   *
-   * @param finished whether its rank makes no more steps
-   */
-  void end(long session, boolean finished) {
-    CatalogWorker worker = remove(session);
+  /** Ends a session. */
+  void end(EndSession end) {
+    CatalogWorker worker = remove(end.getSession());
     if (worker == null || worker.getSession().getAlone()) {
       return;
     }
     long model = worker.getSession().getModelId();
-    gone.left(worker, finished);
+    gone.left(
+        end.hasRounds() ? worker.toBuilder().setRounds(end.getRounds()).build() : worker,
+        end.getFinished());
     gone.update(model, earliest(model));
   }
 
@@ -265,7 +264,7 @@ final class WorkerSessions {
   }
 
   void endAllOf(long modelId) {
-    ranks(modelId).values().forEach(worker -> end(worker.getSession(), false));
+    ranks(modelId).values().forEach(worker -> remove(worker.getSession()));
     gone.forget(modelId);
     firstSessions.remove(modelId);
   }
@@ -276,7 +275,7 @@ final class WorkerSessions {
   }
 
   /** See {@link GoneRanks#lost}. */
-  @Nullable WorkerSession lost(long session) {
+  @Nullable CatalogWorker lost(long session) {
     return gone.lost(session);
   }
 

@@ -9,6 +9,8 @@ import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.GoneRank;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
+import io.tensorhold.server.catalog.log.CatalogCommand.EndSession;
+import io.tensorhold.server.catalog.log.CatalogWorker;
 import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.raft.Leadership;
 import java.util.Collection;
@@ -194,30 +196,32 @@ public final class Workers implements Roster {
    * @param finished whether its rank makes no more steps, so that the others go on without it
    */
   public CompletableFuture<?> end(long session, boolean finished) {
-    CompletableFuture<?> ended = endLive(session, finished);
+    CompletableFuture<?> ended = endLive(session, EndSession.newBuilder().setFinished(finished));
     return finished ? ended.thenCompose(_ -> finishLost(session)) : ended;
   }
 
   /** Marks the rank of a lost worker as finished, by a session that joins and leaves for it. */
   private CompletableFuture<?> finishLost(long session) {
-    WorkerSession lost = catalog.state().lostWorker(session);
+    CatalogWorker lost = catalog.state().lostWorker(session);
     if (lost == null) {
       return CompletableFuture.completedFuture(null);
     }
     CatalogCommand.Builder join = CatalogCommand.newBuilder();
     join.setNewSession(catalog.state().newSession(0))
         .getJoinModelBuilder()
-        .setModelId(lost.getModelId())
-        .setRank(lost.getRank())
-        .setLabel(lost.getLabel())
+        .setModelId(lost.getSession().getModelId())
+        .setRank(lost.getSession().getRank())
+        .setLabel(lost.getSession().getLabel())
+        .setProcess(lost.getProcess())
         .setKeepHolder(true);
+    EndSession.Builder end = EndSession.newBuilder().setFinished(true).setRounds(lost.getRounds());
     return catalog
         .append(join.build())
-        .thenCompose(reply -> endLive(reply.getJoined().getSession(), true));
+        .thenCompose(reply -> endLive(reply.getJoined().getSession(), end));
   }
 
   /** Logs the end of a session, if it is a live worker's. */
-  private CompletableFuture<?> endLive(long session, boolean finished) {
+  private CompletableFuture<?> endLive(long session, EndSession.Builder end) {
     CatalogState state = catalog.state();
     CompletableFuture<Void> known =
         state.worker(session) == null ? catalog.fence() : CompletableFuture.completedFuture(null);
@@ -227,7 +231,7 @@ public final class Workers implements Roster {
             return CompletableFuture.completedFuture(null);
           }
           CatalogCommand.Builder command = CatalogCommand.newBuilder();
-          command.getEndSessionBuilder().setSession(session).setFinished(finished);
+          command.setEndSession(end.setSession(session));
           return catalog.append(command.build());
         });
   }

@@ -215,4 +215,29 @@ class WorkersTest {
     join(0);
     assertThat(finished()).isEmpty();
   }
+
+  @Test
+  void rankWhoseLeaseEndedBeforeARestartCanStillFinish() {
+    join(0);
+    long second = join(1, 1000);
+    pass(2);
+    catalog.state().restore(catalog.state().snapshot());
+    end(second, true);
+    pass(2);
+    assertThat(finished()).containsExactly(1);
+  }
+
+  @Test
+  void rankThatFinishesAfterItsLeaseIsWaitedForInTheNextEpoch() {
+    long first = join(0);
+    long second = join(1, 1000);
+    end(first, true);
+    pass(2);
+    join(0);
+    end(second, true);
+    pass(60);
+    assertThat(finished()).isEmpty();
+    pass(240);
+    assertThat(finished()).containsExactly(1);
+  }
 }

@@ -5,6 +5,7 @@ import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.catalog.StoredModel;
+import io.tensorhold.server.catalog.log.CatalogWorker;
 import org.jspecify.annotations.Nullable;
 
 /** The models and sessions that requests name by number, as this server's catalog has them. */
@@ -24,7 +25,8 @@ record ModelLookup(CatalogState catalog) {
   /** Whether a session is that of a live or lost worker whose model the caller may not push to. */
   boolean foreign(Principal caller, long session) {
     WorkerSession live = catalog.worker(session);
-    WorkerSession worker = live != null ? live : catalog.lostWorker(session);
+    CatalogWorker lost = live != null ? null : catalog.lostWorker(session);
+    WorkerSession worker = lost == null ? live : lost.getSession();
     return worker != null && !may(caller, Permission.PUSH, worker.getModelId());
   }
 }
