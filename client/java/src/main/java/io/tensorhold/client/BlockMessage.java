@@ -75,11 +75,30 @@ final class BlockMessage extends PushMessage {
             List<BlockPart> some = all.subList(from, to);
             List<MemorySegment> payload = new ArrayList<>();
             some.forEach(block -> payload.addAll(block.pieces()));
-            messages.add(new BlockMessage(model, shard, step, some, payload, header, memory));
+            PushHeader own = withBlocks(header, model, some);
+            messages.add(new BlockMessage(model, shard, step, some, payload, own, memory));
             from = to;
           } while (from < all.size());
         });
     return messages;
+  }
+
+  /**
+   * Names the blocks, and the steps that gradients were computed at: a pull while the message waits
+   * for its turn must not make them seem fresher.
+   */
+  private static PushHeader withBlocks(
+      PushHeader common, ModelHandle model, List<BlockPart> blocks) {
+    PushHeader.Builder header = common.toBuilder();
+    for (BlockPart block : blocks) {
+      BlockHeader.Builder named =
+          BlockHeader.newBuilder().setParameterId(block.parameter().id()).setBlock(block.block());
+      if (common.getOperation() == Operation.GRADIENT) {
+        model.setComputedAt(named);
+      }
+      header.addBlocks(named);
+    }
+    return header.build();
   }
 
   /**
@@ -157,12 +176,8 @@ final class BlockMessage extends PushMessage {
             .setCatalogIndex(Math.max(model.model().getCatalogIndex(), step.catalogIndex()))
             .setLoading(model.loading())
             .setPullCodecValue(Codec.F32.id());
-    for (BlockPart block : blocks) {
-      BlockHeader.Builder described = block.header();
-      if (all.getOperation() == Operation.GRADIENT) {
-        model.setComputedAt(described);
-      }
-      all.addBlocks(described);
+    for (int i = 0; i < blocks.size(); i++) {
+      all.setBlocks(i, blocks.get(i).header().mergeFrom(header.getBlocks(i)));
     }
     header = all.build();
   }

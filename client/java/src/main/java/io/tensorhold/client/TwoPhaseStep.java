@@ -341,15 +341,14 @@ final class TwoPhaseStep {
     for (ParameterSpec parameter : model.model().getSpec().getParametersList()) {
       List<SquaredNorms> own = byParameter.getOrDefault(parameter.getId(), List.of());
       double weights = SquaredNorms.total(own, SquaredNorms::weights);
-      float ratio =
-          SquaredNorms.trustRatio(weights, SquaredNorms.total(own, SquaredNorms::direction));
-      requireFinite(parameter.getName(), ratio);
-      factors.addTrust(ratio);
+      double directions = SquaredNorms.total(own, SquaredNorms::direction);
+      requireFinite(parameter.getName(), weights + directions);
+      factors.addTrust(SquaredNorms.trustRatio(weights, directions));
     }
   }
 
-  private static void requireFinite(String what, float factor) {
-    if (!Float.isFinite(factor)) {
+  private static void requireFinite(String what, double value) {
+    if (!Double.isFinite(value)) {
       throw new TensorholdException(
           "NONFINITE",
           "a norm of the step (%s) is NaN or infinite, so the step was not made: join again and send another gradient"
