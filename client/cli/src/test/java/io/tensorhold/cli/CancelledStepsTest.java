@@ -7,6 +7,7 @@ import io.tensorhold.client.Parameter;
 import io.tensorhold.client.RowGradients;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
+import io.tensorhold.proto.v1.Consistency;
 import java.lang.foreign.MemorySegment;
 import java.util.List;
 import java.util.Map;
@@ -16,7 +17,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
 
-/** A worker of an ASP model goes on after a step that it has cancelled, wherever that was. */
+/** An ASP or SSP worker goes on after a step that it has cancelled, wherever that was. */
 @Timeout(600)
 @ExtendWith(SharedServer.class)
 class CancelledStepsTest {
@@ -43,6 +44,28 @@ class CancelledStepsTest {
         CompletableFuture<?> next = worker.step(2L * round + 2, gradients, rows);
         assertThatCode(next::join).doesNotThrowAnyException();
       }
+    }
+  }
+
+  @Test
+  void nextStepWaitsForTheMessagesOfACancelledOne() {
+    TensorholdClient client = SharedServer.client();
+    NewModel model =
+        new NewModel("cancelled-ssp").tensor("w", 1).optimizer("sgd", Map.of("lr", 1.0));
+    model.spec().setConsistency(Consistency.SSP).setWorkers(2).setStaleness(1);
+    client.create(model);
+    try (Worker fast = client.joinModel("cancelled-ssp", 0, 2);
+        Worker slow = client.joinModel("cancelled-ssp", 1, 2)) {
+      fast.step(1, Map.of()).join();
+      CompletableFuture<?> cancelled = fast.step(2, Map.of());
+      while (client.training(fast.model()).waits(fast.model().id()).isEmpty()) {
+        Thread.onSpinWait();
+      }
+      cancelled.cancel(true);
+      CompletableFuture<?> next = fast.step(3, Map.of());
+      slow.step(1, Map.of()).join();
+      slow.step(2, Map.of()).join();
+      assertThatCode(next::join).doesNotThrowAnyException();
     }
   }
 }

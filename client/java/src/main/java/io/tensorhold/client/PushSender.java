@@ -163,12 +163,18 @@ final class PushSender {
    * the steps before it, or it could overtake them.
    *
    * @param exclusive see {@link #inOrder}
+   * @param afterCancelled it waits for the steps before it, too: a shard leaves out the rest of a
+   *     cancelled one only when no earlier message is under way
    */
   CompletableFuture<PushResult> step(
-      boolean exclusive, boolean withValues, Supplier<CompletableFuture<PushResult>> push) {
+      boolean exclusive,
+      boolean withValues,
+      boolean afterCancelled,
+      Supplier<CompletableFuture<PushResult>> push) {
     CompletableFuture<?> before;
     synchronized (this) {
-      before = pulls == withValues ? CompletableFuture.completedFuture(null) : steps;
+      before =
+          pulls == withValues && !afterCancelled ? CompletableFuture.completedFuture(null) : steps;
       pulls = withValues;
     }
     CompletableFuture<PushResult> result = inOrder(exclusive, before, push);

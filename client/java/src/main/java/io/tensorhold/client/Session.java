@@ -219,12 +219,7 @@ public final class Session implements AutoCloseable {
         memory -> {
           Function<StepProgress.Attempt, CompletableFuture<PushResult>> send =
               attempt ->
-                  make(
-                      worker.model(),
-                      worker.describe(number, attempt, values),
-                      gradients,
-                      rows,
-                      memory);
+                  make(worker, worker.describe(number, attempt, values), gradients, rows, memory);
           CompletableFuture<PushResult> made =
               progress
                   .make(number, memory, send)
@@ -235,11 +230,12 @@ public final class Session implements AutoCloseable {
 
   /** Sends a worker's step. */
   private CompletableFuture<PushResult> make(
-      ModelHandle model,
+      Worker worker,
       Step step,
       Map<Parameter, @Nullable MemorySegment> values,
       List<RowGradients> rowValues,
       CallerMemory memory) {
+    ModelHandle model = worker.model();
     TensorholdException wrong = PushCheck.wrong(model, rowValues);
     if (wrong != null) {
       return CompletableFuture.failedFuture(wrong);
@@ -264,15 +260,16 @@ public final class Session implements AutoCloseable {
     PushMessage.numberParts(messages, shards);
     count(messages);
     boolean twoPhases = TwoPhaseStep.needed(model);
+    boolean bsp = step.attempt() != null;
     // Rows and blocks take different streams: a step must not overtake the one before.
     return sender.step(
         twoPhases || !model.tables().isEmpty(),
         step.updated() != null,
+        !bsp && worker.progress().followsCancelled(step.step()),
         () -> {
           if (twoPhases) {
             return TwoPhaseStep.send(model, messages, sender, cluster);
           }
-          boolean bsp = step.attempt() != null;
           return bsp || model.tables().isEmpty()
               ? submitStep(messages, bsp && model.checkpointed())
               : submitOwnStep(messages, ofBlocks.size());

@@ -153,6 +153,11 @@ final class StepProgress {
         .toList();
   }
 
+  /** Whether an earlier step was cancelled, and has messages that have not ended. */
+  synchronized boolean followsCancelled(long number) {
+    return underWay.stream().anyMatch(other -> other.number < number && other.memory.closed());
+  }
+
   private void ended(Attempt attempt, @Nullable Throwable failure) {
     synchronized (this) {
       if (failure == null || TensorholdException.of(failure).reason().equals("STEP_CLOSED")) {
