@@ -11,6 +11,8 @@ from test_training import together
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec, Tensor
+from tensorhold._push import PushStream
+from tensorhold.errors import error
 
 SGD = Optimizer("sgd", {"lr": 1})
 FROZEN = Optimizer("none")
@@ -273,3 +275,25 @@ def test_a_skipped_step_leaves_no_residual(client, name):
             other.finish(sent(other, others))
             worker.finish(step)
     assert client.pull(name)["w"].tolist() == [-2, -1]
+
+
+def test_only_a_bsp_step_can_be_skipped(client, name):
+    client.create_model(name, {"w": SPREAD}, optimizer=SGD)
+    with client.join(name) as worker, pytest.raises(tensorhold.InvalidError, match="skip is for"):
+        worker.finish(sent(worker, None))
+
+
+def test_the_step_after_a_lost_answer_and_a_refused_resend_counts(client, name, monkeypatch):
+    model = client.create_model(name, {"w": (1,)}, optimizer=SGD)
+    failures = [error("UNAVAILABLE", "the answer is lost"), error("LIMIT", "refused")]
+
+    def take(*_):
+        raise failures.pop(0)
+
+    with client.join(name) as worker:
+        with monkeypatch.context() as patch:
+            patch.setattr(PushStream, "_take", take)
+            with pytest.raises(tensorhold.TensorholdError, match="refused"):
+                worker.step({"w": ONES[:1]})
+        worker.step({"w": 10 * ONES[:1]})
+    assert client.pull(model)["w"] == -11

@@ -72,7 +72,7 @@ class Push:
         self.written = False
         """Whether it was ever given to a stream."""
         self.taken = False
-        """Whether a server has it or may have it: sent, and not refused."""
+        """Whether a server has it or may have it: sent, and not refused each time."""
         self._lock = threading.Lock()  # its own: a fork may copy it while it is held
         self._users = 0
         self._withdrawn = False
@@ -279,6 +279,8 @@ class PushStream:
             self._call = None
             writer.cancel()
             await uninterrupted(asyncio.wait([writer]))
+            for push in self._unacked.values():
+                push.taken = push.written  # whatever becomes of the next attempt
             for slot in held.values():
                 slot.end(lost=True)
             withdrawn, self._withdrawn = self._withdrawn, []
@@ -351,7 +353,7 @@ class PushStream:
             push.withdraw()  # the server has received all of it
             if push.waits is not None:
                 push.waits.progressed()
-            push.taken = not isinstance(answer, TensorholdError)
+            push.taken |= not isinstance(answer, TensorholdError)
             push.end(answer)
 
     def _remove(self, seq: int) -> Push | None:
