@@ -14,6 +14,7 @@ import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.Collections;
 import java.util.ArrayList;
 import java.util.EnumSet;
 import java.util.HashMap;
@@ -63,7 +64,7 @@ final class ParquetColumns implements Checkpoint {
   private ParquetColumns(Path file, ParquetMetadata footer, @Nullable String keys)
       throws IOException {
     this.file = file;
-    this.metadata = Map.copyOf(footer.getFileMetaData().getKeyValueMetaData());
+    this.metadata = Collections.unmodifiableMap(footer.getFileMetaData().getKeyValueMetaData());
     long rows = 0;
     for (BlockMetaData group : footer.getBlocks()) {
       rows = Math.addExact(rows, group.getRowCount());

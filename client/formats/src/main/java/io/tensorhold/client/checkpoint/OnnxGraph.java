@@ -3,6 +3,7 @@ package io.tensorhold.client.checkpoint;
 import static io.tensorhold.client.checkpoint.CheckpointException.quote;
 
 import java.io.IOException;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -55,7 +56,7 @@ record OnnxGraph(List<OnnxInitializer> initializers, Map<String, String> metadat
       }
       at = f.end();
     }
-    return new OnnxGraph(weights.found(), Map.copyOf(metadata));
+    return new OnnxGraph(weights.found(), Collections.unmodifiableMap(metadata));
   }
 
   /** Reads a {@code StringStringEntryProto} into a map; a key twice is refused. */

@@ -4,6 +4,7 @@ import java.io.Closeable;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
+import java.util.Collections;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -23,7 +24,7 @@ final class SafetensorsCheckpoint implements Checkpoint {
     this.files = files;
     this.tensors = tensors;
     this.aliases = SafetensorsAliases.take(path, text, tensors);
-    this.metadata = Map.copyOf(text);
+    this.metadata = Collections.unmodifiableMap(text);
   }
 
   static SafetensorsCheckpoint open(Path path) throws IOException {

@@ -10,6 +10,7 @@ import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -89,7 +90,10 @@ record SafetensorsHeader(long dataStart, List<Located> tensors, Map<String, Stri
     StrictJson.readObject(file, LENGTH_BYTES, length, "the header", heap, reader::member);
     reader.checkExtents(file.size() - LENGTH_BYTES - length);
     return new SafetensorsHeader(
-        LENGTH_BYTES + length, List.copyOf(reader.tensors), Map.copyOf(reader.metadata));
+        LENGTH_BYTES + length,
+        List.copyOf(reader.tensors),
+        // Map.copyOf takes quadratic time for keys with similar hashes.
+        Collections.unmodifiableMap(reader.metadata));
   }
 
   /** The state of reading one header. */

@@ -7,6 +7,7 @@ import com.fasterxml.jackson.core.JsonToken;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
+import java.util.Collections;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.HashMap;
@@ -43,7 +44,7 @@ record SafetensorsIndex(
       throw CheckpointException.damaged(file.path(), "the index has no weight_map");
     }
     return new SafetensorsIndex(
-        reader.files.keySet(), Map.copyOf(reader.fileOf), Map.copyOf(reader.metadata));
+        reader.files.keySet(), Collections.unmodifiableMap(reader.fileOf), Collections.unmodifiableMap(reader.metadata));
   }
 
   /** Bytes of the mark that some editors begin a file with. */

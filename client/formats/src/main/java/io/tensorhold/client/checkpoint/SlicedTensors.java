@@ -18,7 +18,7 @@ final class SlicedTensors {
   static final String OFFSETS = "DCP_SHARDING_INFO";
 
   private static final Pattern LATER =
-      Pattern.compile("\"saved_offsets\"\\s*:\\s*\\[[^\\]]*[1-9][^\\]]*\\]");
+      Pattern.compile("\"saved_offsets\"\\s*:\\s*\\[[\\s,0]*+[1-9]");
 
   /** All parameters of a module in a row, as FSDP keeps them. */
   private static final Pattern FLAT = Pattern.compile("(?:.*\\.)?_?flat_param(?:_[0-9]+)?");
