@@ -29,7 +29,7 @@ from tensorhold.errors import SessionExpiredError, StaleError, UnavailableError,
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, Outer
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
-from tensorhold.torch._loading import load_copies
+from tensorhold.torch._loading import load_copies, state_of
 from tensorhold.torch.state import (
     Array,
     _Destination,
@@ -80,14 +80,15 @@ class Buffers:
         if outer is not None:
             edits.diloco = outer
         own: list[Named] = [] if module is None else [(module, names)]
-        state = {} if module is None else module.state_dict(keep_vars=True)
+        state = {} if module is None else state_of(module)
         known = {names.get(key, key): one for key, one in state.items()}
         self.overwritten = self._take_over(
             {key: one for key, one in known.items() if key in worker.model}
         )
         """Names of the tensors that had other values than the model."""
         if module is not None and self.overwritten:
-            load_copies(module, state, {k for k in state if names.get(k, k) in worker.model})
+            filled = {key for key in state if names.get(key, key) in worker.model}
+            tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))
         others = [one for one in edits.modules if not _state([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
         self._marks: dict[tuple[str, torch.dtype], _Mark | None] = {}
@@ -388,7 +389,7 @@ def _state(modules: Iterable[Named]) -> dict[str, torch.Tensor]:
     return {
         names.get(key, key): one
         for module, names in modules
-        for key, one in module.state_dict(keep_vars=True).items()
+        for key, one in state_of(module).items()
     }
 
 

@@ -20,6 +20,7 @@ import torch
 from tensorhold.errors import error
 from tensorhold.model import Model
 from tensorhold.torch._creation import parameters_of, params_of
+from tensorhold.torch._loading import state_of
 from tensorhold.torch._parts import require_place
 from tensorhold.torch._sources import reassembled, source_of
 from tensorhold.torch.state import require_values
@@ -163,7 +164,7 @@ def whole_module(
         if all(id(one) in known for one in wanted):
             own = [names.get(known[id(one)], known[id(one)]) for one in wanted]
             found = [_Holder(module, *one) for one in _places(own, wanted, model)]
-            has = {names.get(key, key) for key in module.state_dict(keep_vars=True)}
+            has = {names.get(key, key) for key in state_of(module)}
             is_whole = set(model) <= has and any(not one.prefix for one in found)
             whole += [one for one in found if is_whole and not one.prefix]
             parts += found
@@ -214,7 +215,7 @@ def whole_module(
     if not at_word:
         require_place(found_in, model, names, prefix)
     if prefix:
-        names = {key: prefix + names.get(key, key) for key in found_in.state_dict(keep_vars=True)}
+        names = {key: prefix + names.get(key, key) for key in state_of(found_in)}
     return found_in, names
 
 
@@ -236,7 +237,7 @@ def module_around(
     for module, _ in _live_modules(reassembled(model), source_of(model)) if stored else ():
         if wanted.isdisjoint(map(id, module.modules())):
             continue
-        if stored <= {names.get(key, key) for key in module.state_dict(keep_vars=True)}:
+        if stored <= {names.get(key, key) for key in state_of(module)}:
             return module
     return None
 

@@ -12,24 +12,40 @@ from collections.abc import Container
 
 import torch
 
+from tensorhold.torch._creation import parameters_of
+
+
+def state_of(module: torch.nn.Module) -> dict[str, torch.Tensor]:
+    """A module's state dict, with the parameters themselves if its `state_dict` can give them."""
+    try:
+        return module.state_dict(keep_vars=True)
+    except TypeError as failure:  # an override may take no arguments
+        if "keep_vars" not in str(failure):
+            raise
+    return module.state_dict()
+
 
 def load_copies(
     module: torch.nn.Module, state: dict[str, torch.Tensor], filled: Container[str]
-) -> None:
+) -> list[torch.Tensor]:
     """Has a module load its state dict if an entry that has new values is a copy.
 
     Args:
-        state: its `state_dict(keep_vars=True)`.
+        state: its `state_of`.
         filled: names of the entries that have new values.
+
+    Returns:
+        The parameters that have got new values through their copies.
     """
     copies = copies_in(module, state)
     if not any(name in filled for name in copies):
-        return
+        return []
     loaded = copy.copy(state)  # with its `_metadata`, the versions of the layers
     for name in copies:
         if name not in filled:  # it may have fewer digits than the module has
             del loaded[name]
     module.load_state_dict(loaded, strict=False)
+    return [one for name, one in parameters_of(module) if name in copies and name in filled]
 
 
 def copies_in(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> set[str]:

@@ -16,6 +16,7 @@ import torch
 from tensorhold.errors import error
 from tensorhold.model import Model
 from tensorhold.torch._creation import parameters_of
+from tensorhold.torch._loading import state_of
 
 _COUNTED = torch.nn.Sequential, torch.nn.ModuleList, torch.nn.ParameterList
 _NUMBER = re.compile(r"(?<![^.])(\d+)(?![^.])")
@@ -38,7 +39,7 @@ def unwrapped(module: torch.nn.Module, model: Model, names: Mapping[str, str]) -
 def _is_whole(
     module: torch.nn.Module, model: Model, names: Mapping[str, str], prefix: str = ""
 ) -> bool:
-    return set(model) <= {names.get(key, prefix + key) for key in module.state_dict(keep_vars=True)}
+    return set(model) <= {names.get(key, prefix + key) for key in state_of(module)}
 
 
 def require_place(
@@ -55,7 +56,7 @@ def require_place(
     """
     if _is_whole(module, model, names, prefix):
         return
-    state = module.state_dict(keep_vars=True)
+    state = state_of(module)
     own = _layers(
         prefix + key
         for key, one in state.items()
@@ -140,7 +141,7 @@ def as_said(
             layers[".".join([*mine, ""])].add(".".join([*theirs, ""]))
     beside: dict[str, str] = {}
     for layer in sorted((one for one, places in layers.items() if len(places) == 1), key=len):
-        for key in module.state_dict(keep_vars=True):  # inner layers come last, and count
+        for key in state_of(module):  # inner layers come last, and count
             if key.startswith(layer):
                 beside[key] = next(iter(layers[layer])) + key.removeprefix(layer)
     return {**beside, **said, **names}

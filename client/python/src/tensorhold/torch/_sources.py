@@ -12,6 +12,7 @@ import weakref
 import torch
 
 from tensorhold.model import Model
+from tensorhold.torch._loading import state_of
 
 
 class _Outline:
@@ -58,7 +59,7 @@ def reassembled(model: Model) -> torch.nn.Module | None:
     if outline is None or outline.module() is not None:
         return None
     module = outline.assembled()
-    if not set(model) <= module.state_dict(keep_vars=True).keys():
+    if not set(model) <= state_of(module).keys():
         return None
     outline.module = weakref.ref(module)
     return module

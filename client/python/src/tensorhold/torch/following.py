@@ -10,7 +10,7 @@ import torch
 from tensorhold.client import Client
 from tensorhold.model import Model
 from tensorhold.torch._holders import place_of
-from tensorhold.torch._loading import copies_in
+from tensorhold.torch._loading import copies_in, state_of
 from tensorhold.torch._table_rows import embeddings_in, looked_up, warn_of_related
 from tensorhold.torch.state import _Destination
 from tensorhold.versions import Version
@@ -73,7 +73,7 @@ def follow(
 def _places(model: Model, into: torch.nn.Module | Mapping[str, torch.Tensor]) -> dict[str, object]:
     """Where the tensors are that take a model's values, but for copies, which are new each time."""
     if isinstance(into, torch.nn.Module):
-        state = into.state_dict(keep_vars=True)
+        state = state_of(into)
         copies = copies_in(into, state)
         into = {name: one for name, one in state.items() if name not in copies}
     return {name: place_of(one) for name, one in into.items() if name in model}

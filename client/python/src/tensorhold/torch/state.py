@@ -26,7 +26,7 @@ from tensorhold.tables import TableSpec
 from tensorhold.torch import _table_rows
 from tensorhold.torch._creation import existing, optimizers, parameters_of
 from tensorhold.torch._holders import send_before_restoring, tell_pulled
-from tensorhold.torch._loading import load_copies
+from tensorhold.torch._loading import load_copies, state_of
 from tensorhold.torch._progress import in_portions
 from tensorhold.torch._sources import remember
 
@@ -204,9 +204,9 @@ def create_from_module(
     from tensorhold.torch._optimizer_state import create_states
 
     known, own = optimizers(module, optimizer, groups)
-    state = module.state_dict(keep_vars=True)
+    state = state_of(module)
     _require_tensors(state)
-    tied = _tied_parameters(module)
+    tied = {key: first for key, first in _tied_parameters(module).items() if first in state}
     trained = {key for key, one in parameters_of(module, remove_duplicate=False)
                if one.requires_grad}  # fmt: skip
     if known is not None:
@@ -411,9 +411,11 @@ class _Destination:
         tied = _tied_of(model)
         for alias, first in tied.items():
             self._names[first].append(alias)
-        self._load: Callable[[Container[str]], None] | None = None
+        self._load: Callable[[Container[str]], list[torch.Tensor]] | None = None
+        self._loaded: list[torch.Tensor] = []
+        """Parameters that were filled through copies in the state dict."""
         if isinstance(into, torch.nn.Module):
-            module, into = into, into.state_dict(keep_vars=True)
+            module, into = into, state_of(into)
             self._load = partial(load_copies, module, into)
         self._given = into
         self._dtype = dtype
@@ -471,11 +473,11 @@ class _Destination:
                 elif not target.is_inference():  # or backward would use it for an earlier forward
                     torch.autograd.graph.increment_version(target)
         if self._load is not None:
-            self._load({name for key in self._made for name in self._names[key]})
+            self._loaded = self._load({name for key in self._made for name in self._names[key]})
 
     def tensors(self) -> list[torch.Tensor]:
         """Those that take the values, of a module or state dict that was given."""
-        return [one for key in self._made for one in self._targets(key)]
+        return [one for key in self._made for one in self._targets(key)] + self._loaded
 
     def state_dict(self) -> dict[str, torch.Tensor]:
         """The tensors by all their names."""
