@@ -13,7 +13,13 @@ from torch.optim import SGD, Adam
 
 import tensorhold
 from tensorhold import TableSpec
-from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteEmbedding,
+    RemoteOptimizer,
+    create_from_module,
+    push_state_dict,
+)
 
 
 def step(net: nn.Module, optimizer) -> None:
@@ -112,3 +118,21 @@ def test_the_compiler_does_not_trace_a_step(client, name):
         torch.compile(optimizer.step, backend=lambda graph, _: graphs.append(graph) or graph)()
     assert not graphs
     assert net.bias.item() == pytest.approx(before - 1, abs=1e-6)
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [
+        {"bias": torch.ones(3)},
+        {"bias": torch.tensor([torch.nan])},
+        {"rows.keys": torch.tensor([1]), "rows.values": torch.tensor([[torch.nan]])},
+    ],
+)
+def test_a_state_dict_that_is_refused_in_portions_changes_nothing(client, name, monkeypatch, bad):
+    monkeypatch.setattr("tensorhold.torch._progress.PORTION_BYTES", 1)
+    net = nn.Linear(1, 1)
+    create_from_module(client, name, net, tables={"rows": TableSpec(1)})
+    state = {key: one + 1 for key, one in net.state_dict().items()}
+    with pytest.raises(tensorhold.InvalidError):
+        push_state_dict(client, name, state | bad, progress=True)
+    assert client.pull(name)["weight"].item() == net.weight.item()

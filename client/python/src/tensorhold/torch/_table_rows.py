@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from tensorhold._push_check import _not_finite
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model
@@ -34,7 +35,7 @@ def rows_of(model: Model, state: Mapping[str, torch.Tensor]) -> dict[str, torch.
     """The entries of a state dict that are rows of the model's tables.
 
     Raises:
-        InvalidError: SHAPE_INVALID, DTYPE_INVALID.
+        InvalidError: SHAPE_INVALID, DTYPE_INVALID, NONFINITE.
     """
     rows: dict[str, torch.Tensor] = {}
     for name, table in model.tables.items():
@@ -54,6 +55,10 @@ def rows_of(model: Model, state: Mapping[str, torch.Tensor]) -> dict[str, torch.
                 f"{pair[1]} are the texts of keys, which rounding garbles: value={values.dtype} "
                 f"allowed=torch.float32; leave them out when a state dict is converted",
             )
+        portions = values.detach().split(max(1, _PORTION // table.dim))  # type: ignore[no-untyped-call]
+        finite = (one.float().isfinite().all() for one in portions)
+        if not model.spec.allow_nonfinite and not all(finite):
+            raise _not_finite(f"an element of {pair[1]}")
         rows |= {pair[0]: keys, pair[1]: values}
     return rows
 

@@ -17,6 +17,9 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from tensorhold._arrays import checked, push_parts
+from tensorhold._layout import whole
+from tensorhold._push_check import check_blocks
 from tensorhold._rates import at_base_rate
 from tensorhold._specs import with_codecs
 from tensorhold.client import Client
@@ -303,7 +306,7 @@ def push_state_dict(
 
     Raises:
         UnknownError: PARAMETER_UNKNOWN, listing what is missing and what is too much.
-        InvalidError: DTYPE_INVALID, SHAPE_INVALID; nothing was pushed.
+        InvalidError: DTYPE_INVALID, SHAPE_INVALID, NONFINITE; nothing was pushed.
     """
     _require_tensors(state)
     if isinstance(model, str):
@@ -332,10 +335,19 @@ def push_state_dict(
             )
     arrays = {key: _to_pushed(model[key], state[key]) for key in names.values()}
     send_before_restoring(client, model)
-    for some in in_portions(arrays, f"to {model.name}", progress):
+    for place, some in enumerate(in_portions(arrays, f"to {model.name}", progress)):
+        if place == 0:  # a push checks only its own portion
+            for key in list(arrays)[len(some) :]:
+                _check_assignment(model[key], arrays[key])
         client.push(model, {key: arrays[key] for key in some})
     _table_rows.push(client, model, rows)
     return model
+
+
+def _check_assignment(parameter: Parameter, values: Array) -> None:
+    """Raises InvalidError for values that a push would refuse."""
+    array, source = checked(parameter, values, parameter.shape)
+    check_blocks("assign", push_parts(parameter, whole(parameter.shape), array, source))
 
 
 def pull_state_dict(
