@@ -136,3 +136,18 @@ def test_a_state_dict_that_is_refused_in_portions_changes_nothing(client, name, 
     with pytest.raises(tensorhold.InvalidError):
         push_state_dict(client, name, state | bad, progress=True)
     assert client.pull(name)["weight"].item() == net.weight.item()
+
+
+def test_an_embedding_tells_of_a_scaler_that_is_not_in_use(client, name):
+    net = nn.Linear(1, 1)
+    model = create_from_module(
+        client, name, net, optimizer=PLAIN, tables={"rows": TableSpec(1)}, **BSP
+    )
+    former, scaler = torch.amp.GradScaler("cpu", 2.0), torch.amp.GradScaler("cpu", 8.0)
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, model.table("rows"), worker=worker, scaler=former)
+        optimizer = RemoteOptimizer(net, worker)
+        with pytest.warns(UserWarning, match="has scaled no loss"):
+            scaler.scale(net(words([1])).sum()).backward()
+        with pytest.warns(UserWarning, match="the scale of another one"):
+            scaler.step(optimizer)

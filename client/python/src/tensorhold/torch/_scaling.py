@@ -20,21 +20,33 @@ from tensorhold.client import Client
 from tensorhold.tables import Table
 from tensorhold.worker import Worker
 
-_AS_GIVEN: dict[tuple[str, int], set[str]] = {}
-"""By cluster and model: tables whose gradients left without a scaler since the last step."""
+Divisors = dict[tuple[str, torch.amp.GradScaler | None], float]
+"""What gradients of rows were divided by, by their table and the scaler of their embedding."""
+
+_DIVISORS: dict[tuple[str, int], Divisors] = {}
+"""By cluster and model: those since the last step."""
 _WORKERS = "tensorhold_workers"
 """Key in a scaler's state of an optimizer of rows: ids of the workers whose rows overflowed."""
 
 
-def sent_without_scaler(client: Client, table: Table) -> None:
-    """Notes that gradients of a table's rows have left as backward computed them."""
+def note_divisor(client: Client, table: Table, scaler: torch.amp.GradScaler | None) -> float:
+    """Notes and returns what gradients of a table's rows are divided by before they leave."""
+    scale = 1.0 if scaler is None else scaler.get_scale()
+    if scaler is not None and scaler._scale is None:
+        warnings.warn(
+            f"gradients of rows of {table.name} are divided by {scale:g}, the scale of a "
+            f"GradScaler that has scaled no loss, such as a pickled copy: set the embedding's "
+            f"scaler to the one in use, or to None",
+            stacklevel=1,
+        )
     key = client.core.cluster.map.latest.cluster_id, table.model.id
-    _AS_GIVEN.setdefault(key, set()).add(table.name)
+    _DIVISORS.setdefault(key, {})[table.name, scaler] = scale
+    return scale
 
 
-def take_tables(worker: Worker) -> set[str]:
+def take_tables(worker: Worker) -> Divisors:
     """Removes and returns the noted tables of a worker's model; every step does so."""
-    return _AS_GIVEN.pop((worker.core.cluster.map.latest.cluster_id, worker.model.id), set())
+    return _DIVISORS.pop((worker.core.cluster.map.latest.cluster_id, worker.model.id), {})
 
 
 def stepping_scaler(worker: Worker) -> torch.amp.GradScaler | None:
@@ -45,7 +57,16 @@ def stepping_scaler(worker: Worker) -> torch.amp.GradScaler | None:
     scaler = sys._getframe(2).f_locals.get("self")
     if not isinstance(scaler, torch.amp.GradScaler):
         return None
-    if tables := ", ".join(sorted(take_tables(worker))):
+    divisors = take_tables(worker)
+    for (table, own), scale in divisors.items():
+        if own not in (None, scaler) and scale != scaler.get_scale():
+            warnings.warn(
+                f'a GradScaler steps model "{worker.model.name}", and gradients of rows of {table} '
+                f"were divided by the scale of another one: set the embedding's scaler to the one "
+                f"that scales its loss",
+                stacklevel=1,
+            )
+    if tables := ", ".join(sorted(table for table, own in divisors if own is None)):
         warnings.warn(
             f'a GradScaler steps model "{worker.model.name}", and gradients of rows ({tables}) '
             f"were not unscaled, so they are {scaler.get_scale():g} times too large: pass "

@@ -22,7 +22,7 @@ from tensorhold.errors import error
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._row_gradients import Backward, Pending
-from tensorhold.torch._scaling import report_rows, sent_without_scaler
+from tensorhold.torch._scaling import note_divisor, report_rows
 from tensorhold.torch._schedules import present
 from tensorhold.versions import Version
 from tensorhold.worker import Worker
@@ -321,9 +321,9 @@ class _Rows(torch.nn.Module):
     def _send(self, keys: Keys, gradients: Values, embeddings: set[_Rows]) -> None:
         """Sends the gradients of a backward pass, for all embeddings over the table."""
         if self.scaler is None or not self.scaler.is_enabled():
-            sent_without_scaler(self.client, self.table)
+            note_divisor(self.client, self.table, None)
         else:
-            gradients = gradients / np.float32(self.scaler.get_scale())
+            gradients = gradients / np.float32(note_divisor(self.client, self.table, self.scaler))
             finite = bool(np.isfinite(gradients).all())
             report_rows(self.scaler, self._like.device, finite, self._worker)
             if not finite:
