@@ -151,3 +151,15 @@ def test_an_embedding_tells_of_a_scaler_that_is_not_in_use(client, name):
             scaler.scale(net(words([1])).sum()).backward()
         with pytest.warns(UserWarning, match="the scale of another one"):
             scaler.step(optimizer)
+
+
+def test_diloco_refuses_a_parameter_that_is_resized(client, name):
+    net = nn.Linear(2, 2, bias=False)
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        outer, before = DiLoCo(net, SGD(net.parameters(), 0.1), worker, 1), net.weight.data
+        net.weight.data = before[:1].clone()
+        with pytest.raises(tensorhold.InvalidError, match="resize a layer before"):
+            step(net, outer)
+        net.weight.data = before
+    assert client.pull(name)["weight"].tolist() == before.tolist()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import weakref
+from collections.abc import Mapping
 from typing import Any
 
 import torch
@@ -12,7 +13,7 @@ from tensorhold._hyper import Hyper
 from tensorhold._steps import StepCore
 from tensorhold.errors import error
 from tensorhold.gradients import StepPlan
-from tensorhold.model import Parameter
+from tensorhold.model import Model, Parameter
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._memory import require_own_memory
 from tensorhold.torch._model_options import ModelOptions
@@ -26,6 +27,17 @@ _LIVE: weakref.WeakKeyDictionary[Exchange, None] = weakref.WeakKeyDictionary()
 def _of_open_workers() -> list[Exchange]:
     live = [ref() for ref in _LIVE.keyrefs()]  # a copy: other threads may add some
     return [one for one in live if one is not None and not one.worker.core.closed]
+
+
+def require_shapes(model: Model, tensors: Mapping[str, torch.Tensor]) -> None:
+    """Raises InvalidError for a trained tensor that was resized."""
+    for name, one in tensors.items():
+        if tuple(one.shape) != (shape := model[name].shape):
+            raise error(
+                "SHAPE_INVALID",
+                f"{name}: value={list(one.shape)} of the tensor, {list(shape)} of the model: "
+                f"resize a layer before its model is created",
+            )
 
 
 class Exchange:
@@ -84,13 +96,7 @@ class Exchange:
     def begin(self, hyper: Hyper) -> StepCore:
         """Begins a step of all tensors but the frozen ones."""
         self.worker.core.failed = True  # also if it does not come to begin
-        for name, one in self.tensors.items():
-            if tuple(one.shape) != (shape := self.worker.model[name].shape):
-                raise error(
-                    "SHAPE_INVALID",
-                    f"{name}: value={list(one.shape)} of the tensor, {list(shape)} of the model: "
-                    f"resize a layer before its model is created",
-                )
+        require_shapes(self.worker.model, self.tensors)
         names = [
             name for name, one in self.tensors.items() if one.requires_grad or one.grad is not None
         ]

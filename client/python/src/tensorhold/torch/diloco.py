@@ -16,6 +16,7 @@ from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.model import Model
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._edits import Edits
+from tensorhold.torch._exchange import require_shapes
 from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.torch._identity import FROZEN, groups_of, module_of, named, tensors_of, whole_module
 from tensorhold.torch._memory import require_own_memory
@@ -364,6 +365,7 @@ class DiLoCo:
 
     def _begin(self) -> None:
         """Notes what the next outer step sends."""
+        require_shapes(self._worker.model, self._tensors)  # a difference would be broadcast
         self._sent_work = self._unsent_steps, self._unsent_samples
         self._sent = {
             name: one.detach().to("cpu", torch.float32, copy=True)
