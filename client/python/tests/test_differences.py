@@ -163,3 +163,20 @@ def test_diloco_refuses_a_parameter_that_is_resized(client, name):
             step(net, outer)
         net.weight.data = before
     assert client.pull(name)["weight"].tolist() == before.tolist()
+
+
+def test_a_gradient_that_is_a_negated_view_makes_its_step(client, name):
+    net = nn.ParameterList([torch.tensor(0.0)])
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        (torch.complex(torch.ones(()), net[0]).conj() * 2j).real.backward()
+        optimizer.step()
+    assert net[0].item() == -2
+
+
+def test_an_embedding_freezes_layers_that_are_inside_it(client, name):
+    model = client.create_model(name, {"rows": TableSpec(2)}, optimizer=PLAIN)
+    words = RemoteEmbedding(client, model.table("rows"))
+    words.norm = nn.LayerNorm(2)
+    assert not words.requires_grad_(False).norm.weight.requires_grad

@@ -152,7 +152,7 @@ class Exchange:
                 f"the gradient of {name} is sparse: its parameter is dense; use sparse=False, or "
                 f"a table",
             )
-        return gradient.detach().to(device="cpu", dtype=torch.float32).contiguous().numpy()
+        return to_numpy(name, gradient.detach().to(device="cpu", dtype=torch.float32))
 
     def retry(self) -> Exchange | None:
         """Makes the worker's step that got no answer; returns whose it is, which may be another."""

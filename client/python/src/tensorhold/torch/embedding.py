@@ -143,7 +143,7 @@ class _Rows(torch.nn.Module):
         """Whether its rows are trained. Call it here: that of a module around it changes parameters
         alone, and an embedding over a table has none."""
         self._frozen = not requires_grad
-        return self
+        return super().requires_grad_(requires_grad)  # a subclass may have parameters
 
     def pin(self: E, version: Version | str | None) -> E:
         """Looks up the rows of a version, or of the one that a tag has now; None: the present ones.

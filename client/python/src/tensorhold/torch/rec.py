@@ -154,7 +154,7 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
         """Whether the rows of its tables are trained."""
         for bags in self._bags:
             bags.requires_grad_(requires_grad)
-        return self
+        return super().requires_grad_(requires_grad)
 
     def pin(self, version: Version | str | None) -> RemoteEmbeddingBagCollection:
         """Looks up the rows of one version in all its tables, as `RemoteEmbeddingBag.pin` does."""
