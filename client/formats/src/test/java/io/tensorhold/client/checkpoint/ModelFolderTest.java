@@ -163,6 +163,15 @@ class ModelFolderTest {
     }
   }
 
+  /** A pattern that backtracks takes hours for these. */
+  @Test
+  void offsetsWithoutAnEndAreRefused() throws IOException {
+    StringBuilder header = new StringBuilder("{\"__metadata__\":{");
+    header.append("\"DCP_SHARDING_INFO\":\"\\\"saved_offsets\\\":[").append("1".repeat(1 << 20));
+    header.append("\"},\"w\":{\"dtype\":\"U8\",\"shape\":[1],\"data_offsets\":[0,1]}}");
+    refusal(write(folder, "w.safetensors", safetensors(header.toString(), 1))).contains("slice");
+  }
+
   @Test
   void slicesOfTensorsAreNoModel() throws IOException {
     String saved =
