@@ -343,6 +343,35 @@ def test_a_gradient_may_change_before_its_step_is_retried(spare_server, name):
         assert (hasty.pull(name)["w"] == -2).all()
 
 
+@pytest.mark.parametrize("first", ["texts", "withdrawal"])
+def test_a_step_is_retried_that_got_no_answer_before_it_began(spare_server, name, first):
+    with tensorhold.connect(spare_server.address, deadline=60) as hasty:
+        words = tensorhold.TableSpec(1, texts=first == "texts")
+        model = hasty.create_model(name, {"w": (1000,), "words": words}, optimizer=SGD)
+        worker = hasty.join(name, 0)
+        if first == "withdrawal":
+            worker._loop.run(worker.begin(worker.plan([[]])).run())
+        mine, row = gradient(2), np.ones((1, 1), np.float32)
+        hasty.core.cluster.deadline = 0.5
+        with spare_server.paused(), pytest.raises(tensorhold.UnavailableError):
+            worker.step(mine, {"words": (["cat"], row)})
+        mine["w"][:] = row[:] = 1000
+        hasty.core.cluster.deadline = 60
+        worker.retry()
+        worker.retry()
+        assert (hasty.pull(name, ["w"])["w"] == -2).all()
+        assert hasty.pull_rows(model.table("words"), ["cat"]) == -1
+
+
+def test_a_step_that_was_refused_is_not_retried_silently(client, name):
+    client.create_model(name, {"w": (1000,)}, optimizer=SGD)
+    with client.join(name) as worker:
+        with pytest.raises(tensorhold.InvalidError):
+            worker.step(gradient(1), hyper={"": {"lr": -1}})
+        with pytest.warns(UserWarning, match="nothing to retry"):
+            worker.retry()
+
+
 @pytest.mark.parametrize(
     ("codec", "spike"), [("f16", 7e4), ("q8_0", 1e7), ("q4_0", 6e5), ("topk", 3e38)]
 )

@@ -8,6 +8,8 @@ import operator
 import warnings
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from copy import deepcopy
+from functools import partial
 from typing import Any
 
 from tensorhold._arrays import Array
@@ -65,6 +67,8 @@ class WorkerCore:
         self.records: list[StepRecord] = []
         self.unfinished: StepCore | None = None
         """The step that got no answer, which `retry` sends again."""
+        self._postponed: Callable[[], Awaitable[None]] | None = None
+        """Makes the step that got no answer before it could begin, of copies of its gradients."""
         self.closed = False
         self.reports: deque[training_pb2.WorkerReport] = deque(maxlen=64)
         self._work = (0, 0)
@@ -291,6 +295,7 @@ class WorkerCore:
         Every step begins with this, and counts as failed from here until it is made.
         """
         self.failed = True
+        self._postponed = None
         begun = self._begun
         if begun is not None:
             await begun.stop()
@@ -329,7 +334,7 @@ class WorkerCore:
         )
         if is_two_phase(self.model):  # the second phase names pushes of the first
             self.session.numbers.keep()
-        self._begun = step
+        self._begun, self._postponed = step, None
         return step
 
     def made(self, step: StepCore) -> None:
@@ -381,10 +386,16 @@ class WorkerCore:
         hyper: Hyper | None = None,
     ) -> None:
         """Does what `step` does, and leaves it to the caller to withdraw a step."""
-        await self.break_off()
-        for name, (keys, _) in (rows or {}).items():
-            if self.model.table(name)._new_texts(keys):
-                await (await self._session_aside())._keep_texts(self.model.table(name), keys)
+        try:
+            await self.break_off()
+            for name, (keys, _) in (rows or {}).items():
+                if self.model.table(name)._new_texts(keys):
+                    await (await self._session_aside())._keep_texts(self.model.table(name), keys)
+        except ConnectionError:
+            gradients, rows = deepcopy((dict(gradients), dict(rows or {})))
+            hyper = hyper and {name: dict(values) for name, values in hyper.items()}
+            self._postponed = partial(self._make, gradients, targets, rows, hyper)
+            raise
         parameters = in_order({self.model[name] for name in gradients})
         step = self.begin(self.plan([parameters]), targets, hyper)
         self._add_rows(step, rows or {})
@@ -444,9 +455,17 @@ class WorkerCore:
         """Sends the unfinished step again, with the same bytes; it is made only once."""
         async with self._turn:
             step = self.unfinished
-            if step is not None:
+            if self._postponed is not None:
+                await self._postponed()
+            elif step is not None:
                 step.again()
                 await self.finish(step)
+            elif self.failed:
+                warnings.warn(
+                    f'a worker of model "{self.model.name}" has nothing to retry: its last step '
+                    f"was refused, withdrawn or not begun; give the gradients to a new step",
+                    stacklevel=1,
+                )
 
     async def explain(self, step: int, failure: DeadlineError) -> TensorholdError:
         """The error of a step without an answer, naming the ranks that it waits for."""

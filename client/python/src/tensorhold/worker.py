@@ -286,7 +286,10 @@ class Worker(Closing):
         return self.core.unfinished
 
     def retry(self) -> None:
-        """Sends the step that failed once more, the same bytes; it is still made only once."""
+        """Sends the step that got no answer once more, the same bytes; it is made only once.
+
+        After a step that was refused it sends nothing, and warns.
+        """
         with self._turn():
             self._loop.run(self.core.retry())
 
