@@ -122,6 +122,26 @@ class SessionEndTest {
   }
 
   @Test
+  void callbackOfAStepMayWaitForFurtherPushes() throws Exception {
+    Parameter w = create("chained", Consistency.BSP, 2).parameter("w");
+    Worker one = client.joinModel("chained", 0, 2);
+    try (Worker other = client.joinModel("chained", 1, 2)) {
+      CompletableFuture<Void> chained =
+          one.step(1, Map.of(w, full(1)))
+              .thenRun(
+                  () -> {
+                    var _ = one.session().push(w, Operation.ADD, Codec.F32, full(5));
+                    one.session().flush();
+                  });
+      other.step(1, Map.of(w, full(1))).join();
+      chained.get(60, TimeUnit.SECONDS);
+    } finally {
+      one.abandon();
+    }
+    assertThat(client.pullFloats(w)).containsOnly(4);
+  }
+
+  @Test
   void closingWorkerWaitsForItsStepAndAnAbandonedOneDoesNot() {
     ModelHandle model = create("workers", Consistency.BSP, 2);
     Parameter w = model.parameter("w");

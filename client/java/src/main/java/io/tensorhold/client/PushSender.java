@@ -17,6 +17,7 @@ import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.Executor;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Supplier;
 import java.util.stream.Collectors;
@@ -78,7 +79,10 @@ final class PushSender {
 
   private boolean pulls;
 
-  /** Ends when every push so far has. */
+  /** Ends when every push so far has its result, and its memory is free. */
+  private CompletableFuture<?> settled = CompletableFuture.completedFuture(null);
+
+  /** Ends when their futures have ended, too, and their callbacks have run. */
   private CompletableFuture<?> ended = CompletableFuture.completedFuture(null);
 
   private final Deque<Failed> unseen = new ArrayDeque<>();
@@ -332,11 +336,18 @@ final class PushSender {
     return numbers.isEmpty() ? lastSeq + 1 : numbers.first();
   }
 
-  /** The caller's future of a push: it ends when the caller's memory is free again. */
+  /**
+   * The caller's future of a push: it ends when the caller's memory is free again, on a thread of
+   * its own. A callback that pushes may wait for the window, and so for answers that the thread of
+   * a stream has to deliver.
+   */
   CompletableFuture<PushResult> track(CompletableFuture<PushResult> work, CallerMemory memory) {
     TransferFuture<PushResult> push = new TransferFuture<>(memory, () -> recall(memory));
+    Executor callbacks = work.isDone() ? Runnable::run : cluster::later;
+    CompletableFuture<Void> known = new CompletableFuture<>();
     CompletableFuture<Void> over = new CompletableFuture<>();
     synchronized (this) {
+      settled = settled.thenCombine(known, (before, own) -> null);
       ended = ended.thenCombine(over, (before, own) -> null);
     }
     var _ =
@@ -347,8 +358,13 @@ final class PushSender {
               }
               memory.close(
                   () -> {
-                    end(push, done, failure);
-                    over.complete(null);
+                    noteFailure(push, failure);
+                    known.complete(null);
+                    callbacks.execute(
+                        () -> {
+                          end(push, done, failure);
+                          over.complete(null);
+                        });
                   },
                   cluster::later);
             });
@@ -360,8 +376,7 @@ final class PushSender {
     streams.values().forEach(stream -> stream.recall(memory));
   }
 
-  private void end(
-      TransferFuture<PushResult> push, @Nullable PushResult done, @Nullable Throwable failure) {
+  private void noteFailure(TransferFuture<PushResult> push, @Nullable Throwable failure) {
     if (failure != null && !push.takenBack()) {
       synchronized (this) {
         unseen.removeIf(failed -> failed.push.seen());
@@ -373,6 +388,10 @@ final class PushSender {
         }
       }
     }
+  }
+
+  private static void end(
+      TransferFuture<PushResult> push, @Nullable PushResult done, @Nullable Throwable failure) {
     boolean outer = IN_CALLBACK.get();
     IN_CALLBACK.set(true);
     try {
@@ -387,11 +406,11 @@ final class PushSender {
     return IN_CALLBACK.get();
   }
 
-  /** Waits until every push so far has ended. */
+  /** Waits until every push so far has ended; a callback does not wait for callbacks. */
   void await() {
     CompletableFuture<?> all;
     synchronized (this) {
-      all = ended;
+      all = inCallback() ? settled : ended;
     }
     all.join();
   }

@@ -32,7 +32,7 @@ import org.jspecify.annotations.Nullable;
  * ended; after that nothing reads it, whether the push was applied, has failed or was cancelled. A
  * push that is cancelled may be applied all the same, or some of its blocks may. A session is
  * thread-safe. When more than {@link ClientOptions#maxInFlightBytes} bytes are not acknowledged, a
- * push waits.
+ * push waits. Callbacks of different pushes run in any order; they may push, and wait for pushes.
  *
  * <p>Of a CHECKPOINTED model a shard loses what it has beyond its last checkpoint when its leader
  * changes. Pushes made before the session learns of that fail with OVERLAY_LOST; later ones are
