@@ -439,11 +439,12 @@ public final class Worker implements AutoCloseable {
   private static void leave(
       ClusterConnection cluster, JoinModelResponse joined, long deadline, boolean finished) {
     long now = System.nanoTime();
-    long most = LEAVE_DEADLINE.toNanos();
-    if (finished) {
-      most = Math.max(most, TimeUnit.MILLISECONDS.toNanos(joined.getLeaseMs()));
-    }
-    long left = Math.min(deadline - now, most);
+    long brief = Math.min(LEAVE_DEADLINE.toNanos(), cluster.options().deadline().toNanos());
+    long lease = TimeUnit.MILLISECONDS.toNanos(joined.getLeaseMs());
+    long left =
+        finished // pending pushes may have used up the deadline
+            ? Math.max(brief, Math.min(deadline - now, lease))
+            : Math.min(brief, deadline - now);
     if (left <= 0) {
       return; // Its lease ends by itself.
     }
