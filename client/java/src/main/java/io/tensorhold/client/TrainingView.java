@@ -105,7 +105,9 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
                     .formatted(
                         step,
                         age.get(step),
-                        String.join(", ", ranks.stream().map(r -> who(modelId, r)).toList()),
+                        ranks.isEmpty()
+                            ? "the log"
+                            : String.join(", ", ranks.stream().map(r -> who(modelId, r)).toList()),
                         Objects.requireNonNull(where.get(step))
                             .toString()
                             .replaceAll("[\\[\\]]", ""))));
