@@ -106,6 +106,22 @@ class EvictionTest {
     }
   }
 
+  @Test
+  void rowsThatGoAnywayDoNotCountTowardsTheMaximum() throws Exception {
+    try (TensorholdClient client = Replicas.connect(processes);
+        Session session = client.openSession("test")) {
+      Table table = table(client, "both", EvictionSpec.newBuilder().setMinNorm(1).setMaxRows(400));
+      client.pauseEviction("both", true);
+      push(session, table, Operation.GRADIENT, 1, keys(0, 300));
+      push(session, table, Operation.ASSIGN, 0.1f, keys(0, 300));
+      push(session, table, Operation.ASSIGN, 1, keys(300, 900));
+      client.pauseEviction("both", false);
+      Replicas.until(
+          "small rows to go", () -> rows(client, table).stream().allMatch(key -> key >= 300));
+      assertThat(count(client, table)).isEqualTo(400);
+    }
+  }
+
   private static boolean gone(TensorholdClient client, Table table, TableVersion since) {
     try {
       client.changes(table, since).summary();

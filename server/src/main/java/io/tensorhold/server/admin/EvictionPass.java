@@ -65,20 +65,11 @@ final class EvictionPass {
       return; // nothing was pushed yet
     }
     ShardRows rows = shard.state().rows();
-    if (spec.getMaxRows() > 0 || spec.getKeepRows() > 0) {
-      try (RowScan scan = rows.scan(table, Long.MIN_VALUE)) {
-        for (int count = scan.next(); count > 0 && !stop.getAsBoolean(); count = scan.next()) {
-          for (int i = 0; i < count; i++) {
-            counts.add(scan.steps(i));
-          }
-        }
-      }
-      evictable = Math.max(0, counts.rows() - Math.ceilDiv(spec.getKeepRows(), shards));
-      long most = spec.getMaxRows() == 0 ? Long.MAX_VALUE : Math.ceilDiv(spec.getMaxRows(), shards);
-      counts.choose(counts.rows() - most);
-    }
     long expired =
         spec.getTtlSeconds() == 0 ? -1 : rows.updatedBefore(now - 1000 * spec.getTtlSeconds());
+    if (spec.getMaxRows() > 0 || spec.getKeepRows() > 0) {
+      count(rows, table, expired, stop);
+    }
     long lastTombstone =
         hiding
             ? -1
@@ -99,6 +90,30 @@ final class EvictionPass {
     }
   }
 
+  /** Finds how many rows may go, and which are too many once the old and small ones have gone. */
+  private void count(ShardRows rows, ParameterRecord table, long expired, BooleanSupplier stop) {
+    long all = 0;
+    try (RowScan scan = rows.scan(table, Long.MIN_VALUE);
+        RowHistograms sums = new RowHistograms(table, Kernels.best())) {
+      for (int count = scan.next(); count > 0 && !stop.getAsBoolean(); count = scan.next()) {
+        all += count;
+        for (int i = 0; i < count; i++) {
+          if (!oldOrSmall(scan, i, expired, sums)) {
+            counts.add(scan.steps(i));
+          }
+        }
+      }
+    }
+    evictable = Math.max(0, all - Math.ceilDiv(spec.getKeepRows(), shards));
+    long most = spec.getMaxRows() == 0 ? Long.MAX_VALUE : Math.ceilDiv(spec.getMaxRows(), shards);
+    counts.choose(counts.rows() - most);
+  }
+
+  private boolean oldOrSmall(RowScan scan, int i, long expired, RowHistograms sums) {
+    return scan.logIndex(i) <= expired
+        || (spec.getMinNorm() > 0 && scan.norm(i, sums) < spec.getMinNorm());
+  }
+
   private void choose(RowScan scan, int i, long expired, long lastTombstone, RowHistograms sums) {
     long updated = scan.logIndex(i);
     if (scan.evicted(i)) {
@@ -107,9 +122,7 @@ final class EvictionPass {
       }
       lastForgotten = Math.max(lastForgotten, updated);
     } else {
-      boolean rare = counts.takes(scan.steps(i));
-      boolean small = spec.getMinNorm() > 0 && scan.norm(i, sums) < spec.getMinNorm();
-      if (evictable == 0 || !(rare || small || updated <= expired)) {
+      if (evictable == 0 || !(oldOrSmall(scan, i, expired, sums) || counts.takes(scan.steps(i)))) {
         return;
       }
       evictable--;
