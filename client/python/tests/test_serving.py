@@ -154,6 +154,13 @@ def test_the_only_table_of_a_model_gets_another_dim(client, name):
     assert (client.pull_rows(changed.table("rows"), KEYS) == [1, 1, 0]).all()
 
 
+def test_a_replaced_table_warns_that_ftrl_forgets_its_rows(client, name):
+    client.create_model(name, {"t": TableSpec(1)}, optimizer="ftrl")
+    client.versions(name).seal("v")
+    with pytest.warns(UserWarning, match="rows of t lose their values"):
+        client.change_model(name, "v", f"{name}-before", {"t": TableSpec(1, max_rows=100)})
+
+
 def test_replaced_tables_keep_their_places(client, model, name):
     seal(client, name, 1)
     others = {"new": TableSpec(1), "small": TableSpec(3, texts=True)}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import secrets
+import warnings
 from collections.abc import Mapping
 from contextlib import aclosing
 from typing import Any
@@ -139,6 +140,13 @@ class Successor:
 
     async def _copy_rows(self, old: Table, version: Version, new: Table) -> None:
         """Rows are cut, or filled with the rest of the initial values that they have there."""
+        if new.optimizer == "ftrl":
+            warnings.warn(
+                f"the copied rows of {new.name} lose their values with their next gradient: ftrl "
+                f"computes them from its state, which begins anew. If dim and optimizer are the "
+                f'same, export-table --state of "{self._aside}" and import-table bring it along',
+                stacklevel=1,
+            )
         streams: dict[str, Any] = {}
         try:
             async with aclosing(RowScan(self._cluster, old, version.id).values()) as scan:
