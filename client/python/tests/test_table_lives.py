@@ -41,6 +41,18 @@ def test_gradients_for_a_closed_worker_are_told(client, name):
         looked_up.sum().backward()
 
 
+def test_an_embedding_over_a_replaced_table_is_told(client, name):
+    net = torch.nn.Linear(1, 1)
+    model = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD)
+    net.rows = RemoteEmbedding(client, model.table("t"))
+    client.versions(name).seal("v")
+    client.change_model(name, "v", f"{name}-before", {"t": TableSpec(1, max_rows=100)})
+    with pytest.warns(UserWarning, match="looks up t of another model"):
+        next(follow(client, name, net, rows=True))
+    with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="trains t of another"):
+        RemoteOptimizer(net, worker)
+
+
 def test_an_embedding_over_the_model_before_a_rollback_is_told(client, name):
     net = torch.nn.Linear(1, 1)
     model = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD)

@@ -13,7 +13,7 @@ from tensorhold._push_check import _not_finite
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model
-from tensorhold.torch.embedding import _Rows
+from tensorhold.torch.embedding import _Rows, related
 
 _PORTION = 1 << 24
 """Values that are pushed at once."""
@@ -87,10 +87,10 @@ def looked_up(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> set[st
 
 def warn_of_related(model: Model, into: torch.nn.Module | Mapping[str, Any] | None) -> None:
     """Warns if a module takes a model's weights, and has its rows from a fork or a base of it."""
-    ids = {(one.name, one.placed_as): one.id for one in model.tables.values()}
     inner = into.modules() if isinstance(into, torch.nn.Module) else ()
     for table in (one.table for one in inner if isinstance(one, _Rows)):
-        if ids.get((table.name, table.placed_as), table.id) != table.id:
+        own = model.tables.get(table.name, table)
+        if own.id != table.id and related(own, table):
             warnings.warn(
                 f'the module takes the weights of "{model.name}", and an embedding in it looks up '
                 f"{table.name} of another model, as after a fork or rollback: make it anew of "

@@ -357,6 +357,11 @@ class _Rows(torch.nn.Module):
         return f"{self.table!r} of {self.table.model.name}"
 
 
+def related(one: Table, other: Table) -> bool:
+    """Whether two tables of a name have a common ancestor, or one has replaced the other."""
+    return one.placed_as == other.placed_as or one.model.name == other.model.name
+
+
 def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
     """Gives a worker those of a module's embeddings whose own is gone or was replaced by it.
 
@@ -367,7 +372,7 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
         if not isinstance(one, _Rows) or one.client.core.cluster.map.latest.cluster_id != cluster:
             continue
         own, former = worker.model.tables.get(one.table.name), one._worker
-        if own is None or own.placed_as != one.table.placed_as:
+        if own is None or not related(own, one.table):
             continue
         if own.id != one.table.id:
             if one.training and not one._frozen:
