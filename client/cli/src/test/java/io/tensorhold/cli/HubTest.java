@@ -36,6 +36,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.LongSupplier;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -371,6 +372,32 @@ class HubTest {
             .startsWith("405")
             .contains(method, "GET, HEAD");
       }
+    }
+  }
+
+  /** Planning a commit copies the stored index, and asks for the free space to do so. */
+  @Test
+  void commitsArePlannedOnAThreadThatIsPreempted(@TempDir Path uploads) throws Exception {
+    int port = LocalCluster.freePort();
+    AtomicReference<Thread> asking = new AtomicReference<>();
+    LongSupplier space =
+        () -> {
+          asking.set(Thread.currentThread());
+          return 1L << 30;
+        };
+    try (var _ = LocalServer.listenBeside(SharedServer.address(), port, uploads, space)) {
+      HubClient hub = new HubClient("127.0.0.1:" + port, "");
+      hub.create("team/planned").json();
+      hub.commit("team/planned", Map.of("model.safetensors.index.json", CONFIG)).json();
+      hub.commit("team/planned", Map.of()).json();
+      assertThat(asking.get().isVirtual()).isFalse();
+    }
+  }
+
+  @Test
+  void repositoriesThatNoUrlCouldNameAreRefused() throws Exception {
+    for (String name : List.of("resolve/bert", "api/models")) {
+      assertThat(new HubClient(remote, "").create(name).said()).contains("400", "another name");
     }
   }
 }

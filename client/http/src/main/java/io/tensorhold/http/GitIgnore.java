@@ -7,8 +7,6 @@ import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
 import java.util.function.BiPredicate;
 import java.util.regex.MatchResult;
 import java.util.regex.Pattern;
@@ -79,19 +77,10 @@ final class GitIgnore {
     return new Rule(parts, negated, line.endsWith("/"));
   }
 
-  /**
-   * Those of some files that are ignored. It takes a platform thread: virtual ones are not
-   * preempted, and the server's pushes and flushes need their few carriers.
-   */
+  /** Those of some files that are ignored. */
   Set<String> ignored(List<String> paths) {
-    try {
-      return CompletableFuture.supplyAsync(
-              () -> paths.stream().filter(this::ignores).collect(Collectors.toSet()),
-              Thread.ofPlatform().name("http-gitignore").daemon()::start)
-          .join();
-    } catch (CompletionException e) {
-      throw e.getCause() instanceof TensorholdException refusal ? refusal : e;
-    }
+    return PlatformThreads.call(
+        "http-gitignore", () -> paths.stream().filter(this::ignores).collect(Collectors.toSet()));
   }
 
   /** Whether a file is ignored, itself or with one of its folders. */

@@ -16,8 +16,10 @@ import io.tensorhold.client.TensorholdException;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.channel.RelayedClient;
 import java.io.IOException;
 import java.io.InterruptedIOException;
+import java.io.UncheckedIOException;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -249,10 +251,12 @@ final class HubUploads {
 
   private static void create(TensorholdClient client, Exchange exchange) throws IOException {
     String id = named(client, exchange);
-    if (id.endsWith("/resolve") || HubListings.KINDS.stream().anyMatch(k -> id.endsWith("/" + k))) {
+    if (id.startsWith("resolve/")
+        || id.equals("api/models")
+        || id.endsWith("/resolve")
+        || HubListings.KINDS.stream().anyMatch(k -> id.endsWith("/" + k))) {
       throw new TensorholdException(
-          "NAME_INVALID",
-          "%s ends with a word of the Hub's URLs: choose another name".formatted(id));
+          "NAME_INVALID", "%s has a word of the Hub's URLs: choose another name".formatted(id));
     }
     Map<String, String> answer = new HashMap<>(Map.of("name", id, "url", exchange.url("/" + id)));
     try {
@@ -406,13 +410,28 @@ final class HubUploads {
         CommitRequest request = new CommitRequest(spool, name)) {
       Runnable check = stillWritable(exchange, name);
       request.read(new PermittedBody(exchange.body(Long.MAX_VALUE), check, System::nanoTime));
-      String commit = revisions.commit(client, committer.commit(client, name, request));
+      String from = exchange.from();
+      Version version =
+          PlatformThreads.call(
+              "http-commit",
+              () -> RelayedClient.calling(from, () -> committed(client, name, request)));
+      String commit = revisions.commit(client, version);
       request.committed();
       String url = exchange.url("/" + Repositories.id(name) + "/commit/" + commit);
       Answers.json(exchange, Map.of("success", true, "commitOid", commit, "commitUrl", url));
+    } catch (UncheckedIOException e) {
+      throw e.getCause();
+    }
+  }
+
+  private Version committed(TensorholdClient client, String name, CommitRequest request) {
+    try {
+      return committer.commit(client, name, request);
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
-      throw new InterruptedIOException("the server stops");
+      throw new UncheckedIOException(new InterruptedIOException("the server stops"));
     }
   }
 }

@@ -3,6 +3,7 @@ package io.tensorhold.http;
 import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonStreamContext;
 import com.fasterxml.jackson.core.JsonToken;
+import com.fasterxml.jackson.core.StreamReadConstraints;
 import com.fasterxml.jackson.dataformat.yaml.YAMLFactory;
 import io.tensorhold.http.Revisions.Revision;
 import java.io.IOException;
@@ -25,7 +26,14 @@ record ModelCard(Map<String, List<String>> fields) {
   /** So much of the file is read. */
   static final int HEAD_BYTES = 64 << 10;
 
-  private static final YAMLFactory YAML = new YAMLFactory();
+  /** The scanner's time for each token grows with the depth. */
+  private static final int MAX_DEPTH = 32;
+
+  private static final YAMLFactory YAML =
+      new YAMLFactory()
+          .rebuild()
+          .streamReadConstraints(StreamReadConstraints.builder().maxNestingDepth(MAX_DEPTH).build())
+          .build();
   private static final Pattern TOP = Pattern.compile("\\s*+---\\R(.*?)\\R---", Pattern.DOTALL);
 
   /** Tags that follow from a file's being there. */
@@ -65,7 +73,7 @@ record ModelCard(Map<String, List<String>> fields) {
     }
     ByteBuffer head = ByteBuffer.allocate((int) Math.min(HEAD_BYTES, file.bytes()));
     revision.snapshot().read(revision.reader(), file, 0, head);
-    return parse(head.array());
+    return PlatformThreads.call("http-card", () -> parse(head.array()));
   }
 
   /** The text of a field, or the texts of its list. */

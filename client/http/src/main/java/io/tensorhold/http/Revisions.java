@@ -15,7 +15,6 @@ import java.io.OutputStream;
 import java.lang.ref.WeakReference;
 import java.nio.ByteBuffer;
 import java.time.Duration;
-import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -66,10 +65,7 @@ final class Revisions {
 
     /** A file that is known to have a SHA-256, that of a path if it has; null if there is none. */
     @Nullable ModelFile withSha256(ByteString sha256, String path) {
-      return snapshot.files().values().stream()
-          .filter(file -> hashes(file).getSha256().equals(sha256))
-          .max(Comparator.comparing(file -> file.name().equals(path)))
-          .orElse(null);
+      return version == null || !version.hasCommit() ? null : snapshot.uploadedWith(sha256, path);
     }
 
     /** Reads a whole file. */

@@ -1,5 +1,6 @@
 package io.tensorhold.http;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
@@ -60,6 +61,9 @@ final class Snapshot {
   private final Map<String, ModelFile> files;
   private final Map<String, UploadedFile> uploaded = new HashMap<>();
 
+  /** The first file that was uploaded with each SHA-256. */
+  private final Map<ByteString, ModelFile> bySha256 = new HashMap<>();
+
   /** CRC-32C of each block of a tensor. */
   private final Map<Encoded, int[]> sums = new ConcurrentHashMap<>();
 
@@ -93,6 +97,7 @@ final class Snapshot {
     } catch (IOException e) {
       throw new TensorholdException("REQUEST_INVALID", e.getMessage());
     }
+    files.forEach((path, file) -> bySha256.putIfAbsent(uploaded(path).getSha256(), file));
   }
 
   /** Pulls the GGUF entries of a model; empty if it has none. */
@@ -146,6 +151,13 @@ final class Snapshot {
   /** What the model's specification says of a file; nothing if it was not uploaded. */
   UploadedFile uploaded(String path) {
     return uploaded.getOrDefault(path, UploadedFile.getDefaultInstance());
+  }
+
+  /** A file that was uploaded with a SHA-256, preferably that of a path; null if there is none. */
+  @Nullable ModelFile uploadedWith(ByteString sha256, String path) {
+    return files.containsKey(path) && uploaded(path).getSha256().equals(sha256)
+        ? files.get(path)
+        : bySha256.get(sha256);
   }
 
   /** A hash of the file's content, from the checksums that the servers keep. */
