@@ -3,10 +3,20 @@ package io.tensorhold.s3;
 import io.tensorhold.client.archive.ObjectStore;
 import io.tensorhold.client.archive.ObjectStoreProvider;
 import java.io.IOException;
+import java.io.InputStream;
 import java.net.URI;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.GeneralSecurityException;
+import java.security.KeyStore;
+import java.security.cert.Certificate;
+import java.security.cert.CertificateFactory;
 import java.util.Map;
+import java.util.Optional;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import javax.net.ssl.TrustManager;
+import javax.net.ssl.TrustManagerFactory;
 import org.jspecify.annotations.Nullable;
 import software.amazon.awssdk.core.checksums.RequestChecksumCalculation;
 import software.amazon.awssdk.core.checksums.ResponseChecksumValidation;
@@ -99,26 +109,62 @@ public final class S3Provider implements ObjectStoreProvider {
   private S3ClientBuilder builder() {
     S3ClientBuilder builder =
         S3Client.builder()
-            .httpClientBuilder(UrlConnectionHttpClient.builder())
+            .httpClientBuilder(transport())
             .crossRegionAccessEnabled(true) // as the AWS CLI follows a bucket to its region
             .serviceConfiguration(some -> some.chunkedEncodingEnabled(false))
             .requestChecksumCalculation(RequestChecksumCalculation.WHEN_REQUIRED)
             .responseChecksumValidation(ResponseChecksumValidation.WHEN_REQUIRED);
     String endpoint =
-        environment.getOrDefault(
-            "AWS_ENDPOINT_URL_S3", environment.getOrDefault("AWS_ENDPOINT_URL", ""));
+        variable("AWS_ENDPOINT_URL_S3").or(() -> variable("AWS_ENDPOINT_URL")).orElse("");
     if (!endpoint.isEmpty()) {
       builder.endpointOverride(URI.create(endpoint));
     }
     return builder;
   }
 
+  /** Trusts the authorities that the AWS CLI is told to trust; the SDK reads neither setting. */
+  private UrlConnectionHttpClient.Builder transport() {
+    UrlConnectionHttpClient.Builder transport = UrlConnectionHttpClient.builder();
+    variable("AWS_CA_BUNDLE")
+        .or(() -> inProfile("ca_bundle"))
+        .map(S3Provider::trusting)
+        .ifPresent(managers -> transport.tlsTrustManagersProvider(() -> managers));
+    return transport;
+  }
+
+  private static TrustManager[] trusting(String bundle) {
+    try (InputStream pem = Files.newInputStream(Path.of(bundle))) {
+      KeyStore authorities = KeyStore.getInstance(KeyStore.getDefaultType());
+      authorities.load(null, null);
+      for (Certificate one : CertificateFactory.getInstance("X.509").generateCertificates(pem)) {
+        authorities.setCertificateEntry(String.valueOf(authorities.size()), one);
+      }
+      TrustManagerFactory managers = TrustManagerFactory.getInstance("PKIX");
+      managers.init(authorities);
+      return managers.getTrustManagers();
+    } catch (IOException | GeneralSecurityException e) {
+      throw new IllegalArgumentException(
+          "AWS_CA_BUNDLE or ca_bundle: value=%s allowed=a file of PEM certificates: %s"
+              .formatted(bundle, e),
+          e);
+    }
+  }
+
+  /** An empty variable counts as not set. */
+  private Optional<String> variable(String name) {
+    return Optional.ofNullable(environment.get(name)).filter(value -> !value.isEmpty());
+  }
+
+  private static Optional<String> inProfile(String key) {
+    return ProfileFile.defaultProfileFile()
+        .profile(ProfileFileSystemSetting.AWS_PROFILE.getStringValueOrThrow())
+        .flatMap(known -> known.property(key))
+        .filter(value -> !value.isEmpty());
+  }
+
   /** The {@code addressing_style} below {@code s3 =} in the profile; empty if there is none. */
   private static String addressingStyle() {
-    String profile = ProfileFileSystemSetting.AWS_PROFILE.getStringValueOrThrow();
-    return ProfileFile.defaultProfileFile()
-        .profile(profile)
-        .flatMap(known -> known.property("s3"))
+    return inProfile("s3")
         .map(STYLE::matcher)
         .filter(Matcher::find)
         .map(found -> found.group(1))

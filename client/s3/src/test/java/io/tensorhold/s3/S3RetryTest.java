@@ -1,10 +1,14 @@
 package io.tensorhold.s3;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.sun.net.httpserver.HttpExchange;
 import com.sun.net.httpserver.HttpHandler;
 import com.sun.net.httpserver.HttpServer;
+import com.sun.net.httpserver.HttpsConfigurator;
+import com.sun.net.httpserver.HttpsServer;
+import java.io.File;
 import java.io.IOException;
 import java.io.OutputStream;
 import java.lang.foreign.Arena;
@@ -12,15 +16,24 @@ import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.URI;
 import java.nio.ByteBuffer;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.KeyStore;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Base64;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicInteger;
+import javax.net.ssl.KeyManagerFactory;
+import javax.net.ssl.SSLContext;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
 
-/** Requests that the SDK's defaults do not repeat. */
+/** Requests that fail with the SDK's defaults. */
 @Timeout(value = 60, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
 class S3RetryTest {
   private static final Map<String, String> PROPERTIES =
@@ -81,6 +94,57 @@ class S3RetryTest {
     try (S3Store store = open(regional);
         Arena confined = Arena.ofConfined()) {
       assertThat(store.create("one", confined.allocate(3).asByteBuffer())).isTrue();
+    }
+  }
+
+  @Test
+  void theAuthoritiesOfTheBundleAreTrusted(@TempDir Path folder) throws Exception {
+    HttpsServer secure =
+        HttpsServer.create(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0), 0);
+    Path bundle = folder.resolve("ca.pem");
+    secure.setHttpsConfigurator(new HttpsConfigurator(selfSigned(bundle)));
+    secure.createContext("/", exchange -> answer(exchange, 204));
+    secure.start();
+    String endpoint = "https://127.0.0.1:" + secure.getAddress().getPort();
+    URI bucket = URI.create("s3://bucket");
+    try (var trusting =
+            new S3Provider(Map.of("AWS_ENDPOINT_URL", endpoint, "AWS_CA_BUNDLE", bundle.toString()))
+                .open(bucket);
+        var other = new S3Provider(Map.of("AWS_ENDPOINT_URL", endpoint)).open(bucket)) {
+      trusting.delete("one");
+      assertThatThrownBy(() -> other.delete("one")).hasMessageContaining("PKIX");
+    } finally {
+      secure.stop(0);
+    }
+  }
+
+  /** A server's context, whose certificate is written to a file. */
+  private static SSLContext selfSigned(Path pem) throws Exception {
+    List<String> keytool =
+        new ArrayList<>(List.of(System.getProperty("java.home") + "/bin/keytool", "-genkeypair"));
+    keytool.addAll(List.of("-keyalg", "EC", "-dname", "CN=store", "-ext", "san=ip:127.0.0.1"));
+    keytool.addAll(List.of("-alias", "store", "-keystore", pem + ".p12", "-storepass", "secret"));
+    assertThat(new ProcessBuilder(keytool).start().waitFor()).isZero();
+    KeyStore keys = KeyStore.getInstance(new File(pem + ".p12"), "secret".toCharArray());
+    Files.writeString(
+        pem,
+        "# comment\n-----BEGIN CERTIFICATE-----\n"
+            + Base64.getMimeEncoder().encodeToString(keys.getCertificate("store").getEncoded())
+            + "\n-----END CERTIFICATE-----\n");
+    KeyManagerFactory managers = KeyManagerFactory.getInstance("PKIX");
+    managers.init(keys, "secret".toCharArray());
+    SSLContext context = SSLContext.getInstance("TLS");
+    context.init(managers.getKeyManagers(), null, null);
+    return context;
+  }
+
+  @Test
+  void anEmptyEndpointCountsAsNone() throws IOException {
+    URI endpoint = URI.create("http://127.0.0.1:" + server.getAddress().getPort());
+    var variables = Map.of("AWS_ENDPOINT_URL_S3", "", "AWS_ENDPOINT_URL", endpoint.toString());
+    try (S3Store store = (S3Store) new S3Provider(variables).open(URI.create("s3://bucket"))) {
+      assertThat(store.clients().present().serviceClientConfiguration().endpointOverride())
+          .contains(endpoint);
     }
   }
 }
