@@ -440,4 +440,12 @@ class CommandTest {
     assertThat(run("rm", "m")).isZero();
     assertThat(run("describe", "m")).isOne();
   }
+
+  @Test
+  void argumentsThatBeginWithAnAtSignAreTakenAsTheyAre() throws IOException {
+    Path file = Files.writeString(folder.resolve("alice"), "content");
+    for (String word : List.of("@@ing", "@" + file)) {
+      assertThat(RanCommand.of("ls", "prefix", word).err()).contains("'" + word + "'");
+    }
+  }
 }
