@@ -101,7 +101,7 @@ final class IdentityUsage {
     public boolean mustWait(Runnable then) {
       long wait = due();
       if (wait > 0) {
-        later(wait, then);
+        later(Math.min(wait, SECOND), then); // the rate may be raised meanwhile
       }
       return wait > 0;
     }

@@ -5,6 +5,6 @@ public interface CallerLimits {
   /** Counts bytes in flight; fewer if negative. */
   void addInFlight(long more);
 
-  /** Whether no more may be sent now; {@code then} runs when it may. */
+  /** Whether no more may be sent now; {@code then} runs when it is time to ask again. */
   boolean mustWait(Runnable then);
 }

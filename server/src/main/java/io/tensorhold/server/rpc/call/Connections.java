@@ -201,7 +201,7 @@ public final class Connections {
       limits = shared;
     }
 
-    /** Whether no more may be sent now; {@code then} runs when it may. */
+    /** Whether no more may be sent now; {@code then} runs when it is time to ask again. */
     boolean mustWait(Runnable then) {
       CallerLimits shared = limits;
       return shared != null && shared.mustWait(then);

@@ -1,5 +1,6 @@
 package io.tensorhold.server.rpc.access;
 
+import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.google.protobuf.ByteString;
@@ -7,6 +8,8 @@ import com.google.protobuf.BytesValue;
 import io.grpc.MethodDescriptor.MethodType;
 import io.tensorhold.proto.v1.IdentityLimits;
 import io.tensorhold.server.base.Refusal;
+import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ForkJoinPool;
 import org.junit.jupiter.api.Test;
 
@@ -45,5 +48,14 @@ class IdentityUsageTest {
     sendMebibyteAt(1 << 20);
     limit(500);
     usage.begin(MethodType.UNARY);
+  }
+
+  @Test
+  void waitingAnswerNoticesTheHigherRate() {
+    sendMebibyteAt(500);
+    CompletableFuture<Boolean> woken = new CompletableFuture<>();
+    assertThat(usage.of(MethodType.SERVER_STREAMING).mustWait(() -> woken.complete(true))).isTrue();
+    limit(500 << 20);
+    assertThat(woken).succeedsWithin(Duration.ofSeconds(20));
   }
 }
