@@ -21,6 +21,7 @@ import io.tensorhold.proto.v1.SetOptimizerRequest;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.AccessTable;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
@@ -81,7 +82,9 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
 
   /** The identity whose limits a new model counts for. */
   private String owner() {
-    return catalog.state().access().enforced() ? Call.current().caller().name() : "";
+    AccessTable access = catalog.state().access();
+    String caller = Call.current().caller().name();
+    return access.enforced() || access.named(caller) != null ? caller : "";
   }
 
   @Override

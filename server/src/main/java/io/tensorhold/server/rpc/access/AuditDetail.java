@@ -1,5 +1,7 @@
 package io.tensorhold.server.rpc.access;
 
+import io.tensorhold.proto.v1.CreateModelRequest;
+import io.tensorhold.proto.v1.DeleteModelRequest;
 import io.tensorhold.proto.v1.DeleteVersionRequest;
 import io.tensorhold.proto.v1.RenameModelRequest;
 import io.tensorhold.proto.v1.SealVersionRequest;
@@ -12,6 +14,9 @@ final class AuditDetail {
   /** Empty if the method and the model say all. */
   static String of(Object request) {
     return switch (request) {
+      case CreateModelRequest creation when creation.getEditionOf() != 0 -> "next commit";
+      case DeleteModelRequest deletion when deletion.getNextEdition() ->
+          "only an unfinished commit";
       case SealVersionRequest seal -> "version " + quoted(seal.getName());
       case DeleteVersionRequest deletion -> "version " + quoted(deletion.getName());
       case TagVersionRequest tag ->

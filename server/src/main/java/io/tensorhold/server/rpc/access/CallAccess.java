@@ -2,6 +2,7 @@ package io.tensorhold.server.rpc.access;
 
 import com.google.protobuf.Descriptors.FieldDescriptor;
 import com.google.protobuf.Message;
+import com.google.rpc.ErrorInfo;
 import io.grpc.MethodDescriptor.MethodType;
 import io.tensorhold.proto.v1.GetServerStatusRequest;
 import io.tensorhold.proto.v1.Permission;
@@ -442,8 +443,10 @@ public final class CallAccess<Q, A> {
   /**
    * The refusal that the caller gets in place of one that may name models which it must not know.
    */
-  public @Nullable Refusal withoutNames(String reason) {
-    return reason.equals(Reason.VERSION_IN_USE.name()) && !who().seesAll()
+  public @Nullable Refusal withoutNames(ErrorInfo error) {
+    return error.getReason().equals(Reason.VERSION_IN_USE.name())
+            && !error.containsMetadata("tags")
+            && !who().seesAll()
         ? new Refusal(
             Reason.VERSION_IN_USE,
             "it can't be deleted: forks stand on it; delete them first, or flatten (--flatten)")

@@ -107,18 +107,18 @@ public final class Errors {
         status.getStatus(), Objects.requireNonNullElseGet(status.getTrailers(), Metadata::new));
   }
 
-  /** The reason in the status of a call; its code if there is none. */
-  public String reason(io.grpc.Status status, Metadata trailers) {
+  /** The reason and details in the status of a call; its code as the reason if there is none. */
+  public ErrorInfo infoOf(io.grpc.Status status, Metadata trailers) {
     for (Any detail : StatusProto.fromStatusAndTrailers(status, trailers).getDetailsList()) {
       if (detail.is(ErrorInfo.class)) {
         try {
-          return detail.unpack(ErrorInfo.class).getReason();
+          return detail.unpack(ErrorInfo.class);
         } catch (InvalidProtocolBufferException unreadable) {
           break;
         }
       }
     }
-    return status.getCode().name();
+    return ErrorInfo.newBuilder().setReason(status.getCode().name()).build();
   }
 
   public StatusException exception(Throwable error) {

@@ -1,5 +1,6 @@
 package io.tensorhold.server.rpc.guard;
 
+import com.google.rpc.ErrorInfo;
 import io.grpc.ForwardingServerCall.SimpleForwardingServerCall;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
@@ -109,9 +110,9 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
     }
     closed = true;
     if (!status.isOk()) {
-      String reason = errors.reason(status, trailers);
-      access.failed(reason);
-      Refusal other = access.withoutNames(reason);
+      ErrorInfo error = errors.infoOf(status, trailers);
+      access.failed(error.getReason());
+      Refusal other = access.withoutNames(error);
       if (other != null) {
         errors.close(delegate(), other);
         return;
