@@ -137,7 +137,7 @@ public final class Main implements Callable<Integer> {
       GRPC_LOG.setLevel(Level.OFF);
     }
     return flowing(commandLine(args.length > 0 ? args[0] : ""))
-        .setExpandAtFiles(false) // keys and names of tensors can begin with @
+        .setExpandAtFiles(!Arrays.asList(args).contains("--text")) // keys can begin with @
         .setCaseInsensitiveEnumValuesAllowed(true)
         .setUsageHelpAutoWidth(true)
         .setColorScheme(

@@ -442,10 +442,12 @@ class CommandTest {
   }
 
   @Test
-  void argumentsThatBeginWithAnAtSignAreTakenAsTheyAre() throws IOException {
+  void anAtSignNamesAFileOfArgumentsExceptAmongTextKeys() throws IOException {
     Path file = Files.writeString(folder.resolve("alice"), "content");
     for (String word : List.of("@@ing", "@" + file)) {
-      assertThat(RanCommand.of("ls", "prefix", word).err()).contains("'" + word + "'");
+      assertThat(RanCommand.of("ls", "prefix", "--", word, "--text").err())
+          .contains("'" + word + "'");
     }
+    assertThat(RanCommand.of("ls", "prefix", "@" + file).err()).contains("'content'");
   }
 }
