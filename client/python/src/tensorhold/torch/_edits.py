@@ -9,6 +9,7 @@ import warnings
 from collections.abc import Container, Iterable, Mapping, Set
 from typing import Protocol
 
+import numpy as np
 import torch
 
 from tensorhold import aio
@@ -288,6 +289,10 @@ class Edits:
 
 def _same(one: torch.Tensor, other: torch.Tensor) -> bool:
     """Whether two tensors have the same values; a NaN is the same as itself."""
+    plain = type(one) is type(other) is torch.Tensor and one.dtype == torch.float32
+    # Each step compares all weights, and NumPy takes a third of the time.
+    if plain and np.array_equal(one.numpy(force=True), other.numpy(force=True)):
+        return True
     return one.equal(other) or (
         bool(one.isnan().any()) and one.nan_to_num(0).equal(other.nan_to_num(0))
         and one.isnan().equal(other.isnan())
