@@ -180,3 +180,10 @@ def test_an_embedding_freezes_layers_that_are_inside_it(client, name):
     words = RemoteEmbedding(client, model.table("rows"))
     words.norm = nn.LayerNorm(2)
     assert not words.requires_grad_(False).norm.weight.requires_grad
+
+
+def test_conjugated_and_negated_views_are_not_tied_to_their_base(client, name):
+    waves = torch.tensor([1 + 2j])
+    state = {"a": waves, "b": waves.conj(), "c": waves.imag, "d": waves.conj().imag}
+    push_state_dict(client, name, state)
+    assert [client.pull(name)[key].item() for key in state] == [1 + 2j, 1 - 2j, 2, -2]

@@ -28,7 +28,7 @@ from tensorhold.model import Model, Optimizer, Parameter, Tensor
 from tensorhold.tables import TableSpec
 from tensorhold.torch import _table_rows
 from tensorhold.torch._creation import existing, optimizers, parameters_of
-from tensorhold.torch._holders import send_before_restoring, tell_pulled
+from tensorhold.torch._holders import place_of, send_before_restoring, tell_pulled
 from tensorhold.torch._loading import load_copies, state_of
 from tensorhold.torch._progress import in_portions
 from tensorhold.torch._sources import remember
@@ -137,7 +137,7 @@ def tied_names(state: Mapping[str, torch.Tensor]) -> dict[str, str]:
             continue
         if tensor.layout != torch.strided or tensor.numel() == 0 or tensor.is_meta:
             continue
-        key = (tensor.device, tensor.data_ptr(), tensor.dtype, tensor.shape, tensor.stride())
+        key = place_of(tensor), tensor.is_conj(), tensor.is_neg()
         if first.setdefault(key, name) != name:
             tied[name] = first[key]
     return tied
