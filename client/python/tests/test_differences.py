@@ -187,3 +187,14 @@ def test_conjugated_and_negated_views_are_not_tied_to_their_base(client, name):
     state = {"a": waves, "b": waves.conj(), "c": waves.imag, "d": waves.conj().imag}
     push_state_dict(client, name, state)
     assert [client.pull(name)[key].item() for key in state] == [1 + 2j, 1 - 2j, 2, -2]
+
+
+def test_a_buffer_that_returns_to_its_first_dtype_and_values_is_stored(client, name):
+    net = nn.BatchNorm1d(1)
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        RemoteOptimizer(net, worker)
+        net.double()(torch.ones(2, 1).double())
+        client.versions(name).seal("double")
+        net.float().reset_running_stats()
+    assert client.pull(name)["running_mean"].item() == 0

@@ -91,10 +91,10 @@ class Buffers:
             tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))
         others = [one for one in edits.modules if not _state([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
-        self._marks: dict[tuple[str, torch.dtype], _Mark | None] = {}
+        self._marks: dict[str, _Mark | None] = {}
         self._dtypes: dict[str, torch.dtype] = {}
         """The first that each tensor had."""
-        self._sent: set[tuple[str, torch.dtype]] = set()
+        self._sent: set[str] = set()
         self._first = frozenset(_state(self._modules))
         self._left_out = edits.told
         """Names of what the model has no place for, and the program was told of."""
@@ -147,7 +147,7 @@ class Buffers:
             for stored, tensor in _state(self._modules).items():
                 kept = _fits(model, stored, tensor) and not self._is_trained(model[stored].name)
                 if kept and filled(tensor):
-                    self._marks[model[stored].name, tensor.dtype] = _Mark(tensor)
+                    self._marks[model[stored].name] = _Mark(tensor)
 
     def send_now(self) -> None:
         """Sends what this worker has changed, whoever keeps it."""
@@ -244,7 +244,7 @@ class Buffers:
     def _send_later(self, changed: Changes, lost: bool = False) -> None:
         """Has changes found again at the next look; with `lost`, also all that were sent."""
         for key in list(self._marks):
-            if key[0] in changed or (lost and key in self._sent):
+            if key in changed or (lost and key in self._sent):
                 self._marks[key] = None
 
     async def _unrounded(self, changed: Changes) -> dict[str, Array]:
@@ -282,18 +282,18 @@ class Buffers:
                     continue
                 if model.aliases.get(stored) in state:  # the tensor of its first name counts
                     continue
-                key = model[stored].name, tensor.dtype
-                converted = self._dtypes.setdefault(key[0], tensor.dtype) != tensor.dtype
+                key = model[stored].name
+                converted = self._dtypes.setdefault(key, tensor.dtype) != tensor.dtype
                 # A layer that is added may have the name of one that another process trains.
                 is_new = stored not in self._first and not model[stored]._trainable
                 if key not in self._marks and not converted and not is_new:
                     self._marks[key] = _Mark(tensor)
                     continue
-                mark = self._marks.get(key)  # it may have changed before it was converted
+                mark = self._marks.get(key)
                 if mark is None or mark.differs(tensor, exactly):
                     self._marks[key] = _Mark(tensor)
                     self._sent.add(key)
-                    changed[key[0]] = (
+                    changed[key] = (
                         tensor if converted else np.array(_to_stored(model[stored], tensor))
                     )
         return changed
@@ -405,8 +405,11 @@ class _Mark:
 
     def __init__(self, tensor: torch.Tensor) -> None:
         self._sample, self._checksum = sample(tensor), checksum(tensor)
+        self._dtype = tensor.dtype
 
     def differs(self, tensor: torch.Tensor, exactly: bool) -> bool:
+        if tensor.dtype != self._dtype:  # it may have changed before it was converted
+            return True
         look = exactly or not isinstance(tensor, Parameter)
         return (look or sample(tensor) != self._sample) and checksum(tensor) != self._checksum
 
