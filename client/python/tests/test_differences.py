@@ -10,6 +10,7 @@ import torch
 from test_habits import BSP, PLAIN
 from torch import nn
 from torch.optim import SGD, Adam
+from torch.utils.checkpoint import checkpoint
 
 import tensorhold
 from tensorhold import TableSpec
@@ -198,3 +199,11 @@ def test_a_buffer_that_returns_to_its_first_dtype_and_values_is_stored(client, n
         client.versions(name).seal("double")
         net.float().reset_running_stats()
     assert client.pull(name)["running_mean"].item() == 0
+
+
+def test_a_lookup_whose_gradient_is_undefined_makes_no_step(client, name):
+    table = client.create_model(name, {"rows": TableSpec(1)}, optimizer=PLAIN).table("rows")
+    words = RemoteEmbedding(client, table)
+    checkpoint(lambda a, b: a + b.detach(), words([1]), words([2]), use_reentrant=True).backward()
+    words.close()
+    assert client.pull_written_rows(table, [1, 2])[1].tolist() == [True, False]

@@ -306,7 +306,8 @@ class _Rows(torch.nn.Module):
         around = Backward.current()
 
         def collect(values: torch.Tensor) -> None:
-            assert values.grad is not None
+            if values.grad is None:  # a Function's backward may return None for an input
+                return
             gradient = values.grad.detach().to("cpu", torch.float32).contiguous().numpy()
             values.grad = None
             kept = keys
