@@ -207,3 +207,17 @@ def test_a_lookup_whose_gradient_is_undefined_makes_no_step(client, name):
     checkpoint(lambda a, b: a + b.detach(), words([1]), words([2]), use_reentrant=True).backward()
     words.close()
     assert client.pull_written_rows(table, [1, 2])[1].tolist() == [True, False]
+
+
+def test_diloco_takes_an_inner_optimizer_without_closures(client, name):
+    class Inner(torch.optim.SGD):
+        def step(self):
+            super().step()
+
+    net = nn.ParameterList([torch.zeros(1)])
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, Inner(net.parameters(), 1), worker, 1)
+        net[0].backward()
+        outer.step()
+    assert client.pull(name)["0"].item() == -1

@@ -257,7 +257,8 @@ class DiLoCo:
         self._add_thawed()
         self._warn_of_untrainable()
         require_own_memory(self._tensors)
-        loss = None if overflow else self._optimizer.step(closure)
+        arguments = () if closure is None else (closure,)
+        loss = None if overflow else self._optimizer.step(*arguments)
         take_tables(self._worker)
         self._worker.core._kept.accept()
         self.inner_steps += 1
