@@ -221,3 +221,9 @@ def test_diloco_takes_an_inner_optimizer_without_closures(client, name):
         net[0].backward()
         outer.step()
     assert client.pull(name)["0"].item() == -1
+
+
+def test_a_push_that_is_not_strict_ignores_plain_values_that_the_model_lacks(client, name):
+    push_state_dict(client, name, {"w": torch.zeros(1)})
+    push_state_dict(client, name, {"w": torch.ones(1), "epoch": 3}, strict=False)
+    assert client.pull(name)["w"].item() == 1

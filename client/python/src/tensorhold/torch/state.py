@@ -308,18 +308,22 @@ def push_state_dict(
         UnknownError: PARAMETER_UNKNOWN, listing what is missing and what is too much.
         InvalidError: DTYPE_INVALID, SHAPE_INVALID, NONFINITE; nothing was pushed.
     """
-    _require_tensors(state)
     if isinstance(model, str):
         try:
             model = client.model(model)
         except LookupError:
             if not create:
                 raise
+            _require_tensors(state)
             tied = tied_names(state)
             return _create(
                 client, str(model), state, tied, codec, {}, {}, progress, lambda _: None,
                 allow_nonfinite=allow_nonfinite,
             )  # fmt: skip
+    if not strict:
+        of_rows = {f"{name}.{part}" for name in model.tables for part in ("keys", "values")}
+        state = {key: one for key, one in state.items() if key in model or key in of_rows}
+    _require_tensors(state)
     rows = _table_rows.rows_of(model, state)
     state = {key: one for key, one in state.items() if key not in rows}
     tied = tied_names(state)
