@@ -260,6 +260,7 @@ class StepCore:
         def check() -> dict[int, Gradients]:
             return {bucket: self.checked(bucket, some) for bucket, some in buckets.items()}
 
+        self._require_intact()
         for bucket, flat in (await self._computed(buckets, QUICK_F32, check)).items():
             await self._encode(bucket, flat)
             await asyncio.sleep(0)  # it leaves while the next one is encoded
@@ -408,6 +409,14 @@ class StepCore:
                 await uninterrupted(asyncio.wait(tasks))
             for task in tasks:
                 _retrieve(task)
+
+    def _require_intact(self) -> None:
+        """Refuses to go on without what `stop` has given up."""
+        if any(task.cancelled() for task in (*self._encodes, *self._sends)):
+            raise error(
+                "REQUEST_INVALID",
+                f"step {self.number} was given up: begin it anew, or retry it if it got no answer",
+            )
 
     def _warn_of_dropped(self, replaced: bool) -> None:
         """Warns once of gradients that do not count, although all shards have acknowledged.

@@ -8,7 +8,7 @@ import operator
 import warnings
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from copy import deepcopy
+from copy import copy, deepcopy
 from functools import partial
 from typing import Any
 
@@ -23,7 +23,7 @@ from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
 from tensorhold._steps import StepCore, StepRecord
 from tensorhold._two_phase import is_two_phase
-from tensorhold._waits import training_status, waits
+from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
     DeadlineError,
     ExistsError,
@@ -286,8 +286,22 @@ class WorkerCore:
         self, plan: StepPlan, targets: Mapping[str, Array] | None, hyper: Hyper | None = None
     ) -> StepCore:
         """Begins the next step, after withdrawing an unfinished one."""
-        await self.break_off()
+        await self._make_way()
         return self.begin(plan, targets, hyper)
+
+    async def _make_way(self) -> None:
+        """Breaks off a step before the next one; logs it if `last_step` was behind until now."""
+        known = self.last_step
+        await self.break_off()
+        if self.last_step > known:
+            logger.warning(
+                "rank %d of %s: step %d was not finished here, but is made; the next gradients "
+                "count as step %d, also if they repeat it",
+                self.joined.rank,
+                self.model.name,
+                known + 1,
+                self.last_step + 1,
+            )
 
     async def break_off(self) -> None:
         """Withdraws an unfinished step, so that the next can take its number.
@@ -327,6 +341,7 @@ class WorkerCore:
                 bits of bf16; they are sent in that dtype. None: they are not sent.
             hyper: hyper-parameters of the step by the name of a tensor or table; "": of all others.
         """
+        plan = self._own(plan)
         number = self.last_step + 1
         self.encoder.begin()
         step = StepCore(
@@ -336,6 +351,18 @@ class WorkerCore:
             self.session.numbers.keep()
         self._begun, self._postponed = step, None
         return step
+
+    def _own(self, plan: StepPlan) -> StepPlan:
+        """A plan with this worker's handle of the model, which records what it has pulled."""
+        if plan.model.id != self.model.id:
+            raise error(
+                "REQUEST_INVALID",
+                f'the plan is of model "{plan.model.name}" (id {plan.model.id}), the worker of '
+                f'"{self.model.name}" (id {self.model.id}): make a plan with this worker',
+            )
+        own = copy(plan)
+        own.model = self.model
+        return own
 
     def made(self, step: StepCore) -> None:
         """Records that every shard has made a step."""
@@ -358,7 +385,8 @@ class WorkerCore:
         """Makes a step of one bucket, when those of other tasks before it have ended.
 
         One that is cancelled, as by `asyncio.wait_for`, is withdrawn before this returns. If all
-        ranks had sent theirs, it is made, and `last_step` says so.
+        ranks had sent theirs, it is made, and `last_step` says so. If no server answers within
+        5 s, that is known only when the next step begins, which logs it.
 
         After a DeadlineError, `retry` sends the same gradients again, which count once. This goes
         on with others, also if the former ones were made.
@@ -387,7 +415,7 @@ class WorkerCore:
     ) -> None:
         """Does what `step` does, and leaves it to the caller to withdraw a step."""
         try:
-            await self.break_off()
+            await self._make_way()
             for name, (keys, _) in (rows or {}).items():
                 if self.model.table(name)._new_texts(keys):
                     await (await self._session_aside())._keep_texts(self.model.table(name), keys)
@@ -428,6 +456,7 @@ class WorkerCore:
 
     async def finish(self, step: StepCore) -> None:
         """Waits until every shard has made a step; `retry` sends one again that got no answer."""
+        step._require_intact()
         try:
             self._add_kept_rows(step)
             await step.run()

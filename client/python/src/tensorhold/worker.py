@@ -236,7 +236,10 @@ class Worker(Closing):
         targets: Mapping[str, Array] | None = None,
         hyper: Hyper | None = None,
     ) -> StepCore:
-        """Begins a step whose buckets are sent one by one; `hyper` is as of `step`."""
+        """Begins a step whose buckets are sent one by one; `hyper` is as of `step`.
+
+        The plan may be of any worker of the same model.
+        """
         self._require_finished()
         return self._loop.run(self.core.start(plan, targets, hyper))
 
@@ -262,7 +265,7 @@ class Worker(Closing):
         """Sends the gradients that a step lacks, by bucket, and waits until it is made.
 
         A bad gradient is refused before any is sent. Whatever this raises, nothing reads the
-        gradients any more then.
+        gradients any more then: buckets that wait are given up, and the step has to be begun anew.
         """
 
         async def complete() -> None:

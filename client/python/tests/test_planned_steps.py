@@ -1,0 +1,63 @@
+"""Steps in buckets: plans that outlive their workers, and steps that are not finished."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+from test_training import together
+
+import tensorhold
+from tensorhold import Optimizer, Quorum
+
+SGD = Optimizer("sgd", {"lr": 1})
+ONES = np.ones(4, np.float32)
+
+
+@pytest.mark.parametrize(
+    "options", [{"staleness_aware_rate": True}, {"quorum": Quorum(1, drop_late=True)}]
+)
+def test_gradients_are_fresh_under_the_plan_of_a_former_worker(client, name, options):
+    client.create_model(name, {"w": (4,)}, optimizer=SGD, **options)
+    plan = None
+    for _ in range(3):
+        with client.join(name, 0) as worker:
+            plan = plan or worker.plan([[worker.model["w"]]])
+            client.pull(worker.model)
+            worker.finish(worker.begin(plan), {"w": ONES})
+    assert client.pull(name)["w"][0] == -3
+
+
+def test_plan_of_another_model_is_refused(client, name):
+    client.create_model(name, {"w": (4,)}, optimizer=SGD)
+    client.versions(name).seal("start")
+    with client.join(name, 0) as worker:
+        plan = worker.plan([[worker.model["w"]]])
+    client.roll_back(name, "start", f"{name}-aside")
+    with client.join(name, 0) as worker, pytest.raises(tensorhold.InvalidError, match="plan"):
+        worker.begin(plan)
+
+
+def test_step_that_was_given_up_is_begun_anew(client, name):
+    client.create_model(name, {"a": (4,), "b": (4,)}, optimizer=SGD, consistency="bsp", workers=2)
+    with client.join(name, 0) as worker, client.join(name, 1) as other:
+        step = worker.begin(worker.plan([[worker.model["a"]], [worker.model["b"]]]))
+        worker.send(step, 0, {"a": ONES})
+        with pytest.raises(tensorhold.InvalidError, match="NaN"):
+            worker.complete(step, {1: {"b": np.nan * ONES}})
+        with pytest.raises(tensorhold.InvalidError, match="given up"):
+            worker.complete(step, {1: {"b": ONES}})
+        with pytest.raises(tensorhold.InvalidError, match="given up"):
+            worker.finish(step)
+        together(lambda rank: (worker, other)[rank].step({"a": ONES, "b": ONES}), 2)
+    assert [one[0] for one in client.pull(name).values()] == [-1, -1]
+
+
+def test_step_that_was_made_unnoticed_is_logged(client, name, caplog):
+    client.create_model(name, {"w": (4,)}, optimizer=SGD, consistency="bsp", workers=2)
+    with client.join(name, 0) as worker, client.join(name, 1) as other:
+        plan = worker.plan([[worker.model["w"]]])
+        worker.send(worker.begin(plan), 0, {"w": ONES})
+        other.step({"w": ONES})
+        assert worker.last_step == 0
+        assert worker.begin(plan).number == 2
+    assert "step 1 was not finished here, but is made" in caplog.text
