@@ -109,7 +109,8 @@ public final class S3Provider implements ObjectStoreProvider {
   private S3ClientBuilder builder() {
     S3ClientBuilder builder =
         S3Client.builder()
-            .httpClientBuilder(transport())
+            .httpClientBuilder(
+                new ProxyRoutes.Factory(environment, transport()::proxyConfiguration))
             .crossRegionAccessEnabled(true) // as the AWS CLI follows a bucket to its region
             .serviceConfiguration(some -> some.chunkedEncodingEnabled(false))
             .requestChecksumCalculation(RequestChecksumCalculation.WHEN_REQUIRED)
