@@ -14,6 +14,7 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Locale;
@@ -166,7 +167,7 @@ public final class AccessTable {
       case ENFORCED -> enforced = request.getEnforced();
       case INIT, CHANGE_NOT_SET -> throw invalid("a change of access says nothing");
     }
-    requireOperator(changed);
+    requireOperator(changed.values());
     return of(enforced, changed);
   }
 
@@ -405,10 +406,31 @@ public final class AccessTable {
     return identity;
   }
 
+  /**
+   * Refuses the change that led to this table if it adds a name that no caller can have, or leaves
+   * only such operators. Not for logged commands: earlier releases have applied those.
+   */
+  void requireUsableNames(ChangeAccessRequest request) {
+    String name = request.getAdd().getName();
+    if (!isUsable(name)) {
+      throw new Refusal(
+              Reason.NAME_INVALID,
+              "an identity's name with a colon: value=%s allowed=cert:NAME or user:NAME"
+                  .formatted(quote(name)))
+          .with("value", name);
+    }
+    requireOperator(
+        rules.getIdentitiesList().stream().filter(one -> isUsable(one.getName())).toList());
+  }
+
+  private static boolean isUsable(String name) {
+    return !name.contains(":") || name.matches("(?s)(cert|user):.+");
+  }
+
   /** Somebody must be able to change access after this. */
-  private static void requireOperator(Map<String, Identity> identities) {
+  private static void requireOperator(Collection<Identity> identities) {
     boolean any =
-        identities.values().stream()
+        identities.stream()
             .anyMatch(
                 one ->
                     one.getGrantsList().contains(Principal.OPERATES)

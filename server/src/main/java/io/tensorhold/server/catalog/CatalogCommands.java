@@ -149,8 +149,11 @@ final class CatalogCommands {
                   : "a grant to back up");
     }
     AccessTable changed = access.with(request);
-    return new Plan(
-        Math.max(0, changed.heldBytes() - access.heldBytes()), reply -> access = changed);
+    if (!logged) {
+      changed.requireUsableNames(request);
+    }
+    // The table has a limit of its own: whoever fills the catalog must not block tokens and limits.
+    return Plan.of(reply -> access = changed);
   }
 
   /** Who may do what. Does not take the lock. */

@@ -207,4 +207,30 @@ class AccessTableTest {
     Grant unknown = Grant.newBuilder().setPermissionValue(77).setModels("*").build();
     assertThat(new Principal("x", List.of(unknown)).may(Permission.READ, "m")).isFalse();
   }
+
+  private long check(ChangeAccessRequest.Builder request) {
+    CatalogCommand.Builder upgrade = CatalogCommand.newBuilder();
+    upgrade.getUpgradeBuilder().setSecret(hash(9));
+    var _ = state.apply(1, ++index, upgrade.build());
+    return state.check(CatalogCommand.newBuilder().setChangeAccess(request).build());
+  }
+
+  @Test
+  void nameThatNoCallerCanHaveIsNoOperator() {
+    init();
+    ChangeAccessRequest.Builder typo = add(identity("crt:x").addGrants(Principal.OPERATES));
+    assertThatThrownBy(() -> check(typo)).hasMessageContaining("cert:NAME");
+    assertThat(change(0, typo)).isEmpty(); // as in the log of an earlier release
+    ChangeAccessRequest.Builder revoke = ChangeAccessRequest.newBuilder();
+    revoke.getRevokeBuilder().setIdentity("operator");
+    assertThatThrownBy(() -> check(revoke)).hasMessageContaining("nobody could change access");
+    assertThat(change(0, add(identity("cert:x").addGrants(Principal.OPERATES)))).isEmpty();
+    assertThat(check(revoke)).isZero();
+  }
+
+  @Test
+  void newTokenNeedsNoFreeCatalogMemory() {
+    init();
+    assertThat(check(add(identity("a").addTokens(token(2, 0))))).isZero();
+  }
 }
