@@ -358,7 +358,7 @@ final class AccessCommand implements Callable<Integer> {
       if (token != null && !token.matches("(\\p{XDigit}{2})+")) {
         throw new CliFailure(
             "--token: value=\"%s\" allowed=an id of `access list`, such as 3f9c01ab"
-                .formatted(token));
+                .formatted(token.replaceFirst("(?s)(tensorhold_).+", "$1..."))); // hides a token
       }
       byte[] id = token == null ? new byte[0] : HexFormat.of().parseHex(token);
       return change(

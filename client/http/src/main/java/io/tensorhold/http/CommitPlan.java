@@ -22,6 +22,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.VisibleText;
+import java.io.CharConversionException;
 import java.io.IOException;
 import java.io.InputStream;
 import java.nio.file.Files;
@@ -324,6 +325,8 @@ final class CommitPlan {
       return true;
     } catch (JacksonException e) {
       throw new TensorholdException("REQUEST_INVALID", index + ": " + e.getOriginalMessage());
+    } catch (CharConversionException e) {
+      throw new TensorholdException("REQUEST_INVALID", index + ": " + e.getMessage());
     }
   }
 

@@ -231,7 +231,9 @@ final class Exchange {
   String url(String path) {
     boolean tls =
         channel.pipeline().get(SslHandler.class) != null
-            || "https".equalsIgnoreCase(header("X-Forwarded-Proto"));
+            || "https"
+                .equalsIgnoreCase(
+                    request.headers().get("X-Forwarded-Proto", "").split(",", 2)[0].strip());
     String host = request.headers().get("X-Forwarded-Host", header(HttpHeaderNames.HOST));
     return (tls ? "https://" : "http://") + String.valueOf(host).split(",", 2)[0] + prefixed(path);
   }

@@ -17,6 +17,7 @@ import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.wire.channel.RelayedClient;
+import java.io.CharConversionException;
 import java.io.IOException;
 import java.io.InterruptedIOException;
 import java.io.UncheckedIOException;
@@ -98,6 +99,8 @@ final class HubUploads {
             change.answer(client);
           } catch (JacksonException e) {
             throw new TensorholdException("REQUEST_INVALID", "the body: " + e.getOriginalMessage());
+          } catch (CharConversionException e) {
+            throw new TensorholdException("REQUEST_INVALID", "the body: " + e.getMessage());
           }
         };
   }

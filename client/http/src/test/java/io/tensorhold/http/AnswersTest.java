@@ -31,13 +31,18 @@ class AnswersTest {
   }
 
   private static HttpResponse answer(ThrowingConsumer<Exchange> answering) throws Exception {
+    return answer(new DefaultHttpRequest(HttpVersion.HTTP_1_1, HttpMethod.HEAD, "/"), answering);
+  }
+
+  private static HttpResponse answer(
+      DefaultHttpRequest request, ThrowingConsumer<Exchange> answering) throws Exception {
     CompletableFuture<Exchange> received = new CompletableFuture<>();
     Requests requests = new Requests(new Limits(), new Backlog(), received::complete);
     EmbeddedChannel channel = new EmbeddedChannel();
     channel.config().setRecvByteBufAllocator(new ReadSize());
     channel.pipeline().addLast(requests);
     try {
-      channel.writeInbound(new DefaultHttpRequest(HttpVersion.HTTP_1_1, HttpMethod.HEAD, "/"));
+      channel.writeInbound(request);
       CompletableFuture<Void> idle = new CompletableFuture<>();
       requests.whenIdle(() -> idle.complete(null));
       idle.get(30, TimeUnit.SECONDS); // an embedded channel is for one thread at a time
@@ -69,5 +74,12 @@ class AnswersTest {
     HttpResponse answer = answerTo("UNAUTHENTICATED", Map.of());
     assertThat(answer.status().code()).isEqualTo(401);
     assertThat(answer.headers().get("WWW-Authenticate")).startsWith("Bearer");
+  }
+
+  @Test
+  void linksHaveTheSchemeOfTheFirstProxy() throws Exception {
+    var request = new DefaultHttpRequest(HttpVersion.HTTP_1_1, HttpMethod.HEAD, "/");
+    request.headers().set("X-Forwarded-Proto", "https, http").set("X-Forwarded-Host", "a, b");
+    var _ = answer(request, exchange -> assertThat(exchange.url("/x")).isEqualTo("https://a/x"));
   }
 }
