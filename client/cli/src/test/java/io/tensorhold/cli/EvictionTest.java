@@ -122,6 +122,24 @@ class EvictionTest {
     }
   }
 
+  @Test
+  void assigningWhatAForkInheritsRenewsTheRows() {
+    try (TensorholdClient client = Replicas.connect(processes);
+        Session session = client.openSession("test")) {
+      Table base = table(client, "base", EvictionSpec.newBuilder().setTtlSeconds(3600));
+      push(session, base, Operation.ASSIGN, 1, keys(0, 100));
+      var versions = client.versions(client.model("base"));
+      var _ = versions.seal("v");
+      Table fork = versions.fork("v", "fork").table("rows");
+      TableScan before = client.scan(fork);
+      before.summary();
+      push(session, fork, Operation.ASSIGN, 1, keys(50, 120));
+      // Changes and ages both go by the log index of a row's last update.
+      assertThat(client.changes(fork, before.version()).summary().getRows()).isEqualTo(70);
+      assertThat(count(client, fork)).isEqualTo(120);
+    }
+  }
+
   private static boolean gone(TensorholdClient client, Table table, TableVersion since) {
     try {
       client.changes(table, since).summary();

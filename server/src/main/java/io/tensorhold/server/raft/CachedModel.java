@@ -102,6 +102,14 @@ public record CachedModel(
     return RowShards.of(placedAs(table), spec == null ? 0 : spec.getTable().getShards(), shards);
   }
 
+  /** Whether a table reads rows of a parent, and evicts rows by their age. */
+  public boolean inheritsExpiringRows(long table) {
+    ParameterSpec spec = spec(table);
+    return spec != null
+        && spec.getParentsCount() > 0
+        && spec.getTable().getEviction().getTtlSeconds() > 0;
+  }
+
   /** The name of a parameter; its id in digits if there is none. */
   public String name(long id) {
     ParameterSpec spec = spec(id);

@@ -14,9 +14,11 @@ import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;
+import io.tensorhold.server.shard.command.Command.TakeRows;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.metadata.RankProgress;
@@ -100,6 +102,7 @@ final class PushPipeline {
     }
     PushSink sink = checkpointed ? overlay : queue;
     if (push.step() == null) {
+      takeAssignedRows(push);
       return sink.append(term, push.stepModel(), null, push.push(), push.parameters());
     }
     if (push.spec().getConsistency() == Consistency.BSP) {
@@ -118,6 +121,20 @@ final class PushPipeline {
     return push.spec().getConsistency() == Consistency.SSP // these are logged
         ? ssp.push(push, term, part).whenComplete((done, failure) -> ssp.release(push.modelId()))
         : sink.append(term, push.stepModel(), part, push.push(), push.parameters());
+  }
+
+  /**
+   * Has a fork take over the rows that a push assigns, if they are evicted by age. Assigning what
+   * an inherited row has is no change, and would leave it as old as it is in the parent.
+   */
+  private void takeAssignedRows(ClientPush push) {
+    if (push.push() instanceof RowPush rows
+        && rows.operation() == Operation.ASSIGN
+        && push.model().inheritsExpiringRows(rows.table())) {
+      byte[] take = EntryFormat.takeRows(new TakeRows(rows.table(), rows.keys()));
+      long touched = (long) rows.keys().length * push.model().record(rows.table()).rowBytes();
+      var _ = queue.command(take, push.parameters(), touched); // a failure fails those behind it
+    }
   }
 
   /**
