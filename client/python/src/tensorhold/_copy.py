@@ -22,6 +22,9 @@ from tensorhold.codecs import Codec
 from tensorhold.errors import TensorholdError
 from tensorhold.v1 import data_pb2
 
+_PORTION_BYTES = 1 << 20
+"""Of rows that are copied from one version to the next at once."""
+
 
 class CopyCore:
     """The stored bytes of blocks, and the arrays that they are decoded into.
@@ -113,15 +116,17 @@ class CopiedRows:
     """The rows of a table at a version. They never change, so any thread may read them.
 
     Args:
-        keys: ascending.
+        keys: distinct, in any order.
         values: a row for each.
     """
 
     def __init__(self, keys: NDArray[np.int64], values: NDArray[np.float32]) -> None:
-        self.keys, self.values = keys, values
+        self._places = keys.argsort(kind="stable")
+        """Of each of the sorted keys' rows. Sorting the rows would take their memory again."""
+        self.keys, self._values = keys[self._places], values
 
     def find(self, keys: NDArray[np.int64]) -> tuple[NDArray[np.int64], NDArray[np.bool_]]:
-        """The index of each key's row, and whether it has one: if not, the index is another's."""
+        """The index of each key in `keys`, and whether it is there: if not, it is another's."""
         at = np.searchsorted(self.keys, keys).astype(np.int64)
         np.minimum(at, max(0, len(self.keys) - 1), out=at)
         found = self.keys[at] == keys if len(self.keys) else np.zeros(keys.shape, bool)
@@ -129,45 +134,49 @@ class CopiedRows:
 
     def lookup(self, keys: NDArray[np.int64], default: Any) -> NDArray[np.float32]:
         """The rows of keys of any shape; `default`, a number or a row, for those without one."""
-        dim = self.values.shape[1]
+        dim = self._values.shape[1]
         values = np.empty((keys.size, dim), np.float32)
         at, found = self.find(keys.reshape(-1))
-        values[found] = self.values[at[found]]
+        values[found] = self._values[self._places[at[found]]]
         values[~found] = default
         return values.reshape(*keys.shape, dim)
 
     def updated(
-        self,
-        keys: NDArray[np.int64],
-        values: NDArray[np.float32],
-        evicted: NDArray[np.int64],
+        self, keys: NDArray[np.int64], values: bytearray, evicted: NDArray[np.int64]
     ) -> CopiedRows:
-        """The rows with others added or replaced, in any order, and without those evicted."""
-        kept = np.setdiff1d(self.keys, evicted, assume_unique=True) if len(evicted) else self.keys
-        all_keys = np.union1d(kept, keys)
-        if len(self.keys):
-            rows = self.values[self.find(all_keys)[0]]  # that of a new key is replaced below
-        else:
-            rows = np.empty((len(all_keys), values.shape[1]), np.float32)
-        rows[np.searchsorted(all_keys, keys)] = values
-        return CopiedRows(all_keys, rows)
+        """The rows with others added or replaced, in any order, and without those evicted.
+
+        Args:
+            values: the others as f32. It grows by the rows that stay, and belongs to the result.
+        """
+        if not len(keys) and not len(evicted):
+            return self
+        at, found = self.find(np.concatenate([keys, evicted]))
+        kept = np.ones(len(self.keys), bool)
+        kept[at[found]] = False
+        places, dim = self._places[kept], self._values.shape[1]
+        portion = _PORTION_BYTES // (4 * dim)
+        for first in range(0, len(places), portion):
+            values += self._values[places[first : first + portion]].data
+        rows = np.frombuffer(values, np.float32).reshape(-1, dim)
+        return CopiedRows(np.concatenate([keys, self.keys[kept]]), rows)
 
 
 async def read_rows(
     cluster: Cluster, table: Table, version: int, before: CopiedRows | None = None, since: int = 0
 ) -> CopiedRows:
     """The rows of a version: all, or those of another version with what has changed since."""
-    keys, values = [np.empty(0, np.int64)], [np.empty((0, table.dim), np.float32)]
+    keys, values = [np.empty(0, np.int64)], bytearray()
     evicted = [np.empty(0, np.int64)]
     async with aclosing(RowScan(cluster, table, version, since).changes()) as changes:
         async for some, rows, gone in changes:
             keys.append(some)
-            values.append(rows)
+            values.extend(rows.data)
             evicted.append(gone)
-    old = before or CopiedRows(keys[0], values[0])
+    old = before or CopiedRows(keys[0], np.empty((0, table.dim), np.float32))
 
     def merge() -> CopiedRows:
-        return old.updated(np.concatenate(keys), np.concatenate(values), np.concatenate(evicted))
+        return old.updated(np.concatenate(keys), values, np.concatenate(evicted))
 
     return await asyncio.to_thread(merge)  # the loop has other things to do
 

@@ -341,13 +341,14 @@ class TableCopy:
         self.failure: Exception | None = None
         """Why its last attempt to follow failed; it tries again."""
         self._loop = asyncio.get_running_loop()
-        self._last = State(table, version, rows)
+        self._last: State
+        """What it had when it was closed."""
         self._followers = Followers.of(versions, tag)
-        self._followers.add(self, self._last)
+        self._followers.add(self, State(table, version, rows))
 
     @property
     def _state(self) -> State:
-        return self._followers.states.get(self, self._last)
+        return self._followers.states.get(self) or self._last
 
     @property
     def table(self) -> Table:
