@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import multiprocessing
 import time
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -159,6 +160,47 @@ def test_a_replaced_table_warns_that_ftrl_forgets_its_rows(client, name):
     client.versions(name).seal("v")
     with pytest.warns(UserWarning, match="rows of t lose their values"):
         client.change_model(name, "v", f"{name}-before", {"t": TableSpec(1, max_rows=100)})
+
+
+@pytest.mark.parametrize(("hyper", "rows"), [({}, [8, 128, 2]), ({"row": 4}, [4, 4, 2])])
+def test_later_tables_have_the_accumulators_of_a_new_model(client, name, hyper, rows):
+    client.create_model(name, {"t": TableSpec(4)}, optimizer=Optimizer("adagrad_row", hyper))
+    client.versions(name).seal("v")
+    own = TableSpec(8, optimizer=Optimizer("", {"row": 2}))
+    others = {"t": TableSpec(8), "new": TableSpec(128), "own": own}
+    changed = client.change_model(name, "v", f"{name}-before", others)
+    assert [one.hyper["row"] for one in changed.tables.values()] == rows
+
+
+@pytest.mark.parametrize(("kind", "of", "rate"), [("sgd", "a", 0), ("adagrad_row", "", 0.5)])
+def test_a_rate_that_a_new_table_may_not_expect_is_told(client, name, kind, of, rate):
+    tables = {"a": TableSpec(2), "b": TableSpec(2)}
+    client.create_model(name, tables, optimizer=Optimizer(kind, {"lr": 0.5}))
+    client.set_optimizer(name, {of: {"lr": 0}})
+    client.versions(name).seal("v")
+    others = {"new": TableSpec(64), "own": TableSpec(64, optimizer=Optimizer("", {"lr": 1}))}
+    with pytest.warns(UserWarning, match=f"^new will step with lr={rate},"):
+        client.change_model(name, "v", f"{name}-before", others)
+
+
+def test_a_copy_holds_its_rows_once_and_twice_while_it_switches(client, name):
+    rows = np.ones((len(KEYS), 2048), np.float32)
+    table = client.create_model(name, {"t": TableSpec(2048, codec="q4_0")}).table("t")
+    versions = client.versions(name)
+    for number in (1, 2):
+        client.push_rows(table, KEYS, number * rows)
+        versions.seal(f"v{number}")
+    versions.tag("v1", "live")
+    tracemalloc.start()
+    try:
+        with versions.follow(table, "live") as copy:
+            versions.tag("v2", "live")
+            until(lambda: copy.version.name == "v2")
+            assert tracemalloc.get_traced_memory()[1] < 3 * rows.nbytes
+            until(lambda: tracemalloc.get_traced_memory()[0] < 1.7 * rows.nbytes)
+    finally:
+        tracemalloc.stop()
+    assert (copy.lookup(KEYS) == 2).all()
 
 
 def test_replaced_tables_keep_their_places(client, model, name):

@@ -18,12 +18,12 @@ import numpy as np
 
 from tensorhold._catalog import Catalog
 from tensorhold._loop import uninterrupted
-from tensorhold._model import Model, Table
-from tensorhold._rates import at_base_rate, base_rate
+from tensorhold._model import Model, Parameter, Table
+from tensorhold._rates import at_base_rate, base_rate, stored_layout
 from tensorhold._rows import pull_rows
 from tensorhold._scan import RowScan
 from tensorhold._session import SessionCore, nonce
-from tensorhold._specs import TableSpec, Tensor, parameter_specs
+from tensorhold._specs import COMPUTABLE, TableSpec, Tensor, parameter_specs
 from tensorhold.errors import TensorholdError, error
 from tensorhold.v1 import catalog_pb2, types_pb2
 from tensorhold.versions import AsyncVersions, Version
@@ -33,6 +33,9 @@ ADDED = "tensorhold.added"
 
 _UNFINISHED_LOAD = "unfinished-load"
 """A tag that is about the present state of a model, not about its version."""
+
+_DEFAULT_ROW = 64
+"""The `row` that a model with adagrad_row shows if it was created without one."""
 
 
 class Successor:
@@ -88,6 +91,7 @@ class Successor:
                     f"TableSpec for a table",
                 )
         present = await Catalog(self._cluster).edition(self._versions.model.name, before.id)
+        _warn_of_rate(present, parameter_specs(parameters))
         if (rate := base_rate(present)) != present.hyper.get("lr", 0.0):
             kind = present.spec.optimizer.kind
             parameters = {
@@ -97,6 +101,7 @@ class Successor:
         kept = [one for one in request.spec.parameters if one.name not in parameters]
         names = {one.name for one in kept}  # among them the texts of a table's keys
         specs = [one for one in parameter_specs(parameters) if one.name not in names]
+        _default_accumulators(present, specs)
         if resized:  # a fork shares every parameter of its base that it has the name of
             request = await self._without(request, kept)
         # Programs take tables in their order, so one that is replaced keeps its place.
@@ -165,6 +170,52 @@ class Successor:
         for model in reversed(self._unseen):
             with contextlib.suppress(TensorholdError):
                 await Catalog(self._cluster).delete_model(model.name, False, flatten=True)
+
+
+def _inherits(model: Model, spec: types_pb2.ParameterSpec, option: str) -> bool:
+    """Whether a new parameter gets an option of the model's optimizer."""
+    return (
+        types_pb2.DType.Name(spec.dtype) in COMPUTABLE
+        and spec.optimizer.kind in ("", model.spec.optimizer.kind)
+        and option in model.hyper
+        and option not in spec.optimizer.hyper
+    )
+
+
+def _default_accumulators(model: Model, specs: list[types_pb2.ParameterSpec]) -> None:
+    """Gives new tables one accumulator of adagrad_row for each row, as a new model's have.
+
+    A fork repeats the model's optimizer with its defaults, which the servers take for choices.
+    """
+    for one in specs:
+        inherits = one.HasField("table") and _inherits(model, one, "row")
+        if inherits and model.hyper["row"] == _DEFAULT_ROW:
+            one.optimizer.hyper["row"] = one.table.dim
+
+
+def _warn_of_rate(model: Model, specs: list[types_pb2.ParameterSpec]) -> None:
+    """Warns if new parameters get a rate of the model that is not that of most others.
+
+    After `set_optimizer`, a model shows the options of its first parameter that was created without
+    any of its own. If there is none, it still shows those that it was created with.
+    """
+    names = [one.name for one in specs if _inherits(model, one, "lr")]
+    if not names:
+        return
+    # Later groups of an optimizer of PyTorch differ from the model on purpose.
+    apart = {name for group in (stored_layout(model) or [])[1:] for name in group["params"]}
+    tensors = (one for one in model.values() if one.computable and one.name not in apart)
+    known: list[Parameter | Table] = [*tensors, *model.tables.values()]
+    alike = [one for one in known if one.optimizer == model.spec.optimizer.kind]
+    others = [one for one in alike if one.hyper["lr"] != model.hyper["lr"]]
+    if others and 2 * len(others) >= len(alike):
+        warnings.warn(
+            f"{', '.join(names)} will step with lr={base_rate(model):g}, and {len(others)} of "
+            f'{len(alike)} parameters of "{model.name}" have another rate, such as '
+            f"{others[0].name} with {others[0].hyper['lr']:g}: name the rate in the optimizer of "
+            f"a TableSpec or Tensor, or call set_optimizer afterwards",
+            stacklevel=1,
+        )
 
 
 def _set_parameters(
