@@ -445,8 +445,8 @@ class CommandTest {
   void anAtSignNamesAFileOfArgumentsExceptAmongTextKeys() throws IOException {
     Path file = Files.writeString(folder.resolve("alice"), "content");
     for (String word : List.of("@@ing", "@" + file)) {
-      assertThat(RanCommand.of("ls", "prefix", "--", word, "--text").err())
-          .contains("'" + word + "'");
+      assertThat(RanCommand.of("pull-rows", "m", "t", "--text", "--timeout", word, "key").err())
+          .contains(word);
     }
     assertThat(RanCommand.of("ls", "prefix", "@" + file).err()).contains("'content'");
   }
