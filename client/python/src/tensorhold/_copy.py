@@ -155,7 +155,7 @@ class CopiedRows:
         kept = np.ones(len(self.keys), bool)
         kept[at[found]] = False
         places, dim = self._places[kept], self._values.shape[1]
-        portion = _PORTION_BYTES // (4 * dim)
+        portion = max(1, _PORTION_BYTES // (4 * dim))
         for first in range(0, len(places), portion):
             values += self._values[places[first : first + portion]].data
         rows = np.frombuffer(values, np.float32).reshape(-1, dim)
