@@ -7,9 +7,9 @@ import com.fasterxml.jackson.core.JsonToken;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
-import java.util.Collections;
 import java.util.Arrays;
 import java.util.Collection;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.TreeMap;
@@ -44,7 +44,9 @@ record SafetensorsIndex(
       throw CheckpointException.damaged(file.path(), "the index has no weight_map");
     }
     return new SafetensorsIndex(
-        reader.files.keySet(), Collections.unmodifiableMap(reader.fileOf), Collections.unmodifiableMap(reader.metadata));
+        reader.files.keySet(),
+        Collections.unmodifiableMap(reader.fileOf),
+        Collections.unmodifiableMap(reader.metadata));
   }
 
   /** Bytes of the mark that some editors begin a file with. */
