@@ -13,7 +13,7 @@ from tensorhold._push_check import _not_finite
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model
-from tensorhold.torch.embedding import _Rows, related
+from tensorhold.torch.embedding import _related, _Rows
 
 _PORTION = 1 << 24
 """Values that are pushed at once."""
@@ -90,7 +90,7 @@ def warn_of_related(model: Model, into: torch.nn.Module | Mapping[str, Any] | No
     inner = into.modules() if isinstance(into, torch.nn.Module) else ()
     for table in (one.table for one in inner if isinstance(one, _Rows)):
         own = model.tables.get(table.name, table)
-        if own.id != table.id and related(own, table):
+        if own.id != table.id and _related(own, table):
             warnings.warn(
                 f'the module takes the weights of "{model.name}", and an embedding in it looks up '
                 f"{table.name} of another model, as after a fork or rollback: make it anew of "

@@ -358,7 +358,7 @@ class _Rows(torch.nn.Module):
         return f"{self.table!r} of {self.table.model.name}"
 
 
-def related(one: Table, other: Table) -> bool:
+def _related(one: Table, other: Table) -> bool:
     """Whether two tables of a name have a common ancestor, or one has replaced the other."""
     return one.placed_as == other.placed_as or one.model.name == other.model.name
 
@@ -373,7 +373,7 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
         if not isinstance(one, _Rows) or one.client.core.cluster.map.latest.cluster_id != cluster:
             continue
         own, former = worker.model.tables.get(one.table.name), one._worker
-        if own is None or not related(own, one.table):
+        if own is None or not _related(own, one.table):
             continue
         if own.id != one.table.id:
             if one.training and not one._frozen:
