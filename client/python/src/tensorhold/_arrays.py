@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -33,6 +34,14 @@ def flattened(array: Array) -> Array:
 def memory(array: Any) -> memoryview:
     """The bytes of a contiguous array, writable if it is."""
     return flattened(array).view(np.uint8).data if array.size else memoryview(b"")
+
+
+def first_nonfinite(flat: NDArray[np.float32]) -> int | None:
+    """The index of the first NaN or infinity. A finite sum proves that there is none."""
+    if math.isfinite(np.einsum("i->", flat)):  # faster than `sum`, and silent when it overflows
+        return None
+    finite = np.isfinite(flat)
+    return None if finite.all() else int(finite.argmin())
 
 
 def fill_aliases(model: Model, arrays: Mapping[str, Array]) -> None:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 import numpy as np
-from numpy.typing import NDArray
 
+from tensorhold._arrays import first_nonfinite
 from tensorhold._blocks import BlockPart
 from tensorhold._model import Parameter, Table
 from tensorhold._rows import RowMessage
@@ -43,30 +43,27 @@ def check_blocks(operation: str, parts: Iterable[BlockPart]) -> None:
             continue
         if operation == "gradient":
             require_optimizer(parameter)
-        if not parameter.model.spec.allow_nonfinite:
-            finite = _finite(part)
-            if not finite.all():
-                raise _not_finite(
-                    f"value {finite.argmin()} of the payload for block {part.block} of "
-                    f"{parameter.name}"
-                )
+        if not parameter.model.spec.allow_nonfinite and (bad := _first_bad(part)) is not None:
+            raise _not_finite(
+                f"value {bad} of the payload for block {part.block} of {parameter.name}"
+            )
 
 
-def _finite(part: BlockPart) -> NDArray[np.bool_]:
+def _first_bad(part: BlockPart) -> int | None:
     sent = part.pieces[0] if len(part.pieces) == 1 else b"".join(part.pieces)
     if part.codec is Codec.F32:
-        return np.isfinite(np.frombuffer(sent, "<f4"))
+        return first_nonfinite(np.frombuffer(sent, "<f4"))
     if bits := EXPONENTS.get(part.codec):
-        return np.not_equal(np.frombuffer(sent, "<u2") & bits, bits)
-    return np.isfinite(decode(part.codec, np.frombuffer(sent, np.uint8), part.elements))
+        bad = np.equal(np.frombuffer(sent, "<u2") & bits, bits)
+        return int(bad.argmax()) if bad.any() else None
+    return first_nonfinite(decode(part.codec, np.frombuffer(sent, np.uint8), part.elements))
 
 
 def check_rows(table: Table, messages: Iterable[RowMessage]) -> None:
     """Raises InvalidError for rows with a NaN or an infinity, unless the model takes them."""
     for header, values in () if table.model.spec.allow_nonfinite else messages:
-        finite = np.isfinite(values)
-        if not finite.all():
-            row, column = divmod(int(finite.argmin()), table.dim)
+        if (bad := first_nonfinite(values.reshape(-1))) is not None:
+            row, column = divmod(bad, table.dim)
             raise _not_finite(
                 f"value {column} of the row of key {header.keys[row]} of {table.name}"
             )

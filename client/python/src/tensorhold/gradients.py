@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 from numpy.typing import NDArray
 
-from tensorhold._arrays import Array, checked, memory
+from tensorhold._arrays import Array, checked, first_nonfinite, memory
 from tensorhold._blocks import BlockPart, Message, messages
 from tensorhold._model import Model, Parameter
 from tensorhold._specs import codec_of
@@ -101,8 +101,7 @@ class Encoder:
         if source is not Codec.F32:
             flat = decode(source, flat.view(np.uint8), len(flat))
         kept = self.codec.error_feedback or not parameter.model.spec.allow_nonfinite
-        if kept and not _finite(flat):
-            bad = int(np.flatnonzero(~np.isfinite(flat))[0])
+        if kept and (bad := first_nonfinite(flat)) is not None:
             raise error(
                 "NONFINITE",
                 f"value {bad} of the gradient of {parameter.name} is NaN or infinite: no bucket "
@@ -157,12 +156,6 @@ class Encoder:
         else:
             data = encode(form, values, self.codec.fraction)
         return BlockPart(parameter, block, form, [memory(data)], data.nbytes, len(values))
-
-
-def _finite(values: NDArray[np.float32]) -> bool:
-    """Whether all are finite. Their sum may overflow: only then each is looked at."""
-    with np.errstate(over="ignore", invalid="ignore"):
-        return bool(np.isfinite(values.sum()) or np.isfinite(values).all())
 
 
 def _peak(values: NDArray[np.float32]) -> float:
