@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import pickle
 import socket
 import time
@@ -408,11 +407,22 @@ def test_a_load_keeps_its_name_after_a_refused_call(client, server, name):
     assert (client.pull(client.publish(model))["w"] == 1).all()
 
 
+def load_again(client, name):
+    """Begins a load as soon as the server has seen the end of the former one's connection."""
+    end = time.monotonic() + 10  # less than the lease of a client that stays connected
+    while True:
+        try:
+            return client.create_model(name, {"w": Tensor((8,))}, loading=True)
+        except tensorhold.ExistsError:
+            if time.monotonic() > end:
+                raise
+
+
 def test_a_load_whose_client_has_ended_can_be_run_again(client, server, name):
     with tensorhold.connect(server.address) as ended:
         left = ended.create_model(name, {"w": Tensor((8,))}, loading=True)
         ended.push(left, {"w": np.ones(8, np.float32)})
-    again = client.create_model(name, {"w": Tensor((8,))}, loading=True)
+    again = load_again(client, name)
     assert again.id != left.id
     assert (client.pull(client.publish(again))["w"] == 0).all()
 
@@ -430,11 +440,7 @@ def test_clients_without_leases_load_as_long_as_they_are_connected(client, serve
         left = create(request)
         with pytest.raises(tensorhold.ExistsError, match="being loaded by another client"):
             client.create_model(name, {"w": Tensor((8,))}, loading=True)
-    again = None
-    while again is None:  # the server has yet to learn that the connection has ended
-        with contextlib.suppress(tensorhold.ExistsError):
-            again = client.create_model(name, {"w": Tensor((8,))}, loading=True)
-    assert again.id != left.id
+    assert load_again(client, name).id != left.id
 
 
 def test_a_load_that_was_replaced_is_told(client, server, name, monkeypatch):
