@@ -17,7 +17,7 @@ import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.RowChecks;
 import io.tensorhold.server.rpc.pull.PullStream;
 import io.tensorhold.server.rpc.pull.RowScanStream;
-import io.tensorhold.server.rpc.pull.ScanScheduler;
+import io.tensorhold.server.rpc.pull.ScanSlots;
 import io.tensorhold.server.rpc.push.PushStream;
 import io.tensorhold.wire.frame.DataMethods;
 import io.tensorhold.wire.frame.Frame;
@@ -26,12 +26,12 @@ import io.tensorhold.wire.frame.Frame;
 final class RowsService implements BindableService {
   private final ServiceContext server;
   private final RowChecks checks;
-  private final ScanScheduler scans;
+  private final ScanSlots scans;
 
   RowsService(ServiceContext server) {
     this.server = server;
     this.checks = new RowChecks(server);
-    this.scans = new ScanScheduler(Limits.SCANS, server.executor(), System::nanoTime);
+    this.scans = new ScanSlots(Limits.SCANS, System::nanoTime);
   }
 
   @Override

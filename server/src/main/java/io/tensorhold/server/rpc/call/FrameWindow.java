@@ -45,7 +45,7 @@ public final class FrameWindow<H extends Message> extends SendWindow<Frame<H>> {
   /**
    * Sends a message, and releases it if the call has ended.
    *
-   * @param reserved for it; 0: it is small
+   * @param reserved for it; 0: it is small, or {@link #hasSpace} was true
    */
   public void send(Response<H> answer, long reserved) {
     long payloadBytes = 0;

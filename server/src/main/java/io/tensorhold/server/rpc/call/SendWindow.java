@@ -123,6 +123,15 @@ public class SendWindow<M> {
    * @param bytes about as many as the message will have
    */
   public synchronized boolean reserve(long bytes) {
+    boolean space = hasSpace(bytes);
+    if (space) {
+      add(bytes);
+    }
+    return space;
+  }
+
+  /** The same for a caller that makes one message at a time: nobody else can take the space. */
+  public synchronized boolean hasSpace(long bytes) {
     if (ended) {
       return false;
     }
@@ -132,7 +141,6 @@ public class SendWindow<M> {
       wanted = true;
       return false;
     }
-    add(bytes);
     return true;
   }
 
@@ -178,7 +186,7 @@ public class SendWindow<M> {
   /**
    * Sends a message that the transport copies.
    *
-   * @param reserved for it; 0: it is small
+   * @param reserved for it; 0: it is small, or {@link #hasSpace} was true
    */
   public void send(M message, long bytes, long reserved) {
     begin(bytes, reserved);

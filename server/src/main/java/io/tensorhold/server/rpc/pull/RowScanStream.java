@@ -1,5 +1,8 @@
 package io.tensorhold.server.rpc.pull;
 
+import static java.util.concurrent.CompletableFuture.runAsync;
+import static java.util.concurrent.CompletableFuture.supplyAsync;
+
 import io.grpc.stub.StreamObserver;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
@@ -13,11 +16,10 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.rpc.call.Connections.Call;
-import io.tensorhold.server.rpc.call.FrameWindow;
 import io.tensorhold.server.rpc.call.FrameWindow.Response;
+import io.tensorhold.server.rpc.call.ResponseStream;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.RowChecks;
 import io.tensorhold.server.rpc.check.RowChecks.CheckedPull;
@@ -28,37 +30,33 @@ import io.tensorhold.server.shard.row.RowScan;
 import io.tensorhold.wire.frame.Frame;
 import java.lang.foreign.MemorySegment;
 import java.util.List;
-import java.util.Objects;
-import org.jspecify.annotations.Nullable;
+import java.util.concurrent.Executor;
 
 /**
- * The response to a scan of a table's rows on one shard, as fast as the client reads it. One
- * message is made at a time, when {@link FrameWindow} has space for it and {@link ScanScheduler}
- * lets the scan run. One that had to give way starts again behind the last key that was sent.
+ * The response to a scan of a table's rows on one shard, as fast as the client reads it. One that
+ * has to give up its {@link ScanSlots slot} starts again behind the last key that was sent.
  */
-public final class RowScanStream extends ScanScheduler.Scan {
+public final class RowScanStream {
   private final ScanRowsRequest request;
   private final ShardLog log;
   private final ParameterRecord table;
   private final Codec codec;
   private final int rowBytes;
   private final TrafficCounters traffic;
-  private final ScanScheduler scheduler;
-  private final FrameWindow<ScanRowsHeader> window;
+  private final Executor platformThreads;
+  private final ScanSlots slots;
+  private final Object client = Call.current().connection();
+  private final ResponseStream<ScanRowsHeader> out;
   private long from;
-  private long term;
+  private boolean finished;
   private long version = -1;
-  private @Nullable ShardState replica;
-  private @Nullable RowScan scan;
-  private @Nullable RowHistograms sums;
 
   private RowScanStream(
       ServiceContext server,
       ScanRowsRequest request,
       CheckedPull checked,
-      ScanScheduler scheduler,
+      ScanSlots slots,
       StreamObserver<Frame<ScanRowsHeader>> out) {
-    super(Call.current().connection());
     this.request = request;
     this.log = server.node().shard(request.getShard());
     this.table = checked.table();
@@ -70,14 +68,10 @@ public final class RowScanStream extends ScanScheduler.Scan {
           default -> 0;
         };
     this.traffic = server.traffic();
-    this.scheduler = scheduler;
-    this.window =
-        new FrameWindow<>(
-            out,
-            server.responses(),
-            server.errors(),
-            () -> scheduler.go(this),
-            () -> scheduler.cancel(this));
+    this.platformThreads = server.executor();
+    this.slots = slots;
+    this.out = new ResponseStream<>(out, server.responses(), server.errors());
+    this.finished = request.hasAfter() && request.getAfter() == Long.MAX_VALUE;
     this.from = request.hasAfter() ? request.getAfter() + 1 : Long.MIN_VALUE;
   }
 
@@ -86,63 +80,52 @@ public final class RowScanStream extends ScanScheduler.Scan {
       ServiceContext server,
       RowChecks checks,
       ScanRowsRequest request,
-      ScanScheduler scheduler,
+      ScanSlots slots,
       StreamObserver<Frame<ScanRowsHeader>> out) {
     try {
-      RowScanStream stream =
-          new RowScanStream(server, request, checks.check(request), scheduler, out);
-      var _ =
-          stream
-              .log
-              .fence()
-              .whenCompleteAsync((led, failure) -> stream.begin(failure), server.executor());
+      RowScanStream stream = new RowScanStream(server, request, checks.check(request), slots, out);
+      stream.out.start(stream::sendAll);
     } catch (RuntimeException e) {
       out.onError(server.errors().exception(e));
     }
   }
 
-  private void begin(@Nullable Throwable failure) {
-    if (failure != null) {
-      window.fail(failure);
-      return;
-    }
-    try {
-      Leadership leadership = log.leadership().requireLeads();
-      ShardState state = log.state();
-      state.dropOverlay(leadership.term());
-      if (request.hasAfter() && request.getAfter() == Long.MAX_VALUE) {
-        window.complete();
-        return;
+  private void sendAll() {
+    out.await(log.fence());
+    long term = log.leadership().requireLeads().term();
+    ShardState replica = log.state();
+    replica.dropOverlay(term);
+    while (!finished) {
+      out.await(this::hasSpace);
+      try (ScanSlots.Turn turn = slots.request(client, out::wake)) {
+        out.await(turn::hasSlot);
+        sendInTurn(turn, replica, term);
       }
-      term = leadership.term();
-      replica = state;
-      scheduler.go(this);
-    } catch (RuntimeException e) {
-      window.fail(e);
     }
   }
 
-  @Override
-  ScanScheduler.Step step() {
-    long bytes = (long) rows() * (rowBytes + Long.BYTES);
-    if (!window.reserve(bytes)) {
-      return window.ended() ? ScanScheduler.Step.OVER : ScanScheduler.Step.UNREAD;
+  /** Sends messages until the last one, or until other scans need the slot. */
+  private void sendInTurn(ScanSlots.Turn turn, ShardState replica, long term) {
+    requireUnchanged(replica, term);
+    try (RowScan rows = supplyAsync(() -> open(replica), platformThreads).join();
+        RowHistograms sums = new RowHistograms(table, Kernels.best())) {
+      version = version < 0 ? rows.version() : version; // later changes may be missing before
+      do {
+        requireUnchanged(replica, term);
+        runAsync(() -> send(next(rows, sums)), platformThreads).join();
+        out.await(() -> finished || slots.contended() || hasSpace());
+      } while (!finished && !turn.isOver() && hasSpace());
     }
-    Response<ScanRowsHeader> answer;
-    try {
-      answer = next();
-    } catch (RuntimeException | Error e) {
-      window.left(bytes);
-      window.fail(e);
-      return ScanScheduler.Step.OVER;
-    }
-    window.send(answer, bytes);
-    if (answer.header().getLast() == Long.MAX_VALUE) {
-      window.complete();
-      return ScanScheduler.Step.OVER;
-    }
-    from = answer.header().getLast() + 1;
-    return ScanScheduler.Step.SENT;
+  }
+
+  private boolean hasSpace() {
+    return out.window().hasSpace((long) rows() * (rowBytes + Long.BYTES));
+  }
+
+  private void send(Response<ScanRowsHeader> message) {
+    finished = message.header().getLast() == Long.MAX_VALUE;
+    from = message.header().getLast() + 1;
+    out.window().send(message, 0);
   }
 
   /** About as many as the next message has. */
@@ -150,25 +133,17 @@ public final class RowScanStream extends ScanScheduler.Scan {
     return Math.clamp(Limits.SCAN_BYTES / Math.max(1, rowBytes), 1, Limits.SCAN_ROWS);
   }
 
-  private RowScan walk() {
+  private void requireUnchanged(ShardState replica, long term) {
     if (log.leadership().requireLeads().term() != term) {
       throw new Refusal(
           Reason.UNAVAILABLE,
           "shard %d has changed its leader during the scan: go on after the last key"
               .formatted(request.getShard()));
     }
-    ShardState state = RequestedBlocks.unreplaced(Objects.requireNonNull(replica), log);
-    RowScan walk = scan;
-    if (walk == null) {
-      walk = begin(state);
-      scan = walk;
-      sums = new RowHistograms(table, Kernels.best());
-      version = version < 0 ? walk.version() : version; // later changes may be missing before
-    }
-    return walk;
+    RequestedBlocks.unreplaced(replica, log);
   }
 
-  private RowScan begin(ShardState state) {
+  private RowScan open(ShardState state) {
     long ofVersion = request.getVersion();
     if (request.getSinceVersion() != 0) {
       long since = state.seal(table.id(), request.getSinceVersion()).index();
@@ -179,9 +154,7 @@ public final class RowScanStream extends ScanScheduler.Scan {
         : state.rows().scan(table, ofVersion, from);
   }
 
-  private Response<ScanRowsHeader> next() {
-    RowScan rows = walk();
-    RowHistograms summary = Objects.requireNonNull(sums);
+  private Response<ScanRowsHeader> next(RowScan rows, RowHistograms summary) {
     int most = rows();
     MemorySegment values = OffHeap.allocate((long) (most + rows.most()) * rowBytes);
     ScanRowsHeader.Builder header =
@@ -247,17 +220,5 @@ public final class RowScanStream extends ScanScheduler.Scan {
         .putAllSteps(sums.steps())
         .setNoSteps(sums.noSteps())
         .build();
-  }
-
-  @Override
-  void park() {
-    if (scan != null) {
-      scan.close();
-      scan = null;
-    }
-    if (sums != null) {
-      sums.close();
-      sums = null;
-    }
   }
 }
