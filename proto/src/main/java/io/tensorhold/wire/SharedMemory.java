@@ -65,11 +65,14 @@ public final class SharedMemory {
   }
 
   /**
-   * Maps memory that another process has created, and unlinks it.
+   * Maps memory that another process has created, and unlinks it. Any local user can list the name
+   * and send it too, so only the caller whose unlink succeeds gets the memory. Callers take turns,
+   * or one could free the name for another file between the check of the owner and the mapping.
    *
    * @throws IOException if it does not exist, or belongs to another user
    */
-  public static MemorySegment open(String name, int bytes, Arena arena) throws IOException {
+  public static synchronized MemorySegment open(String name, int bytes, Arena arena)
+      throws IOException {
     if (!NAME.matcher(name).matches() || bytes < 1 || bytes > MOST_BYTES) {
       throw new IOException(
           "shared memory: name=\"%s\" bytes=%d allowed=%s and 1 to %d bytes"
@@ -79,7 +82,7 @@ public final class SharedMemory {
     try {
       requireOwn(file);
       MemorySegment memory = map(file, bytes, arena);
-      delete(name);
+      Files.delete(file);
       return memory;
     } catch (NoSuchFileException e) {
       throw new IOException("no shared memory %s on this host".formatted(name), e);
