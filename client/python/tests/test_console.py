@@ -72,6 +72,30 @@ def test_every_page_shows_the_store(server, client, browser):
     assert browser.js("document.title") != "1"
 
 
+@pytest.mark.parametrize(
+    ("change", "state"),
+    [
+        ("map.catalog_leader = ''", "needs help"),
+        ("one.not_ready = ['shard 0 is behind']", "needs help"),
+        ("one.replicas[0].role = 'failed'", "needs help"),
+        ("map.servers.push({id: 'b'}); servers.b = {...one, replicas: []}", "healthy"),
+    ],
+)
+def test_health_is_judged_as_by_status(server, browser, change, state):
+    browser.open(f"http://{server.http_address}/")
+    browser.wait(lambda text: "healthy" in text and "changed-map" not in text)
+    browser.js(f"""fetch('console/cluster').then(answer => answer.json()).then(cluster => {{
+        const {{map, servers}} = cluster, [one] = Object.values(servers);
+        {change};
+        map.cluster_id = 'changed-map';
+        window.fetch = async () => Response.json(cluster);
+        dispatchEvent(new Event('changed'));
+    }})""")
+    text = browser.wait("changed-map")
+    browser.open("about:blank")
+    assert state in text
+
+
 def test_many_models_come_a_page_at_a_time(server, client, browser):
     many = 10_000 if os.environ.get("TENSORHOLD_LONG") else 250
     with ThreadPoolExecutor(16) as pool:
@@ -96,7 +120,7 @@ def test_workers_are_seen_with_their_loss(server, client, name, browser):
     with client.join(name, label="trainer 7") as worker:
         for step in range(1, 9):
             worker.step({"w": np.ones(4, np.float32)})
-            worker.report(loss=1 / step)
+            worker.report(loss=1 / step, tokens=8192)  # a constant has a range of one ulp
         browser.open(f"http://{server.http_address}/#/training")
         browser.wait(lambda text: "trainer 7" in text and "step 8" in text)
         shot(browser, "training")

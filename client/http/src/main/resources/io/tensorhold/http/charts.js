@@ -31,9 +31,9 @@ function ticks(least, largest, binary) {
   const rough = (largest - least) / 4.5 || 1;
   const power = 10 ** Math.floor(Math.log10(rough));
   const step = binary ? 2 ** Math.ceil(Math.log2(rough)) : [1, 2, 2.5, 5, 10].map((factor) => factor * power).find((one) => one >= rough);
-  const all = [];
-  for (let at = Math.ceil(least / step) * step; at <= largest + step / 1e6; at += step) all.push(at);
-  return all;
+  // Counted, since a step can be too small to change a large number.
+  const all = Array.from({ length: 6 }, (_, i) => (Math.ceil(least / step) + i) * step);
+  return [...new Set(all)].filter((at) => at <= largest + step / 1e6);
 }
 
 function frame(title, names, x, y, xText, yText, binary, draw) {

@@ -8,18 +8,26 @@ const state = document.getElementById('state');
 const looks = []; // at the cluster: time, bytes pulled and pushed so far, in memory and on disk
 let shown = 0; // counts pages, so that an answer to a former one is dropped
 
+/** Replicas that a shard is to have: one until there are servers enough for all. */
+const wanted = (map, shard) => (shard.replicas.length <= 1 && map.servers.length - map.draining.length < map.replication ? 1 : map.replication);
+
+/** Replicas of a shard that work, and vote by their own logs. */
+const live = (servers, shard) => Object.entries(servers).filter(([id, server]) =>
+  server.replicas.some((one) => one.shard === shard.shard && one.role !== 'failed' && one.members.includes(id))).length;
+
 /** What is wrong, for people; as `tensorhold status` judges it. */
 function problems({ map, servers }) {
   const leader = servers[map.catalog_leader];
-  const wanted = Math.min(map.replication, map.servers.length);
   const list = map.servers.filter((server) => !servers[server.id]).map((server) => `server ${server.id} (${server.address}) does not answer`);
   for (const [id, cause] of Object.entries(leader?.unreachable ?? {})) list.push(`server ${id} can't be reached by the others: ${cause}`);
   for (const [id, server] of Object.entries(servers)) if (server.disk_full) list.push(`server ${id} refuses writes: its disk is full`);
   const without = map.shards.filter((shard) => !shard.leader).map((shard) => shard.shard);
   if (without.length) list.push(`shards without a leader: ${without.join(', ')}`);
-  const few = map.shards.filter((shard) => shard.replicas.length < wanted).map((shard) => shard.shard);
-  if (few.length) list.push(`shards with fewer than ${wanted} replicas: ${few.join(', ')}`);
+  const few = map.shards.filter((shard) => live(servers, shard) < wanted(map, shard)).map((shard) => shard.shard);
+  if (few.length) list.push(`shards with too few replicas: ${few.join(', ')}`);
   for (const server of Object.values(servers)) for (const replica of server.replicas) if (replica.difference) list.push(`shard ${replica.shard}: replicas differ: ${replica.difference}`);
+  if (!map.catalog_leader) list.push('the catalog has no leader');
+  for (const [id, server] of Object.entries(servers)) if (server.not_ready.length) list.push(`server ${id} is not ready: ${server.not_ready.join('; ')}`);
   return list;
 }
 
@@ -71,12 +79,11 @@ function serverRow(server, { map, servers, operates }) {
 
 /** A row for each server with its shards: those that it leads are filled. */
 function shards(map) {
-  const wanted = Math.min(map.replication, map.servers.length);
-  const few = (shard) => (shard.leader ? shard.replicas.length < wanted ? 'less' : '' : 'none');
+  const few = (shard) => (shard.leader ? shard.replicas.length < wanted(map, shard) ? 'less' : '' : 'none');
   const rows = map.servers.map((server) => [server.address, h('ul', { class: 'shards' },
     map.shards.filter((shard) => shard.replicas.includes(server.id)).map((shard) => h('li', {
       class: `${shard.leader === server.id ? 'leads' : ''} ${few(shard)}`,
-      title: `shard ${shard.shard}: ${shard.leader === server.id ? 'leader' : 'follower'}, ${shard.replicas.length} of ${wanted} replicas`,
+      title: `shard ${shard.shard}: ${shard.leader === server.id ? 'leader' : 'follower'}, ${shard.replicas.length} of ${wanted(map, shard)} replicas`,
     }, shard.shard)))]);
   return [table([named('server'), text('replicas')], rows), h('p', { class: 'quiet' }, 'Filled: the server leads the shard.')];
 }
