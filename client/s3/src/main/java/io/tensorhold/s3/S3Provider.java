@@ -11,13 +11,18 @@ import java.security.GeneralSecurityException;
 import java.security.KeyStore;
 import java.security.cert.Certificate;
 import java.security.cert.CertificateFactory;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
+import javax.net.ssl.X509TrustManager;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 import software.amazon.awssdk.core.checksums.RequestChecksumCalculation;
 import software.amazon.awssdk.core.checksums.ResponseChecksumValidation;
 import software.amazon.awssdk.core.exception.SdkException;
@@ -36,6 +41,7 @@ import software.amazon.awssdk.services.s3.S3ClientBuilder;
  * environment variables, {@code ~/.aws/credentials} and {@code config}, or the machine's role.
  */
 public final class S3Provider implements ObjectStoreProvider {
+  private static final Logger log = LoggerFactory.getLogger(S3Provider.class);
   private static final Pattern STYLE = Pattern.compile("addressing_style\\s*=\\s*(\\w+)");
 
   /** {@code USER@}, or {@code KEY:SECRET@} with a secret that may have slashes. */
@@ -104,7 +110,8 @@ public final class S3Provider implements ObjectStoreProvider {
 
   /**
    * Stores that are not Amazon's need not know the checksums that Amazon's added, nor bodies that
-   * are signed in chunks; blocks have SHA-256s.
+   * are signed in chunks; blocks have SHA-256s. {@link S3Store} decides which writes expect 100
+   * Continue.
    */
   private S3ClientBuilder builder() {
     S3ClientBuilder builder =
@@ -112,7 +119,8 @@ public final class S3Provider implements ObjectStoreProvider {
             .httpClientBuilder(
                 new ProxyRoutes.Factory(environment, transport()::proxyConfiguration))
             .crossRegionAccessEnabled(true) // as the AWS CLI follows a bucket to its region
-            .serviceConfiguration(some -> some.chunkedEncodingEnabled(false))
+            .serviceConfiguration(
+                some -> some.chunkedEncodingEnabled(false).expectContinueEnabled(false))
             .requestChecksumCalculation(RequestChecksumCalculation.WHEN_REQUIRED)
             .responseChecksumValidation(ResponseChecksumValidation.WHEN_REQUIRED);
     String endpoint =
@@ -123,31 +131,38 @@ public final class S3Provider implements ObjectStoreProvider {
     return builder;
   }
 
-  /** Trusts the authorities that the AWS CLI is told to trust; the SDK reads neither setting. */
+  /**
+   * Also trusts the authorities that the AWS CLI is told to trust; the SDK reads neither setting.
+   */
   private UrlConnectionHttpClient.Builder transport() {
     UrlConnectionHttpClient.Builder transport = UrlConnectionHttpClient.builder();
     variable("AWS_CA_BUNDLE")
         .or(() -> inProfile("ca_bundle"))
-        .map(S3Provider::trusting)
+        .flatMap(S3Provider::trusting)
         .ifPresent(managers -> transport.tlsTrustManagersProvider(() -> managers));
     return transport;
   }
 
-  private static TrustManager[] trusting(String bundle) {
+  private static Optional<TrustManager[]> trusting(String bundle) {
     try (InputStream pem = Files.newInputStream(Path.of(bundle))) {
       KeyStore authorities = KeyStore.getInstance(KeyStore.getDefaultType());
       authorities.load(null, null);
-      for (Certificate one : CertificateFactory.getInstance("X.509").generateCertificates(pem)) {
+      List<Certificate> all =
+          new ArrayList<>(CertificateFactory.getInstance("X.509").generateCertificates(pem));
+      TrustManagerFactory managers = TrustManagerFactory.getInstance("PKIX");
+      managers.init((KeyStore) null); // the runtime's
+      all.addAll(List.of(((X509TrustManager) managers.getTrustManagers()[0]).getAcceptedIssuers()));
+      for (Certificate one : all) {
         authorities.setCertificateEntry(String.valueOf(authorities.size()), one);
       }
-      TrustManagerFactory managers = TrustManagerFactory.getInstance("PKIX");
       managers.init(authorities);
-      return managers.getTrustManagers();
+      return Optional.of(managers.getTrustManagers());
     } catch (IOException | GeneralSecurityException e) {
-      throw new IllegalArgumentException(
-          "AWS_CA_BUNDLE or ca_bundle: value=%s allowed=a file of PEM certificates: %s"
-              .formatted(bundle, e),
-          e);
+      log.warn(
+          "AWS_CA_BUNDLE or ca_bundle is ignored: value={} allowed=a file of PEM certificates: {}",
+          bundle,
+          e.toString());
+      return Optional.empty();
     }
   }
 

@@ -32,6 +32,7 @@ import software.amazon.awssdk.utils.Md5Utils;
  * there, it is known whether an earlier attempt has written it, whose answer was lost.
  */
 final class S3Store implements ObjectStore {
+  private static final int BAD_REQUEST = 400;
   private static final int EXISTS = 412;
 
   /** Somebody writes an object of that name at this moment. */
@@ -46,10 +47,19 @@ final class S3Store implements ObjectStore {
   private static final int READ_BYTES = 64 << 10;
   private static final Duration WRITE_TIMEOUT = Duration.ofMinutes(2);
 
+  /**
+   * Larger bodies wait for 100 Continue: a store that refuses one may close the connection while it
+   * is being sent. Smaller ones don't, since HttpURLConnection drops the body of such an early
+   * refusal. An archive's first write is its small lock, which so learns the store's region and
+   * abilities.
+   */
+  private static final int EAGER_BYTES = 64 << 10;
+
   private final Duration writeTimeout;
   private final S3Clients clients;
   private final String bucket;
   private final String folder;
+  private volatile boolean refusedCondition;
 
   S3Store(S3Clients clients, String bucket, String path) {
     this(clients, bucket, path, WRITE_TIMEOUT);
@@ -78,6 +88,9 @@ final class S3Store implements ObjectStore {
             .ifNoneMatch("*")
             .contentMD5(md5(content))
             .metadata(Map.of(MARK, mark));
+    if (content.remaining() > EAGER_BYTES) {
+      request.overrideConfiguration(more -> more.putHeader("Expect", "100-continue"));
+    }
     UploadWatchdog watchdog = new UploadWatchdog(writeTimeout);
     ByteBuffer shared = UploadWatchdog.shared(content);
     RequestBody body =
@@ -97,6 +110,7 @@ final class S3Store implements ObjectStore {
         }
         // A store without conditions: names are hardly ever taken.
         if (isNotImplemented(e) && next.ifNoneMatch() != null) {
+          refusedCondition = true;
           String there = mark(name);
           if (there != null) {
             return mark.equals(there);
@@ -118,11 +132,12 @@ final class S3Store implements ObjectStore {
     return Md5Utils.md5AsBase64(new BufferStream(content.duplicate(), () -> {}));
   }
 
-  /** Alibaba's store says so with the status 400. */
-  private static boolean isNotImplemented(SdkException e) {
+  /** Alibaba's store says so with the status 400, whose code is lost above {@link #EAGER_BYTES}. */
+  private boolean isNotImplemented(SdkException e) {
     return e instanceof S3Exception refused
         && (refused.statusCode() == NOT_IMPLEMENTED
-            || S3Clients.code(refused).equals("NotImplemented"));
+            || S3Clients.code(refused).equals("NotImplemented")
+            || (refusedCondition && refused.statusCode() == BAD_REQUEST));
   }
 
   /** The mark of an object; null if there is no such object. */

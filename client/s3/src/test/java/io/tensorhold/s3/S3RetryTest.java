@@ -8,14 +8,19 @@ import com.sun.net.httpserver.HttpHandler;
 import com.sun.net.httpserver.HttpServer;
 import com.sun.net.httpserver.HttpsConfigurator;
 import com.sun.net.httpserver.HttpsServer;
+import java.io.BufferedReader;
 import java.io.File;
 import java.io.IOException;
+import java.io.InputStreamReader;
 import java.io.OutputStream;
 import java.lang.foreign.Arena;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
 import java.net.URI;
 import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.KeyStore;
@@ -23,11 +28,15 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Base64;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.Collectors;
 import javax.net.ssl.KeyManagerFactory;
 import javax.net.ssl.SSLContext;
+import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -38,6 +47,9 @@ import org.junit.jupiter.api.io.TempDir;
 class S3RetryTest {
   private static final Map<String, String> PROPERTIES =
       Map.of("aws.accessKeyId", "user", "aws.secretAccessKey", "secret", "aws.region", "us-east-1");
+
+  @TempDir private static Path folder;
+  private static HttpsServer secure;
 
   private HttpServer server;
 
@@ -97,25 +109,112 @@ class S3RetryTest {
     }
   }
 
-  @Test
-  void theAuthoritiesOfTheBundleAreTrusted(@TempDir Path folder) throws Exception {
-    HttpsServer secure =
-        HttpsServer.create(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0), 0);
-    Path bundle = folder.resolve("ca.pem");
-    secure.setHttpsConfigurator(new HttpsConfigurator(selfSigned(bundle)));
+  @BeforeAll
+  static void startSecure() throws Exception {
+    secure = HttpsServer.create(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0), 0);
+    secure.setHttpsConfigurator(new HttpsConfigurator(selfSigned(folder.resolve("ca.pem"))));
     secure.createContext("/", exchange -> answer(exchange, 204));
     secure.start();
-    String endpoint = "https://127.0.0.1:" + secure.getAddress().getPort();
-    URI bucket = URI.create("s3://bucket");
-    try (var trusting =
-            new S3Provider(Map.of("AWS_ENDPOINT_URL", endpoint, "AWS_CA_BUNDLE", bundle.toString()))
-                .open(bucket);
-        var other = new S3Provider(Map.of("AWS_ENDPOINT_URL", endpoint)).open(bucket)) {
-      trusting.delete("one");
-      assertThatThrownBy(() -> other.delete("one")).hasMessageContaining("PKIX");
-    } finally {
-      secure.stop(0);
+  }
+
+  @AfterAll
+  static void stopSecure() {
+    secure.stop(0);
+  }
+
+  private static void deleteOverTls(String bundle, String proxy) throws IOException {
+    Map<String, String> variables =
+        Map.of(
+            "AWS_ENDPOINT_URL", "https://127.0.0.1:" + secure.getAddress().getPort(),
+            "AWS_CA_BUNDLE", bundle,
+            "HTTPS_PROXY", proxy);
+    try (var store = new S3Provider(variables).open(URI.create("s3://bucket"))) {
+      store.delete("one");
     }
+  }
+
+  @Test
+  void theAuthoritiesOfTheBundleAreTrusted() throws IOException {
+    deleteOverTls(folder + "/ca.pem", "");
+    assertThatThrownBy(() -> deleteOverTls("", "")).hasMessageContaining("PKIX");
+  }
+
+  @Test
+  void theAuthoritiesOfTheRuntimeStayTrustedWhateverTheBundleHas() throws IOException {
+    Map<String, String> runtime =
+        Map.of(
+            "javax.net.ssl.trustStore",
+            folder + "/ca.pem.p12",
+            "javax.net.ssl.trustStorePassword",
+            "secret");
+    runtime.forEach(System::setProperty);
+    try {
+      deleteOverTls(Files.createFile(folder.resolve("empty.pem")).toString(), "");
+      deleteOverTls(folder + "/missing.pem", "");
+    } finally {
+      runtime.keySet().forEach(System::clearProperty);
+    }
+  }
+
+  @Test
+  void aProxyThatRefusesIsNotBypassed() {
+    String noTunnels = "127.0.0.1:" + server.getAddress().getPort();
+    assertThatThrownBy(() -> deleteOverTls(folder + "/ca.pem", noTunnels))
+        .isInstanceOf(IOException.class);
+  }
+
+  @Test
+  void refusalsBeforeTheBodyAreUnderstood() throws IOException {
+    try (ServerSocket early = new ServerSocket(0, 8, InetAddress.getLoopbackAddress());
+        var store =
+            new S3Provider(Map.of("AWS_ENDPOINT_URL", "http://127.0.0.1:" + early.getLocalPort()))
+                .open(URI.create("s3://bucket"))) {
+      Thread.startVirtualThread(
+          () -> {
+            while (!early.isClosed()) {
+              try (Socket client = early.accept()) {
+                answerEarly(client);
+              } catch (IOException closed) {
+                // By the client, or at the end of the test.
+              }
+            }
+          });
+      assertThat(store.create("lock", ByteBuffer.allocate(10))).isTrue();
+      assertThat(store.create("pack", ByteBuffer.allocate(2 << 20))).isTrue();
+    }
+  }
+
+  /** A store in another region, without conditions. The JDK's server always says 100 Continue. */
+  private static void answerEarly(Socket client) throws IOException {
+    var in =
+        new BufferedReader(
+            new InputStreamReader(client.getInputStream(), StandardCharsets.ISO_8859_1));
+    String head =
+        in.lines()
+            .takeWhile(line -> !line.isEmpty())
+            .collect(Collectors.joining(" "))
+            .toLowerCase(Locale.ROOT);
+    int status = head.startsWith("head") ? 404 : 200;
+    String body = "";
+    if (!head.contains("/eu-west-1/")) {
+      status = 301;
+      body = "<Error><Code>PermanentRedirect</Code></Error>";
+    } else if (head.contains("if-none-match:")) {
+      status = 400;
+      body = "<Error><Code>NotImplemented</Code></Error>";
+    }
+    if (status == 200 && head.contains("100-continue")) {
+      client
+          .getOutputStream()
+          .write("HTTP/1.1 100 Continue\r\n\r\n".getBytes(StandardCharsets.ISO_8859_1));
+      var _ = in.read();
+    }
+    String answer =
+        "HTTP/1.1 %d -\r\nx-amz-bucket-region: eu-west-1\r\nConnection: close\r\n".formatted(status)
+            + "Content-Length: %d\r\n\r\n%s".formatted(body.length(), body);
+    client.getOutputStream().write(answer.getBytes(StandardCharsets.ISO_8859_1));
+    client.shutdownOutput();
+    client.getInputStream().transferTo(OutputStream.nullOutputStream());
   }
 
   /** A server's context, whose certificate is written to a file. */
