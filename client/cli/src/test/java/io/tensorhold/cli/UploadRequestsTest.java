@@ -233,6 +233,7 @@ class UploadRequestsTest extends Uploading {
       assertThat(bob.commit("ann/bert", Map.of("x", new byte[1])).said()).startsWith("403");
       assertThat(folder.resolve("audit.log"))
           .content()
+          .containsPattern("for 127.0.0.1.*UNAUTHENTICATED")
           .containsPattern("\"bob\".*PERMISSION_DENIED");
       assertThat(bob.get("/api/models/ann/bert/auth-check").said()).isEqualTo("200");
       assertThat(bob.get("/api/models/ann/bert/auth-check/write").said()).startsWith("403");
@@ -379,5 +380,16 @@ class UploadRequestsTest extends Uploading {
     }
     client.create(spec.addParameters(file.setName(".github/a.git")).build());
     assertThat(hub.download(spec.getName(), "main")).containsOnlyKeys(".github/a.git");
+  }
+
+  @Test
+  void brokenUtf32IsRefused() throws Exception {
+    String name = created("team/encoding");
+    byte[] broken = {0, 0, 0, '{', 127, 127, 127, 127};
+    for (String kind : List.of("commit", "preupload")) {
+      String url = "/api/models/%s/%s/main".formatted(name, kind);
+      assertThat(hub.send("POST", url, "application/json", broken).said()).startsWith("400");
+    }
+    assertThat(hub.commit(name, Map.of(WEIGHTS + ".index.json", broken)).said()).startsWith("400");
   }
 }

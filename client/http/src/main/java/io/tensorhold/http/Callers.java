@@ -114,6 +114,11 @@ final class Callers implements AutoCloseable {
   static void requireKnown(Caller caller) {
     WhoAmIResponse who = caller.client.access().whoAmI(); // a client outlives its token
     if (who.getEnforced() && who.getIdentity().getName().isEmpty()) {
+      try {
+        var _ = caller.client.list("", false);
+      } catch (TensorholdException expected) {
+        // WhoAmI refuses nobody. This refusal puts the client's address into the audit log.
+      }
       throw new TensorholdException(
           "UNAUTHENTICATED",
           "this cluster has access control, and the request shows no valid token (HF_TOKEN)");

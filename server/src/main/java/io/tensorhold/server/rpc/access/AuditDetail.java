@@ -3,6 +3,8 @@ package io.tensorhold.server.rpc.access;
 import io.tensorhold.proto.v1.CreateModelRequest;
 import io.tensorhold.proto.v1.DeleteModelRequest;
 import io.tensorhold.proto.v1.DeleteVersionRequest;
+import io.tensorhold.proto.v1.DrainServerRequest;
+import io.tensorhold.proto.v1.PauseEvictionRequest;
 import io.tensorhold.proto.v1.RenameModelRequest;
 import io.tensorhold.proto.v1.SealVersionRequest;
 import io.tensorhold.proto.v1.TagVersionRequest;
@@ -27,6 +29,8 @@ final class AuditDetail {
           "to "
               + quoted(rename.getName())
               + (rename.getAside().isEmpty() ? "" : ", aside " + quoted(rename.getAside()));
+      case DrainServerRequest drain when drain.getStay() -> "undone";
+      case PauseEvictionRequest pause when !pause.getPaused() -> "undone";
       default -> "";
     };
   }
