@@ -79,7 +79,17 @@ final class AccessLimitCommand implements Callable<Integer> {
     return AccessCommand.change(
         globals,
         "limits of %s: %s".formatted(name, String.join(", ", texts(limits.build()))),
-        access -> access.limit(name, limits.build()));
+        access -> {
+          boolean granted =
+              access.rules().getIdentitiesList().stream()
+                  .anyMatch(one -> one.getName().equals(name) && one.getGrantsCount() > 0);
+          access.limit(name, limits.build());
+          if (!granted) {
+            Output.error(
+                "%s has no grants; if the name is misspelt, `tensorhold access revoke` removes it"
+                    .formatted(name));
+          }
+        });
   }
 
   private static long bytes(String option, String size) {

@@ -79,6 +79,13 @@ class AccessLimitsTest {
                     .createToken("trainer", null, List.of(grant(Permission.MANAGE, "*"))));
         RanCommand set = run(server, operator, "access", "limit", "trainer", "--models=1");
         assertThat(set.out()).as(set.err()).contains("limits of trainer: models 1");
+        assertThat(set.err()).doesNotContain("no grants");
+        assertThat(
+                run(server, operator, "access", "revoke", "trainer", "--token", token.text()).err())
+            .contains("allowed=an id")
+            .doesNotContain(token.text());
+        assertThat(run(server, operator, "access", "limit", "tranier", "--models=1").err())
+            .contains("tranier has no grants");
         assertThat(run(server, operator, "access", "limit", "trainer").err())
             .contains("which limit");
         try (TensorholdClient trainer = connect(server, token)) {
