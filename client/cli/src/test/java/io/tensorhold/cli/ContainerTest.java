@@ -15,6 +15,8 @@ import io.tensorhold.proto.v1.Operation;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.foreign.MemorySegment;
+import java.net.InetAddress;
+import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
@@ -166,6 +168,29 @@ class ContainerTest {
       assertThat(client.map().getClusterId()).isEqualTo(cluster);
       Parameter weights = client.model("kept").parameter("w");
       assertThat(client.pullFloats(weights)).containsExactly(3, 4);
+    }
+  }
+
+  @Test
+  void aWaitingContainerOutlivesBrokenPipes() throws Exception {
+    start(0);
+    Replicas.until("a greeting", this::greets);
+    ProcessHandle greeter =
+        servers[0]
+            .children()
+            .filter(child -> child.info().command().orElse("").contains("perl"))
+            .findAny()
+            .orElseThrow();
+    assertThat(new ProcessBuilder("sh", "-c", "kill -PIPE " + greeter.pid()).start().waitFor())
+        .isZero();
+    assertThat(greets()).isTrue();
+  }
+
+  private boolean greets() {
+    try (Socket caller = new Socket(InetAddress.getLoopbackAddress(), ports.getFirst())) {
+      return caller.getInputStream().read() >= 0;
+    } catch (IOException notYet) {
+      return false;
     }
   }
 }

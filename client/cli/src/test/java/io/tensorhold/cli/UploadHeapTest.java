@@ -109,4 +109,16 @@ class UploadHeapTest extends Uploading {
     client.delete(name, false);
     assertThat(said).startsWith("400").contains("bytes of the headers");
   }
+
+  @Test
+  void aHeaderWithManyKeysOfMetadataIsRefused() throws Exception {
+    String keys =
+        IntStream.range(0, 60_000)
+            .mapToObj("\"%d\":\"\""::formatted)
+            .collect(Collectors.joining(",", "{", "}"));
+    byte[] weights = safetensors(keys, List.of(new Tensor("w", "U8", 1, 0)));
+    assertThat(hub.commit(created("team/many-keys"), Map.of(WEIGHTS, weights)).said())
+        .startsWith("400")
+        .contains("value=60000", "limit=10000");
+  }
 }
