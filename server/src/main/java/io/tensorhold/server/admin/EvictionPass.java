@@ -14,6 +14,7 @@ import io.tensorhold.server.shard.row.ShardRows;
 import io.tensorhold.wire.RowShards;
 import java.util.Arrays;
 import java.util.function.BooleanSupplier;
+import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -35,6 +36,10 @@ final class EvictionPass {
   private final long now;
   private final boolean hiding;
   private final StepHistogram counts = new StepHistogram();
+
+  /** Of the old and small rows, if some of them have to stay for the minimum number; else null. */
+  private @Nullable StepHistogram rationed;
+
   private long evictable = Long.MAX_VALUE;
   private final long[] keys = new long[EvictRows.MOST];
   private final long[] indexes = new long[EvictRows.MOST];
@@ -93,20 +98,30 @@ final class EvictionPass {
   /** Finds how many rows may go, and which are too many once the old and small ones have gone. */
   private void count(ShardRows rows, ParameterRecord table, long expired, BooleanSupplier stop) {
     long all = 0;
+    StepHistogram due = new StepHistogram();
     try (RowScan scan = rows.scan(table, Long.MIN_VALUE);
         RowHistograms sums = new RowHistograms(table, Kernels.best())) {
       for (int count = scan.next(); count > 0 && !stop.getAsBoolean(); count = scan.next()) {
         all += count;
         for (int i = 0; i < count; i++) {
-          if (!oldOrSmall(scan, i, expired, sums)) {
-            counts.add(scan.steps(i));
-          }
+          (oldOrSmall(scan, i, expired, sums) ? due : counts).add(scan.steps(i));
         }
       }
     }
     evictable = Math.max(0, all - Math.ceilDiv(spec.getKeepRows(), shards));
     long most = spec.getMaxRows() == 0 ? Long.MAX_VALUE : Math.ceilDiv(spec.getMaxRows(), shards);
     counts.choose(counts.rows() - most);
+    if (due.rows() > evictable) {
+      due.choose(evictable);
+      rationed = due;
+    }
+  }
+
+  /** Whether a live row is to be evicted; to be called once for each. */
+  private boolean takes(RowScan scan, int i, long expired, RowHistograms sums) {
+    return oldOrSmall(scan, i, expired, sums)
+        ? rationed == null || rationed.takes(scan.steps(i))
+        : counts.takes(scan.steps(i));
   }
 
   private boolean oldOrSmall(RowScan scan, int i, long expired, RowHistograms sums) {
@@ -122,7 +137,7 @@ final class EvictionPass {
       }
       lastForgotten = Math.max(lastForgotten, updated);
     } else {
-      if (evictable == 0 || !(oldOrSmall(scan, i, expired, sums) || counts.takes(scan.steps(i)))) {
+      if (evictable == 0 || !takes(scan, i, expired, sums)) {
         return;
       }
       evictable--;

@@ -123,14 +123,10 @@ final class FlattenTask implements CleanupTask {
       return;
     }
     TakenRows taken = new TakenRows(log, heir);
-    try (RowScan rows = shard.state().rows().scan(source, due.version(), Long.MIN_VALUE)) {
-      taken.addAll(rows, i -> true);
-    }
-    taken.log(); // an entry has its keys in order
-    if (heir.parents().size() > 1) { // tombstones hide the rows of parents that stay
-      try (RowScan own = shard.state().rows().scanOwn(source, due.version())) {
-        taken.addAll(own, own::evicted);
-      }
+    boolean hiding = heir.parents().size() > 1; // tombstones hide the rows of parents that stay
+    // What the source inherits, the heir reads in those parents itself, or has taken from them.
+    try (RowScan own = shard.state().rows().scanOwn(source, due.version())) {
+      taken.addAll(own, i -> hiding || !own.evicted(i));
     }
     taken.log();
   }

@@ -79,10 +79,14 @@ class RowEvictorTest {
   }
 
   private void push(ClusterNode node, Model model, Operation operation, float... values) {
+    push(node, model, ROW, operation, values);
+  }
+
+  private void push(ClusterNode node, Model model, long key, Operation operation, float... values) {
     append(node, EntryFormat.register(table(model)));
     Tag tag = new Tag(1, ++seq, seq);
     MemorySegment row = MemorySegment.ofArray(values);
-    long[] keys = {ROW};
+    long[] keys = {key};
     append(
         node,
         EntryFormat.rows(
@@ -116,6 +120,48 @@ class RowEvictorTest {
         }
       }
       assertThat(rows(shard, second)).isZero();
+    }
+  }
+
+  @Test
+  void flattenedForkStillSharesTheRowsOfParentsThatStay(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model first = create(node, "first", 0, 0);
+      push(node, first, 1, Operation.ASSIGN, 1);
+      Model fork = create(node, "fork", first.getId(), seal(node, first));
+      push(node, fork, 2, Operation.ASSIGN, 1);
+      Model second = create(node, "second", fork.getId(), seal(node, fork));
+      CatalogCommand.Builder delete = CatalogCommand.newBuilder();
+      delete.getDeleteBuilder().setName("fork").setFlatten(true);
+      node.catalog().append(delete.build()).join();
+
+      ShardLog shard = node.shard(0);
+      new FlattenTask(node.catalog().state().pendingFlattens().getFirst()).work(shard, _ -> {});
+      assertThat(rows(shard, second)).isEqualTo(2);
+      try (RowScan own = shard.state().rows().scanOwn(table(second), 0)) {
+        assertThat(own.next()).isOne();
+        assertThat(own.key(0)).isEqualTo(2);
+      }
+    }
+  }
+
+  @Test
+  void minimumOfRowsIsThoseWithTheMostSteps(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model model = create(node, "small", 0, 0);
+      int[] steps = {3, 9, 1, 2};
+      for (int key = 0; key < steps.length; key++) {
+        push(node, model, key, Operation.RESTORE, Float.intBitsToFloat(steps[key]), 0);
+      }
+      ParameterSpec.Builder spec = model.getSpec().getParameters(0).toBuilder();
+      spec.getTableBuilder().getEvictionBuilder().setKeepRows(1);
+      new EvictionPass(node.shard(0), spec.build(), 1, 0, false).run(() -> false);
+      try (RowScan left = node.shard(0).state().rows().scan(table(model), Long.MIN_VALUE)) {
+        assertThat(left.next()).isOne();
+        assertThat(left.steps(0)).isEqualTo(9);
+      }
     }
   }
 

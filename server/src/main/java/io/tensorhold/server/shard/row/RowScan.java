@@ -252,7 +252,7 @@ public final class RowScan implements AutoCloseable {
     int count = 0;
     for (int i = 0; i < candidates; i++) {
       long row = (long) i * rowBytes;
-      if (since >= EVER) {
+      if (since >= EVER || ofVersion != 0) {
         RowCachePool.requireIntact(table, keys[i], page, row);
       }
       if (wanted(row)) {
