@@ -74,11 +74,14 @@ class Followers:
                     return version, await read_rows(self._versions._cluster, table, version.id)
                 except TensorholdError as why:
                     if why.reason != "VERSION_UNKNOWN":
-                        raise  # else it was deleted, and the others get a later one
+                        raise  # else it was deleted
             sealed: list[Any] = []
             while not sealed:
                 sealed = await self._versions._after(0, True, self._tag)
-            return sealed[-1], await read_rows(self._versions._cluster, table, sealed[-1].id)
+            rows = await read_rows(self._versions._cluster, table, sealed[-1].id)
+            if not self._replaced:  # the others wait for a later version, and this may be earlier
+                await self._change(sealed[-1])
+            return sealed[-1], rows
 
     def add(self, served: Served, state: State) -> None:
         self.states = {**self.states, served: state}
@@ -100,7 +103,8 @@ class Followers:
                 after = 0 if self._replaced else known
                 sealed = await self._versions._after(after, True, self._tag)
                 if sealed:
-                    await self._change(sealed[-1])
+                    async with self._changes:  # a copy that begins meanwhile gets this version
+                        await self._change(sealed[-1])
                 self._tell(None)
                 continue
             except ClosedError:
@@ -116,11 +120,11 @@ class Followers:
             one.failure = failure
 
     async def _change(self, version: Any) -> None:
-        async with self._changes:  # a copy that begins meanwhile gets this version
-            read = {one: await self._read(state, version) for one, state in self.states.items()}
-            # Some were closed meanwhile.
-            self.states = {one: read.get(one, state) for one, state in self.states.items()}
-            self._replaced = False
+        """Switches all copies to a version; the caller holds `_changes`."""
+        read = {one: await self._read(state, version) for one, state in self.states.items()}
+        # Some were closed meanwhile.
+        self.states = {one: read.get(one, state) for one, state in self.states.items()}
+        self._replaced = False
 
     async def _read(self, former: State, version: Any) -> State:
         cluster, table = self._versions._cluster, self._versions.model.table(former.table.name)

@@ -8,6 +8,7 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelSnapshot;
 import io.tensorhold.client.ServingCopy;
 import io.tensorhold.client.Session;
+import io.tensorhold.client.TableCopy;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.DType;
@@ -114,6 +115,24 @@ class ServingTest {
       assertThat(number(served.snapshot())).isEqualTo(2);
       client.versions(model).delete("v2");
       Replicas.until("v1 is served", () -> number(served.snapshot()) == 1);
+    }
+  }
+
+  @Test
+  void copiesOfTablesHaveOneVersionAfterTheirsWasDeleted() {
+    ModelHandle model = create("together");
+    seal("together", 1);
+    seal("together", 2);
+    try (TableCopy users = client.versions(model).follow(model.table("users"))) {
+      client.versions(model).delete("v2");
+      Replicas.until(
+          "the shards have freed v2",
+          () -> {
+            try (TableCopy items = client.versions(model).follow(model.table("items"))) {
+              return items.version().getName().equals("v1");
+            }
+          });
+      assertThat(users.version().getName()).isEqualTo("v1");
     }
   }
 

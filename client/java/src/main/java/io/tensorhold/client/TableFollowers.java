@@ -66,14 +66,18 @@ final class TableFollowers {
       } catch (TensorholdException e) {
         if (!e.is(Reason.VERSION_UNKNOWN)) {
           throw e;
-        } // else it was deleted, and the others get a later one
+        } // else it was deleted
       }
     }
     List<Version> known = List.of();
     while (known.isEmpty()) {
       known = versions().await(tag, null, PATIENCE);
     }
-    return CopiedRows.read(cluster, table, known.getLast(), null);
+    CopiedRows rows = CopiedRows.read(cluster, table, known.getLast(), null);
+    if (!replaced) { // the others wait for a later version, and this may be an earlier one
+      change(known.getLast());
+    }
+    return rows;
   }
 
   /** What a copy has now; null if it was removed. */
