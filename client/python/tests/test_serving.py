@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import multiprocessing
 import time
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import numpy as np
 import pytest
@@ -13,6 +15,7 @@ from conftest import Server
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec
+from tensorhold._successor import Successor
 
 pytestmark = pytest.mark.long
 
@@ -155,11 +158,62 @@ def test_the_only_table_of_a_model_gets_another_dim(client, name):
     assert (client.pull_rows(changed.table("rows"), KEYS) == [1, 1, 0]).all()
 
 
-def test_a_replaced_table_warns_that_ftrl_forgets_its_rows(client, name):
-    client.create_model(name, {"t": TableSpec(1)}, optimizer="ftrl")
+@pytest.mark.parametrize(
+    ("codec", "dim", "options"),
+    [
+        ("f32", 3, {"consistency": "bsp", "workers": 1}),
+        ("f16", 3, {"durability": "checkpointed"}),
+        ("q8_0", 32, {}),
+    ],
+)
+def test_ftrl_goes_on_from_the_rows_of_a_replaced_table(client, name, codec, dim, options):
+    ftrl = Optimizer("ftrl", {"alpha": 0.5, "beta": 1, "l1": 0.25, "l2": 4})
+    model = client.create_model(name, {"t": TableSpec(2)}, optimizer=ftrl, **options)
+    client.push_rows(model.table("t"), [9, 5], np.array([[1, 1], [2, -3]], np.float32))
     client.versions(name).seal("v")
-    with pytest.warns(UserWarning, match="rows of t lose their values"):
-        client.change_model(name, "v", f"{name}-before", {"t": TableSpec(1, max_rows=100)})
+    wider = TableSpec(dim, "constant", {"value": 1}, codec=codec)
+    table = client.change_model(name, "v", f"{name}-before", {"t": wider}).table("t")
+    assert client.pull_rows(table, [5])[0, :3] == pytest.approx([2, -3, 1], abs=0.03)
+    step(client, name, [], {"t": dim})  # at a rate of 1 / ((beta + 1) / alpha + l2)
+    assert client.pull_rows(table, [5])[0, :3] == pytest.approx([1.875, -3.125, 0.875], abs=0.03)
+
+
+def change_during(monkeypatch, client, name: str, meanwhile) -> None:
+    """Replaces a table, and calls a function while its rows are to be copied."""
+    monkeypatch.setattr(Successor, "_copy_rows", lambda *_: asyncio.to_thread(meanwhile))
+    client.create_model(name, {"w": (1,), "t": TableSpec(1)}, optimizer="sgd")
+    client.versions(name).seal("good")
+    client.versions(name).seal("bad")
+    client.change_model(name, "bad", f"{name}-before", {"t": TableSpec(2)})
+
+
+def test_a_change_does_not_undo_a_rollback_that_overtook_it(monkeypatch, client, name):
+    roll_back = partial(client.roll_back, name, "good", f"{name}-bad")
+    with pytest.raises(tensorhold.ExistsError, match="has taken the name"):
+        change_during(monkeypatch, client, name, roll_back)
+    assert [one.name for one in client.versions(name).list()] == ["good"]
+    assert [one.name for one in client.list_models(f"{name}-")] == [f"{name}-bad"]
+
+
+def test_a_rate_that_was_set_during_a_change_is_told(monkeypatch, client, name):
+    set_rate = partial(client.set_optimizer, name, {"": {"lr": 2}})
+    with pytest.warns(UserWarning, match="call set_optimizer again"):
+        change_during(monkeypatch, client, name, set_rate)
+
+
+def test_copies_of_tables_have_one_version_after_theirs_was_deleted(client, model, name):
+    seal(client, name, 1)
+    seal(client, name, 2)
+    versions = client.versions(name)
+
+    def is_freed() -> bool:
+        with versions.follow(model.table("large")) as large:
+            return large.version.name == "v1"
+
+    with versions.follow(model.table("small")) as small:
+        versions.delete("v2")
+        until(is_freed)
+        assert small.lookup(["ann"]).tolist() == [[1, 1]]
 
 
 @pytest.mark.parametrize(("hyper", "rows"), [({}, [8, 128, 2]), ({"row": 4}, [4, 4, 2])])

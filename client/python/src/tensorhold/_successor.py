@@ -20,7 +20,7 @@ from tensorhold._catalog import Catalog
 from tensorhold._loop import uninterrupted
 from tensorhold._model import Model, Parameter, Table
 from tensorhold._rates import at_base_rate, base_rate, stored_layout
-from tensorhold._rows import pull_rows
+from tensorhold._rows import Keys, RowPush, Values, pull_rows, row_messages
 from tensorhold._scan import RowScan
 from tensorhold._session import SessionCore, nonce
 from tensorhold._specs import COMPUTABLE, TableSpec, Tensor, parameter_specs
@@ -65,6 +65,8 @@ class Successor:
             raise error(  # before rows are copied, which can take hours
                 "MODEL_EXISTS", f'aside: a model named "{self._aside}" exists: choose another name'
             )
+        name = self._versions.model.name
+        before = await catalog.model(name, False)
         try:
             fork = await self._forked(base, parameters)
             own = AsyncVersions(self._cluster, fork)
@@ -72,8 +74,9 @@ class Successor:
             for tag, tagged in (await self._versions.tags()).items():
                 if tagged.id >= base.id and tag != _UNFINISHED_LOAD:
                     await own.tag(base.name, tag)
-            name = self._versions.model.name
-            if not (await catalog.model(name, False)).message.eviction_paused:
+            present = await catalog.model(name, False)
+            _check_unchanged(before, present)
+            if not present.eviction_paused:
                 await self._pause_eviction(fork, False)
             return await catalog.rename_model(fork.id, name, self._aside)
         finally:
@@ -145,13 +148,6 @@ class Successor:
 
     async def _copy_rows(self, old: Table, version: Version, new: Table) -> None:
         """Rows are cut, or filled with the rest of the initial values that they have there."""
-        if new.optimizer == "ftrl":
-            warnings.warn(
-                f"the copied rows of {new.name} lose their values with their next gradient: ftrl "
-                f"computes them from its state, which begins anew. If dim and optimizer are the "
-                f'same, export-table --state of "{self._aside}" and import-table bring it along',
-                stacklevel=1,
-            )
         streams: dict[str, Any] = {}
         try:
             async with aclosing(RowScan(self._cluster, old, version.id).values()) as scan:
@@ -160,6 +156,8 @@ class Successor:
                     if new.dim > old.dim:
                         rows, _ = await pull_rows(self._cluster, streams, new, keys, False)
                         rows[:, : old.dim] = values
+                    if new.optimizer == "ftrl":
+                        await self._session.send(new.model, _ftrl_states(new, keys, rows))
                     await self._session.push_rows(new, keys, rows, "assign")
         finally:
             for stream in streams.values():
@@ -170,6 +168,49 @@ class Successor:
         for model in reversed(self._unseen):
             with contextlib.suppress(TensorholdError):
                 await Catalog(self._cluster).delete_model(model.name, False, flatten=True)
+
+
+def _check_unchanged(before: Model, present: Model) -> None:
+    """Reports what others have done to a name while its next model was made, which can take hours.
+
+    Raises:
+        ExistsError: MODEL_EXISTS, the name is another model's.
+    """
+    if (present.message.first_edition or present.id) != (before.message.first_edition or before.id):
+        raise error(
+            "MODEL_EXISTS",
+            f'another model has taken the name "{before.name}" meanwhile, as by a rollback, and '
+            f"keeps it: repeat the change with one of its versions",
+        )
+    then, now = (
+        [one.spec.optimizer, *(each.optimizer for each in one.spec.parameters)]
+        for one in (before, present)
+    )
+    if before.id == present.id and then != now:
+        warnings.warn(
+            f'hyper-parameters of "{before.name}" were changed meanwhile, and the model that takes '
+            f"its place may have the former ones: call set_optimizer again",
+            stacklevel=1,
+        )
+
+
+def _ftrl_states(table: Table, keys: Keys, rows: Values) -> list[RowPush]:
+    """Restores of the state from which ftrl computes these weights, with no gradients summed yet.
+
+    With a state of zeros, the next gradient would pull them to zero. The weights themselves are
+    left to an assignment, which the servers encode. docs/formats.md has the layout.
+    """
+    hyper = table.hyper
+    z = -(hyper["beta"] / hyper["alpha"] + hyper["l2"]) * rows - hyper["l1"] * np.sign(rows)
+    slot, pushes = ("<f4", (table.dim,)), []
+    weights = ("u1", (table.codec.bytes(table.dim),))
+    layout = np.dtype([("steps", "<u4"), ("weights", *weights), ("z", *slot), ("n", *slot)])
+    for header, some in row_messages(table, keys, z, types_pb2.RESTORE, table.model.shard_count):
+        whole: Any = np.zeros(len(some), layout)
+        whole["z"] = some
+        header.codec = table.codec  # type: ignore[assignment]
+        pushes.append(RowPush(header, whole))
+    return pushes
 
 
 def _inherits(model: Model, spec: types_pb2.ParameterSpec, option: str) -> bool:
