@@ -184,3 +184,30 @@ def test_a_forward_of_prefetched_rows_reports_a_refused_push(client, name):
     words.prefetch([2])
     with pytest.raises(tensorhold.InvalidError, match="NaN"):
         words([2])
+
+
+def test_integers_are_keys_in_any_container(client, name):
+    table = table_of(client, name, TableSpec(1))
+    for keys in np.array([7, -1], object), [7, np.uint64(2**64 - 1)], [np.int64(7), 2**64 - 1]:
+        assert table.checked_keys(keys).tolist() == [7, -1]
+    for keys in [2**64], [-(2**63) - 1], [1, None], [1, 2.0], np.array([True], object):
+        with pytest.raises(tensorhold.InvalidError, match="keys of t"):
+            table.checked_keys(keys)
+
+
+@pytest.mark.parametrize(
+    ("other", "told"),
+    [
+        ({"optimizer": Optimizer("adam")}, "optimizer of t=sgd"),
+        ({"initializer": "truncated_normal"}, "initializer of t=normal"),
+        ({"hyper": {"std": 0.5}}, "std of t=0.1"),
+        ({"codec": "f16"}, "codec of t=f32"),
+    ],
+)
+def test_a_table_that_exists_says_that_it_is_of_another_kind(client, name, other, told):
+    same = {"initializer": "normal", "hyper": {"std": 0.1}}
+    table_of(client, name, TableSpec(1, **same))
+    table_of(client, name, TableSpec(1, **same, codec="f32", optimizer=SGD), exist_ok=True)
+    table_of(client, name, TableSpec(1), exist_ok=True)
+    with pytest.warns(UserWarning, match=told):
+        table_of(client, name, TableSpec(1, **same | other), exist_ok=True)

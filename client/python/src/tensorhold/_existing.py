@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from tensorhold._specs import admission_of, eviction_of
+from tensorhold.codecs import Codec
 from tensorhold.errors import error
 from tensorhold.v1 import types_pb2
 
@@ -64,7 +65,7 @@ def require_traits(name: str, wanted: Mapping[str, Any], has: Mapping[str, Any])
         )
 
 
-def warn_of_hyper(name: str, of: str, asked: Mapping[str, float], has: Mapping[str, float]) -> None:
+def warn_of_hyper(name: str, of: str, asked: Mapping[str, Any], has: Mapping[str, Any]) -> None:
     """Warns of hyper-parameters that stay as they are: they may have been changed on purpose.
 
     Args:
@@ -85,6 +86,17 @@ def _settings(table: types_pb2.ParameterSpec) -> dict[str, float]:
     return admission_of(table) | eviction_of(table) | dict(table.optimizer.hyper)
 
 
+def _kinds(table: types_pb2.ParameterSpec) -> dict[str, Any]:
+    """Its optimizer, codec and initializer, as far as they are not left to defaults."""
+    initializer = table.table.initializer
+    named = {
+        "optimizer": table.optimizer.kind,
+        "codec": table.codec and Codec(table.codec).label,
+        "initializer": initializer.kind != "zeros" and initializer.kind,
+    }
+    return {key: one for key, one in named.items() if one} | dict(initializer.hyper)
+
+
 def warn_of_tables(
     wanted: Iterable[types_pb2.ParameterSpec], existing: types_pb2.ModelSpec
 ) -> None:
@@ -94,6 +106,8 @@ def warn_of_tables(
         if (table := tables.get(one.name)) is not None:
             has = {**existing.optimizer.hyper, **_settings(table)}
             warn_of_hyper(existing.name, one.name, _settings(one), has)
+            defaults = {"optimizer": existing.optimizer.kind or "none", "initializer": "zeros"}
+            warn_of_hyper(existing.name, one.name, _kinds(one), defaults | _kinds(table))
 
 
 def require_same(wanted: types_pb2.ModelSpec, existing: types_pb2.ModelSpec) -> None:

@@ -157,6 +157,11 @@ class Table:
             array = np.asarray(keys)
         except ValueError as ragged:
             raise error("KEYS_INVALID", f"keys of {self.name}: {ragged}") from None
+        if array.dtype == object or (array.dtype.kind == "f" and not isinstance(keys, np.ndarray)):
+            each = np.asarray(keys, object)  # NumPy makes floats of signed and unsigned ones
+            if all(map(_is_key, each.flat)):
+                bits = [int(one) % (1 << 64) for one in each.flat]
+                array = np.array(bits, np.uint64).reshape(each.shape)
         if array.dtype.kind in "OTU" and array.size:
             each = np.asarray(keys, object)  # NumPy would make texts of the numbers among them
             other = next((type(one) for one in each.flat if not isinstance(one, str)), None)
@@ -167,10 +172,6 @@ class Table:
                 f"keys of {self.name}: value={other.__name__} allowed=integers of 64 bits, or "
                 f"texts alone",
             )
-        if array.dtype.kind == "f" and not isinstance(keys, np.ndarray):
-            each = np.asarray(keys, object)  # NumPy makes floats of small and large ones
-            if all(isinstance(one, int) and 0 <= one < 1 << 64 for one in each.flat):
-                array = each.astype(np.uint64)
         if array.dtype.kind not in "iu" and array.size:
             raise error(
                 "KEYS_INVALID", f"keys of {self.name}: value={array.dtype} allowed=integers, texts"
@@ -186,6 +187,13 @@ class Table:
             f"<table {self.name}: rows of {self.dim} {self.dtype.lower()} as {self.codec.label}, "
             f"{self.initializer}{', ' + self.optimizer if self.optimizer else ''}{options}>"
         )
+
+
+def _is_key(one: object) -> bool:
+    """Whether it is an integer of 64 bits, signed or not."""
+    if isinstance(one, int):
+        return not isinstance(one, bool) and -(1 << 63) <= one < 1 << 64
+    return isinstance(one, np.integer)
 
 
 def _hyper(model: Model, spec: types_pb2.ParameterSpec) -> Mapping[str, float]:

@@ -228,6 +228,7 @@ class TableSpec:
         admit_probability: with which a gradient creates the row of a key that has none; 0: 1.
         admit_count: gradients of a key that must have come lately before its row is created.
         admit_window: gradients of rows after which a shard halves its counts; 0: 65,536.
+            A power of two, from 1,024 to 4,194,304.
             At least `admit_count` times a step's distinct ids on a shard, or none may be admitted.
         evict_after: seconds; rows that were not pushed to for so long are evicted.
         evict_below_norm: rows whose weights have a smaller L2 norm are evicted.
