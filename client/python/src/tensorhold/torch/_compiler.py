@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -22,3 +23,9 @@ def not_compiled(function: F) -> F:
     function._torchdynamo_disable = True  # type: ignore[attr-defined]
     function._torchdynamo_disable_msg = "it calls servers"  # type: ignore[attr-defined]
     return function
+
+
+def in_compiled_autograd() -> bool:
+    """Whether compiled autograd runs the present backward pass."""
+    module = sys.modules.get("torch._dynamo.compiled_autograd")
+    return bool(getattr(module, "in_compiled_autograd_region", False))

@@ -15,6 +15,7 @@ from tensorhold._steps import StepCore
 from tensorhold.errors import TensorholdError, error
 from tensorhold.gradients import GradientCodec
 from tensorhold.torch._buffers import sample
+from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._exchange import Exchange
 
 _HOOKS: MutableMapping[torch.Tensor, Any] = WeakIdKeyDictionary()
@@ -100,6 +101,7 @@ class Overlap:
             handle.remove()
         self._handles.clear()
 
+    @not_compiled
     def _computed(self, name: str) -> None:
         exchange, hyper = self._exchange, self._hyper()
         if hyper is None or exchange.worker.unfinished is not None:

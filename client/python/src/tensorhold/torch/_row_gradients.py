@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import threading
+import warnings
 import weakref
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ from tensorhold._loop import in_thread
 from tensorhold._rows import Keys, Values
 from tensorhold.client import Client
 from tensorhold.tables import Table
+from tensorhold.torch._compiler import in_compiled_autograd, not_compiled
 
 if TYPE_CHECKING:
     from tensorhold.torch.embedding import _Rows
@@ -53,6 +55,8 @@ class Backward:
 
     They leave together when it ends, so that a row makes one step however often it was looked up.
     Only the pass itself refers to this object: if it fails, its gradients are gone.
+
+    Compiled autograd runs no callback at the end of a pass, so there each lookup's leave at once.
     """
 
     _lock = threading.Lock()
@@ -63,6 +67,7 @@ class Backward:
         self._tables: dict[tuple[object, int], list[tuple[_Rows, Keys, Values]]] = {}
         self._texts: list[tuple[_Rows, list[str]]] = []
         """Of ids that these gradients may admit."""
+        self._sent: set[tuple[object, int]] = set()
 
     @classmethod
     def current(cls) -> Backward | None:
@@ -82,11 +87,25 @@ class Backward:
         of = (embedding._worker or embedding.client, embedding.table.id)
         self._tables.setdefault(of, []).append((embedding, keys, gradients))
         self._texts.append((embedding, texts))
+        if in_compiled_autograd():
+            if of in self._sent and embedding._worker is None:
+                warnings.warn(
+                    f"with compiled autograd, each lookup in {embedding.table.name} is a step of "
+                    f'its rows: look up all ids in one call, or use consistency="ssp"',
+                    stacklevel=1,
+                )
+            self._sent.add(of)
+            self._send()
 
+    @not_compiled
     def _end(self) -> None:
         self.ended = True
+        self._send()
+
+    def _send(self) -> None:
         for parts in self._tables.values():
             embeddings, keys, gradients = zip(*parts, strict=True)
             embeddings[0]._send(np.concatenate(keys), np.concatenate(gradients), set(embeddings))
         for embedding, texts in self._texts:
             embedding._noted.update(dict.fromkeys(texts, embedding._steps()))
+        self._tables, self._texts = {}, []

@@ -15,6 +15,7 @@ from tensorhold import aio
 from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.model import Model
 from tensorhold.torch._buffers import Buffers
+from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._exchange import require_shapes
 from tensorhold.torch._holders import Filled, add_holder
@@ -269,6 +270,7 @@ class DiLoCo:
         return loss
 
     @torch.no_grad()
+    @not_compiled
     def sync(self) -> None:
         """An outer step now; one that got no answer, or was interrupted, is sent again as it was.
 

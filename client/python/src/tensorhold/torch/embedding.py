@@ -162,6 +162,7 @@ class _Rows(torch.nn.Module):
         if self._worker is not None:
             self._worker.core._kept.forget(self.table)
 
+    @not_compiled
     def prefetch(self, ids: torch.Tensor | Ids) -> None:
         """Begins to pull the rows of a batch to come, as they are now; `forward` takes them.
 
@@ -185,6 +186,7 @@ class _Rows(torch.nn.Module):
         if self._name_of(keys) not in self._fetched or self._process != os.getpid():
             self._fetched = {self._name_of(keys): self._begin_latest(keys)}
 
+    @not_compiled
     def flush(self) -> None:
         """Waits until the store has every gradient so far, but those that wait for a worker's step.
 
@@ -229,7 +231,7 @@ class _Rows(torch.nn.Module):
     def _distinct(self, ids: torch.Tensor | Ids) -> tuple[Keys, torch.Tensor]:
         """The distinct keys, and where each id's stands among them."""
         if not isinstance(ids, torch.Tensor):
-            ids = torch.from_numpy(self.table.checked_keys(ids)).to(torch.get_default_device())
+            ids = torch.as_tensor(self.table.checked_keys(ids).copy())  # it may be read-only
         if ids.dtype not in (torch.int64, torch.int32):
             raise error("DTYPE_INVALID", f"ids: value={ids.dtype} allowed=int64, int32")
         distinct, places = torch.unique(ids.detach().cpu().long(), return_inverse=True)
@@ -305,6 +307,7 @@ class _Rows(torch.nn.Module):
         # pass of its own within. The gradients belong to the whole.
         around = Backward.current()
 
+        @not_compiled
         def collect(values: torch.Tensor) -> None:
             if values.grad is None:  # a Function's backward may return None for an input
                 return
