@@ -77,9 +77,37 @@ def set_to_itself(net, make):
     train(net, optimizer)
 
 
+def cleared_before_thawing(net, make):
+    train(net, make(net.parameters()))
+    optimizer = make(net[3].parameters())
+    optimizer.state.clear()
+    for layer in net[:2]:
+        train(net, optimizer)
+        optimizer.add_param_group({"params": layer.parameters()})
+    train(net, optimizer)
+
+
+def loaded_before_thawing(net, make):
+    saved = make(net[3].parameters()).state_dict()
+    for _ in range(2):
+        optimizer = make(net[3].parameters())
+        optimizer.load_state_dict(saved)
+        optimizer.add_param_group({"params": net[0].parameters()})
+        train(net, optimizer)
+
+
 @pytest.mark.parametrize(
     "loop",
-    [groups_twice, added_twice, other_defaults, cleared_and_dropped, set_anew, set_to_itself],
+    [
+        groups_twice,
+        added_twice,
+        other_defaults,
+        cleared_and_dropped,
+        set_anew,
+        set_to_itself,
+        cleared_before_thawing,
+        loaded_before_thawing,
+    ],
 )
 def test_as_with_torch_optim(client, name, loop):
     ours, theirs = network(), network()

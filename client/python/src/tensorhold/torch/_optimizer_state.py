@@ -40,6 +40,12 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         self._pulled: Origin | None = None
         self._shown: dict[str, torch.Tensor] = {}
         """Tensors whose state was pulled. Its changes count, also if they leave the groups."""
+        self._replaced: set[str] | None = None
+        """Names that the optimizer has had since its whole state was replaced; None: it was not."""
+
+    def note_replaced(self) -> None:
+        """Has tensors that are added later begin without a state, whatever the store has."""
+        self._replaced = set(self._tensors)
 
     def forget(self) -> None:
         """Frees what was pulled, because the store has another state now."""
@@ -79,12 +85,18 @@ class StoredState(defaultdict[torch.Tensor, Any]):
 
     def extend(self) -> None:
         """Adds to what was pulled the state of tensors that the optimizer has got since."""
+        given = set(super().keys())
         new = {name: one for name, one in self._tensors.items() if self._shown.get(name) is not one}
         if self._pulled is not None and new:
             pulled = states_of(self._worker, new)
             super().update(pulled | dict(super().items()))
             self._pulled.add(pulled)
             self._shown = self._shown | new
+        if self._replaced is not None:
+            for name in self._tensors.keys() - self._replaced:
+                if self._tensors[name] not in given:
+                    self.pop(self._tensors[name], None)
+                self._replaced.add(name)
 
     def _look(self) -> StoredState:
         if self._pulled is None:
@@ -118,6 +130,7 @@ class StoredState(defaultdict[torch.Tensor, Any]):
 
     def clear(self) -> None:
         dict.clear(self._look())
+        self.note_replaced()
 
     def get(self, key: Any, default: Any = None) -> Any:
         return dict.get(self._look(), key, default)

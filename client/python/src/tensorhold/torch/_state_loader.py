@@ -57,6 +57,7 @@ class StateLoader:
         given = {one: loaded["state"].get(i, {}) for i, one in zip(ids, tensors, strict=True)}
         self._warn_of_overwritten()
         self._store(given)
+        self._stored_state.note_replaced()
 
     def _warn_of_overwritten(self) -> None:
         """Tells of a state that is loaded without the weights that were loaded for it before."""

@@ -356,8 +356,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     @state.setter
     def state(self, _: Any) -> None:
-        if self._made:  # the base class sets it when it begins
-            given = dict(_)  # it may be this very state
+        if self._made and _ is not self._stored_state:  # the base class sets it when it begins
+            given = dict(_)
             self._stored_state.clear()
             self._stored_state.update(given)
 
