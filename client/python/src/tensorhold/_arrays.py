@@ -168,14 +168,14 @@ def whole_targets(
     return into, targets, copies
 
 
-def checked(parameter: Parameter, values: Any, shape: Sequence[int]) -> tuple[Array, Codec]:
-    """Values to push as a contiguous array, and the codec that its dtype stands for."""
+def as_array(parameter: Parameter, values: Any) -> Array:
+    """An array as it is; numbers, lists and tensors in a dtype that the parameter takes."""
     if not isinstance(values, np.ndarray):
         given = values
         dtype = np.float32 if parameter.computable else parameter.numpy_dtype
         try:
             values = np.asarray(given, dtype)
-        except (TypeError, ValueError, RuntimeError) as failure:
+        except (TypeError, ValueError, RuntimeError, OverflowError) as failure:
             raise error(
                 "DTYPE_INVALID",
                 f"values of {parameter.name} ({parameter.dtype}): value={type(given).__name__} "
@@ -187,6 +187,12 @@ def checked(parameter: Parameter, values: Any, shape: Sequence[int]) -> tuple[Ar
                 f"values of {parameter.name} ({parameter.dtype}): value={np.asarray(given).dtype} "
                 f"with fractions or out of range, allowed=what {values.dtype} can hold",
             )
+    return values
+
+
+def checked(parameter: Parameter, values: Any, shape: Sequence[int]) -> tuple[Array, Codec]:
+    """Values to push as a contiguous array, and the codec that its dtype stands for."""
+    values = as_array(parameter, values)
     native = NATIVE if parameter.computable else {parameter.numpy_dtype: Codec.RAW}
     if parameter.dtype in ("F32", "F16"):  # whose uint16 can only be a mistake
         native = {dtype: codec for dtype, codec in NATIVE.items() if codec is not Codec.BF16}

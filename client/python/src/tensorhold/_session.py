@@ -10,9 +10,7 @@ import socket
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-import numpy as np
-
-from tensorhold._arrays import checked, push_parts
+from tensorhold._arrays import as_array, checked, push_parts
 from tensorhold._blocks import PAYLOAD_BYTES, PUSH_BYTES, BlockPart, BlockPush, messages
 from tensorhold._cluster import Cluster
 from tensorhold._hyper import Hyper, hyper_groups
@@ -130,6 +128,7 @@ class SessionCore:
             bounds = whole(parameter.shape)
             if name in index:
                 bounds, _ = bounds_of(index[name], parameter.shape, name)
+                array = as_array(parameter, array)
                 array = _shaped(array, [stop - start for start, stop in bounds])
             flat, source = checked(parameter, array, [stop - start for start, stop in bounds])
             parts += push_parts(parameter, bounds, flat, source, None if name in index else codec)
@@ -425,7 +424,7 @@ class SessionCore:
 
 def _shaped(array: Any, shape: Sequence[int]) -> Any:
     """Restores the dimensions that integers in an index have removed."""
-    if not isinstance(array, np.ndarray) or array.ndim >= len(shape):
+    if array.ndim >= len(shape):
         return array
     fits = [n for n in array.shape if n != 1] == [n for n in shape if n != 1]
     return array.reshape(shape) if fits else array

@@ -35,6 +35,8 @@ async def pull_tensors(
         version: id of the version to be read; 0: the model as it is now.
     """
     asked = None if codec is None else codec_of(codec)
+    if isinstance(names, str) and names in model:
+        names = [names]
     into, targets, copies = whole_targets(model, model if names is None else names, asked, out)
     await together(
         *(

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import copy
 import itertools
-from collections.abc import Container
+import warnings
+from collections.abc import Container, Iterator
 
 import torch
 
@@ -23,6 +24,28 @@ def state_of(module: torch.nn.Module) -> dict[str, torch.Tensor]:
         if "keep_vars" not in str(failure):
             raise
     return module.state_dict()
+
+
+def warn_of_renamed(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> None:
+    """Warns of a parameter that requires gradients, and has none of its names in the state dict."""
+    keys = {id(one): key for key, one in state.items()}
+    kept = {id(one) for name, one in parameters_of(module, remove_duplicate=False) if name in state}
+    for name, one in parameters_of(module):
+        if one.requires_grad and id(one) in keys and id(one) not in kept:
+            warnings.warn(
+                f"the module's state_dict() has {name} as {keys[id(one)]}, so the store can't "
+                f"train it: keep the names of named_parameters() there",
+                stacklevel=3,
+            )
+            return
+
+
+def observer_buffers(module: torch.nn.Module) -> Iterator[str]:
+    """Names of the buffers of quantization, which get their shapes in a forward pass or a load."""
+    for prefix, layer in module.named_modules(remove_duplicate=False):
+        # By name, since these classes are moving from torch.ao to torchao.
+        if any(one.__name__ in ("ObserverBase", "FakeQuantizeBase") for one in type(layer).__mro__):
+            yield from (name for name, _ in layer.named_buffers(prefix, recurse=False))
 
 
 def load_copies(

@@ -29,7 +29,7 @@ from tensorhold.tables import TableSpec
 from tensorhold.torch import _table_rows
 from tensorhold.torch._creation import existing, optimizers, parameters_of
 from tensorhold.torch._holders import place_of, send_before_restoring, tell_pulled
-from tensorhold.torch._loading import load_copies, state_of
+from tensorhold.torch._loading import load_copies, observer_buffers, state_of, warn_of_renamed
 from tensorhold.torch._progress import in_portions
 from tensorhold.torch._sources import remember
 
@@ -91,22 +91,30 @@ def _is_float8(parameter: Parameter) -> bool:
     return parameter.dtype.startswith("F8_")
 
 
-def _to_pushed(parameter: Parameter, tensor: torch.Tensor) -> Array:
-    """A tensor's elements as they can be pushed to a parameter."""
-    if _is_float8(parameter) and tensor.is_floating_point():  # bytes don't tell their format
-        tensor = tensor.detach().to(torch_dtype(parameter))
-    elif tensor.dtype == torch.bfloat16 and parameter.dtype != "BF16":
-        tensor = tensor.detach().float()
-    return to_numpy(parameter.name, tensor)
-
-
 def _to_stored(parameter: Parameter, tensor: torch.Tensor) -> Array:
-    """As `_to_pushed`, of a module that may have been converted, as by `double()`."""
-    if parameter.computable and tensor.dtype == torch.float64:
-        tensor = tensor.detach().float()
-    elif parameter.dtype == "F64":
+    """A tensor's elements as they can be pushed to a parameter, which may have another dtype.
+
+    Floats are converted to other floats, and integers to other integers that can hold them.
+    """
+    if parameter.dtype == "F64" and not tensor.is_complex():
         tensor = tensor.detach().double()
-    return _to_pushed(parameter, tensor)
+    elif _is_float8(parameter) and tensor.is_floating_point():  # bytes don't tell their format
+        tensor = tensor.detach().to(torch_dtype(parameter))
+    elif parameter.computable and tensor.is_floating_point():
+        if tensor.dtype not in (torch.float16, torch_dtype(parameter)):
+            tensor = tensor.detach().float()
+    elif tensor.dtype == torch.bfloat16:  # whose bits would pass for integers
+        tensor = tensor.detach().float()
+    values = to_numpy(parameter.name, tensor)
+    if _is_integer(tensor.dtype) and _is_integer(_TORCH.get(parameter.dtype.lower())):
+        converted = values.astype(parameter.numpy_dtype, copy=False)
+        if converted is not values and np.array_equal(converted, values):
+            return converted
+    return values
+
+
+def _is_integer(dtype: torch.dtype | None) -> bool:
+    return dtype is not None and not dtype.is_floating_point and not dtype.is_complex
 
 
 def _require_tensors(state: Mapping[str, Any]) -> None:
@@ -137,7 +145,9 @@ def tied_names(state: Mapping[str, torch.Tensor]) -> dict[str, str]:
             continue
         if tensor.layout != torch.strided or tensor.numel() == 0 or tensor.is_meta:
             continue
-        key = place_of(tensor), tensor.is_conj(), tensor.is_neg()
+        # Subclasses that wrap other tensors, as quantized ones do, have no address.
+        place = place_of(tensor) if tensor.data_ptr() else id(tensor)
+        key = place, tensor.is_conj(), tensor.is_neg()
         if first.setdefault(key, name) != name:
             tied[name] = first[key]
     return tied
@@ -213,6 +223,7 @@ def create_from_module(
     trained = {key for key, one in parameters_of(module, remove_duplicate=False)
                if one.requires_grad}  # fmt: skip
     if known is not None:
+        warn_of_renamed(module, state)
         own |= {key: Optimizer("none") for key in state if key not in trained}
     made: Mapping[Any, Any] = {}
     if isinstance(optimizer, torch.optim.Optimizer):
@@ -337,7 +348,7 @@ def push_state_dict(
                 f'"{key}" is another name of "{first}" in model "{model.name}", and has '
                 f"other values in the state dict",
             )
-    arrays = {key: _to_pushed(model[key], state[key]) for key in names.values()}
+    arrays = {key: _to_stored(model[key], state[key]) for key in names.values()}
     send_before_restoring(client, model)
     for place, some in enumerate(in_portions(arrays, f"to {model.name}", progress)):
         if place == 0:  # a push checks only its own portion
@@ -432,6 +443,9 @@ class _Destination:
         """Parameters that were filled through copies in the state dict."""
         if isinstance(into, torch.nn.Module):
             module, into = into, state_of(into)
+            for key in observer_buffers(module):  # a copy is loaded, which resizes the buffer
+                if key in into and key in model and into[key].shape != model[key].shape:
+                    into[key] = into[key].new_empty(model[key].shape)
             self._load = partial(load_copies, module, into)
         self._given = into
         self._dtype = dtype
@@ -520,6 +534,7 @@ def _place(
         target is not None
         and target.device.type == "cpu"
         and target.layout == torch.strided
+        and target.data_ptr() != 0
         and target.is_contiguous()
         and not (target.is_conj() or target.is_neg())
         and target.dtype in allowed

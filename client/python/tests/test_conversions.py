@@ -1,0 +1,62 @@
+"""Values in another dtype, class or shape than the model's."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+import torch
+from torch.ao import quantization
+from torch.testing._internal.two_tensor import TwoTensor
+
+from tensorhold import InvalidError, TableSpec
+from tensorhold.torch import RemoteEmbedding, create_from_module, pull_state_dict, push_state_dict
+
+
+def test_a_pushed_state_dict_is_converted(client, name):
+    stored = {"a": torch.float32, "b": torch.float64, "c": torch.bfloat16, "d": torch.uint8}
+    given = {"a": torch.float64, "b": torch.bfloat16, "c": torch.float8_e5m2, "d": torch.int64}
+    push_state_dict(client, name, {key: torch.zeros(1).to(one) for key, one in stored.items()})
+    push_state_dict(client, name, {key: torch.ones(1).to(one) for key, one in given.items()})
+    for wrong in torch.tensor([-1], dtype=torch.int8), torch.tensor([0.5]):
+        with pytest.raises(InvalidError, match="DTYPE_INVALID"):
+            push_state_dict(client, name, {"d": wrong}, strict=False)
+    assert [one.item() for one in client.pull(name).values()] == [1] * 4
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
+def test_tensors_without_an_address_are_not_tied(client, name, dtype):
+    push_state_dict(client, name, {"a": torch.tensor(1.0), "b": torch.tensor(2.0)})
+    into = {key: TwoTensor(torch.zeros(()), torch.zeros(())).to(dtype) for key in "ab"}
+    pull_state_dict(client, name, into)
+    assert [one.a.item() for one in into.values()] == [1, 2]
+
+
+def test_new_observers_take_the_shapes_of_the_model(client, name):
+    used, new = (quantization.default_per_channel_weight_fake_quant() for _ in range(2))
+    used(torch.randn(3, 2))
+    create_from_module(client, name, used)
+    pull_state_dict(client, name, new)
+    torch.testing.assert_close(new.state_dict(), used.state_dict())
+
+
+def test_a_state_dict_that_renames_parameters_is_told(client, name):
+    class Renaming(torch.nn.Linear):
+        def state_dict(self, **options):
+            return super().state_dict(prefix="old.", **options)
+
+    with pytest.warns(UserWarning, match=r"has weight as old\.weight"):
+        create_from_module(client, name, Renaming(1, 1), optimizer="sgd")
+
+
+def test_numbers_and_lists_are_pushed_at_integer_indices(client, name):
+    client.create_model(name, {"weight": (2, 2)})
+    client.push(name, {"weight": [1, 2]}, index={"weight": 0})
+    client.push(name, {"weight": np.float32(3)}, index={"weight": (1, 1)})
+    assert client.pull(name, "weight")["weight"].tolist() == [[1, 2], [0, 3]]
+
+
+@pytest.mark.parametrize("ids", [np.array([1], object), np.array([1])[::-1]])
+def test_ids_are_any_array_of_integers(client, name, ids):
+    table = client.create_model(name, {"rows": TableSpec(1)}, optimizer="sgd").table("rows")
+    client.push_rows(table, [1], np.ones((1, 1), np.float32))
+    assert RemoteEmbedding(client, table)(ids).tolist() == [[1]]
