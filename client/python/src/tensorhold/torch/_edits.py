@@ -9,7 +9,6 @@ import warnings
 from collections.abc import Container, Iterable, Mapping, Set
 from typing import Protocol
 
-import numpy as np
 import torch
 
 from tensorhold import aio
@@ -17,6 +16,7 @@ from tensorhold._arrays import Array
 from tensorhold._loop import in_thread
 from tensorhold.errors import InvalidError, error
 from tensorhold.model import Model
+from tensorhold.torch._bulk import copy, same
 from tensorhold.torch._holders import Filled, add_holder, holders_of_model, holders_of_process
 from tensorhold.worker import Worker
 
@@ -189,7 +189,7 @@ class Edits:
                 if name not in kept:
                     new = values.to(tensor) if tensor.grad is None else values
                     if tensor.grad is not None or not tensor.equal(new):
-                        tensor.copy_(new)
+                        copy(new, tensor)
                 # A later optimizer may train another tensor of this name, which keeps its values.
                 own = self._counts and tensor is self.tensors[name]
                 # The store may have got an edit after the step: undoing it is another edit.
@@ -241,7 +241,7 @@ class Edits:
                     continue
                 tensor = self.tensors[name]
                 now = tensor.detach().to("cpu")
-                if now.shape == latest.shape and not _same(now, latest.to(now.dtype)):
+                if now.shape == latest.shape and not same(now, latest.to(now.dtype)):
                     changes[name] = now.clone()
         return changes
 
@@ -285,15 +285,3 @@ class Edits:
                 if filled(tensor):
                     self.watch(name, tensor)
                     self._core.model._renew_pulls(through[name], through)
-
-
-def _same(one: torch.Tensor, other: torch.Tensor) -> bool:
-    """Whether two tensors have the same values; a NaN is the same as itself."""
-    plain = type(one) is type(other) is torch.Tensor and one.dtype == torch.float32
-    # Each step compares all weights, and NumPy takes a third of the time.
-    if plain and np.array_equal(one.numpy(force=True), other.numpy(force=True)):
-        return True
-    return one.equal(other) or (
-        bool(one.isnan().any()) and one.nan_to_num(0).equal(other.nan_to_num(0))
-        and one.isnan().equal(other.isnan())
-    )  # fmt: skip
