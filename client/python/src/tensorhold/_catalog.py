@@ -179,9 +179,11 @@ class Catalog:
             await self._cluster.catalog("Catalog/PauseEviction", request, types_pb2.Model)
         )
 
-    async def rename_model(self, model: int, name: str, aside: str) -> Model:
-        """Renames a model, and the one that has the name so far."""
-        request = catalog_pb2.RenameModelRequest(model_id=model, name=name, aside=aside)
+    async def rename_model(self, model: int, name: str, aside: str, replaces: int = 0) -> Model:
+        """Renames a model, and the one that has the name so far, whose id may be required."""
+        request = catalog_pb2.RenameModelRequest(
+            model_id=model, name=name, aside=aside, replaces=replaces
+        )
         return self._model(
             await self._cluster.catalog("Catalog/RenameModel", request, types_pb2.Model)
         )

@@ -75,10 +75,10 @@ class Successor:
                 if tagged.id >= base.id and tag != _UNFINISHED_LOAD:
                     await own.tag(base.name, tag)
             present = await catalog.model(name, False)
-            _check_unchanged(before, present)
+            _warn_of_new_options(before, present)
             if not present.eviction_paused:
                 await self._pause_eviction(fork, False)
-            return await catalog.rename_model(fork.id, name, self._aside)
+            return await catalog.rename_model(fork.id, name, self._aside, before.id)
         finally:
             await uninterrupted(self._delete_unseen())
 
@@ -170,18 +170,8 @@ class Successor:
                 await Catalog(self._cluster).delete_model(model.name, False, flatten=True)
 
 
-def _check_unchanged(before: Model, present: Model) -> None:
-    """Reports what others have done to a name while its next model was made, which can take hours.
-
-    Raises:
-        ExistsError: MODEL_EXISTS, the name is another model's.
-    """
-    if (present.message.first_edition or present.id) != (before.message.first_edition or before.id):
-        raise error(
-            "MODEL_EXISTS",
-            f'another model has taken the name "{before.name}" meanwhile, as by a rollback, and '
-            f"keeps it: repeat the change with one of its versions",
-        )
+def _warn_of_new_options(before: Model, present: Model) -> None:
+    """Warns of a `set_optimizer` while the next model was made, which can take hours."""
     then, now = (
         [one.spec.optimizer, *(each.optimizer for each in one.spec.parameters)]
         for one in (before, present)

@@ -1,5 +1,6 @@
 package io.tensorhold.client;
 
+import io.tensorhold.proto.v1.RenameModelRequest;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.wire.LoadTags;
 import java.util.HexFormat;
@@ -14,7 +15,12 @@ final class Rollback {
   private Rollback() {}
 
   /** See {@link TensorholdClient#rollBack}. */
-  static ModelHandle run(TensorholdClient client, ModelHandle model, String version, String aside) {
+  static ModelHandle run(
+      TensorholdClient client,
+      ClusterConnection cluster,
+      ModelHandle model,
+      String version,
+      String aside) {
     if (aside.isEmpty() || aside.equals(model.name())) {
       throw new TensorholdException(
           "NAME_INVALID",
@@ -23,6 +29,7 @@ final class Rollback {
     }
     ModelVersions versions = client.versions(model);
     Version base = versions.get(version);
+    long replaced = client.model(model.name()).id();
     String unseen =
         aside + "-next-" + HexFormat.of().toHexDigits(ThreadLocalRandom.current().nextLong());
     ModelHandle fork = versions.fork(base.getName(), unseen);
@@ -41,7 +48,14 @@ final class Rollback {
       if (!client.model(model.name()).model().getEvictionPaused()) {
         var _ = client.pauseEviction(unseen, false);
       }
-      return client.replace(fork, model.name(), aside);
+      RenameModelRequest request =
+          RenameModelRequest.newBuilder()
+              .setModelId(fork.id())
+              .setName(model.name())
+              .setAside(aside)
+              .setReplaces(replaced)
+              .build();
+      return new ModelHandle(cluster.catalog(stub -> stub.renameModel(request)));
     } catch (RuntimeException failure) {
       try {
         client.delete(unseen, false);

@@ -261,7 +261,7 @@ public final class TensorholdClient implements AutoCloseable {
    * @param aside new name of the former model, which keeps its versions
    */
   public ModelHandle rollBack(ModelHandle model, String version, String aside) {
-    return Rollback.run(this, model, version, aside);
+    return Rollback.run(this, cluster, model, version, aside);
   }
 
   /** The cluster's map, queried now. */

@@ -395,6 +395,14 @@ final class CatalogCommands {
     if (aside.isEmpty() || present.state() != ModelState.READY) {
       throw exists(name, aside.isEmpty() ? "" : " and is being loaded");
     }
+    long replaces = request.getReplaces();
+    if (replaces != 0 && editions.find(present, replaces).id() != replaces) {
+      throw new Refusal(
+              Reason.MODEL_EXISTS,
+              "another model has taken the name %s meanwhile, as by a rollback, and keeps it: repeat the change with one of its versions"
+                  .formatted(quote(name)))
+          .with("model", name);
+    }
     ModelCheck.checkName("model", aside);
     StoredModel third = models.named(aside);
     if (third != null && third.id() != model.id()) {
