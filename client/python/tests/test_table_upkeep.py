@@ -211,3 +211,19 @@ def test_a_table_that_exists_says_that_it_is_of_another_kind(client, name, other
     table_of(client, name, TableSpec(1), exist_ok=True)
     with pytest.warns(UserWarning, match=told):
         table_of(client, name, TableSpec(1, **same | other), exist_ok=True)
+
+
+def test_limits_of_eviction_may_be_whole_floats(client, name):
+    with pytest.raises(tensorhold.InvalidError, match=r"evict_after: value=0\.5"):
+        table_of(client, name, TableSpec(1, evict_after=0.5))
+    table = table_of(client, name, TableSpec(1, max_rows=1e8, evict_after=86400.0))
+    assert table.eviction.items() >= {"max_rows": 10**8, "evict_after": 86400}.items()
+
+
+def test_a_table_without_an_optimizer_is_looked_up_and_not_trained(client, name):
+    table = table_of(client, name, TableSpec(1), optimizer=None)
+    client.push_rows(table, [7], ones(1))
+    embedding = RemoteEmbedding(client, table)
+    with pytest.raises(tensorhold.InvalidError, match="has no optimizer"):
+        embedding([7])
+    assert embedding.requires_grad_(False)([7]).tolist() == [[1]]

@@ -167,8 +167,6 @@ class Table:
             other = next((type(one) for one in each.flat if not isinstance(one, str)), None)
             if other is None:
                 return self.keys(each.flat).reshape(each.shape)
-            if isinstance(keys, np.ndarray) and all(type(one) is int for one in each.flat):
-                return self.checked_keys(each.tolist())  # such as a column of a mixed array
             raise error(
                 "KEYS_INVALID",
                 f"keys of {self.name}: value={other.__name__} allowed=integers of 64 bits, or "

@@ -267,14 +267,22 @@ class TableSpec:
             probability=self.admit_probability, count=self.admit_count, window=self.admit_window
         )
         eviction = types_pb2.EvictionSpec(
-            ttl_seconds=self.evict_after, min_norm=self.evict_below_norm, max_rows=self.max_rows,
-            keep_rows=self.keep_rows, tombstone_seconds=self.tell_evictions,
+            ttl_seconds=self._whole("evict_after"), min_norm=self.evict_below_norm,
+            max_rows=self._whole("max_rows"), keep_rows=self._whole("keep_rows"),
+            tombstone_seconds=self._whole("tell_evictions"),
         )  # fmt: skip
         if admission != types_pb2.AdmissionSpec():
             spec.table.admission.CopyFrom(admission)
         if eviction != types_pb2.EvictionSpec():
             spec.table.eviction.CopyFrom(eviction)
         return spec
+
+    def _whole(self, option: str) -> int:
+        """An option that may be written as 1e8, or come from `timedelta.total_seconds`."""
+        value = getattr(self, option) or 0
+        if value < 0 or value % 1:
+            raise error("REQUEST_INVALID", f"{option}: value={value} allowed=a whole number from 0")
+        return int(value)
 
 
 def admission_of(table: types_pb2.ParameterSpec) -> dict[str, float]:

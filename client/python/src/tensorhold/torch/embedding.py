@@ -53,12 +53,6 @@ class _Rows(torch.nn.Module):
         scaler: torch.amp.GradScaler | None = None,
     ) -> None:  # fmt: skip
         super().__init__()
-        if not table.optimizer:
-            raise error(
-                "OPTIMIZER_INVALID",
-                f"table {table.name} of {table.model.name} has no optimizer: its rows take no "
-                f"gradients",
-            )
         model = table.model
         if model.consistency == "asp" and worker is not None:
             raise error(
@@ -244,6 +238,12 @@ class _Rows(torch.nn.Module):
         keys, places = self._distinct(ids)
         trained = self.training and torch.is_grad_enabled() and not self._frozen
         model = self.table.model
+        if trained and not self.table.optimizer:
+            raise error(
+                "OPTIMIZER_INVALID",
+                f"table {self.table.name} of {model.name} has no optimizer: its rows take no "
+                f"gradients. Call requires_grad_(False) or eval() to look them up alone",
+            )
         if trained and self._pinned:
             raise error(
                 "REQUEST_INVALID",
