@@ -217,6 +217,19 @@ def version_without_lost_steps(address: str, name: str) -> Iterator[None]:
             client.checkpoint(model)
 
 
+def join_after_a_loss(address: str, name: str) -> Iterator[None]:
+    """No checkpoint reports the loss after a join, so the join does, once."""
+    with tensorhold.connect(address, deadline=60) as client:
+        model = client.create_model(name, {"w": (4,)}, durability="checkpointed")
+        client.push(model, {"w": np.ones(4, np.float32)})
+        yield from (None, None, None)
+        with TestCase().assertLogs("tensorhold") as logs:
+            client.join(name).close()
+            client.join(name).close()
+        assert sum("may have lost" in line for line in logs.output) == 1
+        client.checkpoint(model)
+
+
 def served_tables(address: str, name: str) -> Iterator[None]:
     """A copy for serving answers meanwhile, from one version at a time."""
     keys, ones = np.arange(2000), np.ones((2000, 8), np.float32)
@@ -379,6 +392,7 @@ ALL = (
     lost_overlays,
     overlays_of_several_models,
     version_without_lost_steps,
+    join_after_a_loss,
     served_tables,
     closing,
     watched_versions,

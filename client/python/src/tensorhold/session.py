@@ -141,9 +141,19 @@ class WorkerCore:
         except BaseException:
             await worker.close(finished=False)  # frees the rank for the next attempt
             raise
+        if lost := [one for one in terms if 0 < cluster.unsaved.of(model.id, one)[0] < terms[one]]:
+            logger.warning(
+                'model "%s" may have lost this client\'s pushes since the last checkpoint: the '
+                "leaders of shards %s have changed. Rank %d goes on after step %d; repeat lost "
+                "pushes that were no steps, too",
+                model.name,
+                lost,
+                joined.rank,
+                worker.last_step,
+            )
         for shard, term in terms.items():
             worker.session.terms[model.id, shard] = term
-            cluster.unsaved.lost(model.id, shard, term)  # as `last_step` tells
+            cluster.unsaved.lost(model.id, shard, term)
         return worker
 
     @staticmethod

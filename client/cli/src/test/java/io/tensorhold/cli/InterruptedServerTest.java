@@ -155,12 +155,20 @@ class InterruptedServerTest {
       assertThat(reason(session, w, ones)).isEmpty();
       client.checkpoint(model);
       assertThat(reason(session, w, ones)).isEmpty();
+      ModelSpec.Builder small =
+          ModelSpec.newBuilder().setName("joined").setDurability(Durability.CHECKPOINTED);
+      small.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(1);
+      Parameter joined = client.create(small.build()).parameter("w");
+      assertThat(reason(session, joined, ones.asSlice(0, 4))).isEmpty();
       List<AutoCloseable> patient = patient("restart");
       processes.kill(0);
       for (AutoCloseable one : patient) {
         one.close(); // nobody answers the goodbyes
       }
       processes.restart(0, FLAGS);
+      Runnable join = () -> client.joinModel("joined", 0, 0).close();
+      assertThat(warnings(Worker.class, join)).isOne();
+      assertThat(warnings(Worker.class, join)).isZero();
       assertThat(reason(session, w, ones)).isEqualTo("OVERLAY_LOST");
       assertThat(client.pullFloats(w)).containsOnly(1);
       assertThat(reason(session, w, ones)).isEmpty();
@@ -210,12 +218,16 @@ class InterruptedServerTest {
   }
 
   private static int warningsOfSeal(ModelVersions versions, String name) {
+    return warnings(ModelVersions.class, () -> versions.seal(name));
+  }
+
+  private static int warnings(Class<?> source, Runnable work) {
     ListAppender<ILoggingEvent> warnings = new ListAppender<>();
     warnings.start();
-    Logger logger = (Logger) LoggerFactory.getLogger(ModelVersions.class);
+    Logger logger = (Logger) LoggerFactory.getLogger(source);
     logger.addAppender(warnings);
     try {
-      versions.seal(name);
+      work.run();
       return warnings.list.size();
     } finally {
       logger.detachAppender(warnings);

@@ -36,6 +36,12 @@ final class UnsavedPushes {
     return unsaved.keySet().stream().anyMatch(place -> place.model == model);
   }
 
+  /** Whether a shard has acknowledged any before a term. */
+  boolean anyBefore(long model, int shard, long term) {
+    Pushes pushes = of(model, shard);
+    return pushes != null && pushes.term < term;
+  }
+
   /** The shards that have had another leader since they acknowledged pushes to a model. */
   List<Integer> withLaterLeader(long model, ClusterMap now) {
     return unsaved.entrySet().stream()

@@ -22,6 +22,8 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.LongFunction;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * A training process of a model: its rank, the session that holds the rank, and the last step it
@@ -40,6 +42,7 @@ import org.jspecify.annotations.Nullable;
  * shards that kept a step recognize it.
  */
 public final class Worker implements AutoCloseable {
+  private static final Logger logger = LoggerFactory.getLogger(Worker.class);
   private static final Duration CALL_DEADLINE = Duration.ofSeconds(5);
 
   /**
@@ -123,6 +126,7 @@ public final class Worker implements AutoCloseable {
     try {
       Map<Integer, ClaimRankResponse> claimed = claim(cluster, model, joined);
       Session session = sessions.apply(joined.getSession());
+      warnOfLostPushes(cluster, model, claimed);
       claimed.forEach((shard, answer) -> session.terms().join(model.id(), shard, answer.getTerm()));
       long lastStep =
           claimed.values().stream().mapToLong(ClaimRankResponse::getLastStep).min().orElse(0);
@@ -131,6 +135,28 @@ public final class Worker implements AutoCloseable {
       heartbeat.stop();
       leave(cluster, joined, cluster.deadlineNanos(), false); // frees the rank for the next attempt
       throw e;
+    }
+  }
+
+  /** Logs a loss that no checkpoint reports after the join. */
+  private static void warnOfLostPushes(
+      ClusterConnection cluster, ModelHandle model, Map<Integer, ClaimRankResponse> claimed) {
+    List<Integer> lost =
+        claimed.entrySet().stream()
+            .filter(
+                claim ->
+                    cluster
+                        .unsaved()
+                        .anyBefore(model.id(), claim.getKey(), claim.getValue().getTerm()))
+            .map(Map.Entry::getKey)
+            .toList();
+    if (!lost.isEmpty()) {
+      logger.warn(
+          "model \"{}\" may have lost this client's pushes since the last checkpoint: the leaders of"
+              + " shards {} have changed. Go on after lastStep; repeat lost pushes that were no"
+              + " steps, too",
+          model.model().getSpec().getName(),
+          lost);
     }
   }
 
