@@ -69,7 +69,12 @@ def interruptible() -> Iterator[None]:
     signal.signal(signal.SIGINT, before)
 
 
-def test_an_interrupted_step_gives_way_to_the_next(interruptible, client, name):
+@pytest.mark.parametrize("raised", [KeyboardInterrupt, TimeoutError])
+def test_an_interrupted_step_gives_way_to_the_next(interruptible, client, name, raised):
+    def handler(*_: object) -> None:
+        raise raised
+
+    signal.signal(signal.SIGINT, handler)
     client.create_model(name, {"w": (1000,)}, optimizer=SGD, consistency="bsp", workers=2)
     zero, one = client.join(name, 0, 2), client.join(name, 1, 2)
 
@@ -79,8 +84,10 @@ def test_an_interrupted_step_gives_way_to_the_next(interruptible, client, name):
         os.kill(os.getpid(), signal.SIGINT)
 
     threading.Thread(target=interrupt).start()
-    with pytest.raises(KeyboardInterrupt):
+    former = zero.core.session
+    with pytest.raises(raised):
         zero.step(gradient(1))
+    assert former.closed  # the other rank can't make a step with its gradient any more
     assert zero.unfinished is None
     workers = zero, one
     together(lambda rank: workers[rank].step(gradient(10 * (rank + 1))), 2)

@@ -214,11 +214,14 @@ class LoopThread:
         push.add_done_callback(known.discard)
         return push
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run(self, work: Coroutine[Any, Any, T], interrupted: threading.Event | None = None) -> T:
         """Runs a coroutine in the loop and waits for it.
 
         When the caller is interrupted, the coroutine is cancelled, and has returned before the
         exception goes on.
+
+        Args:
+            interrupted: is set then. The exception can't tell: a signal handler may raise any.
         """
         if self.is_current():
             work.close()
@@ -229,6 +232,8 @@ class LoopThread:
         try:
             return future.result()
         except BaseException:
+            if interrupted is not None and not future.done():
+                interrupted.set()
             future.cancel()
             raise
 

@@ -215,15 +215,15 @@ class Worker(Closing):
             )
 
     def _run(self, step: Coroutine[Any, Any, T]) -> T:
-        """Runs a step, or its end. When it is interrupted (Ctrl-C), the step is withdrawn."""
+        """Runs a step, or its end. When a signal interrupts it (Ctrl-C), it is withdrawn."""
+        interrupted = threading.Event()
         try:
-            return self._loop.run(step)
-        except Exception:
-            raise
-        except BaseException:
-            # Now, before the other ranks complete the step with these gradients.
-            with contextlib.suppress(Exception):
-                self._loop.run(self.core._withdraw())
+            return self._loop.run(step, interrupted)
+        except BaseException as raised:
+            if interrupted.is_set() or not isinstance(raised, Exception):
+                # Now, before the other ranks complete the step with these gradients.
+                with contextlib.suppress(Exception):
+                    self._loop.run(self.core._withdraw())
             raise
 
     def plan(self, buckets: Sequence[Sequence[Parameter]]) -> StepPlan:
