@@ -119,7 +119,19 @@ public final class Workers implements Roster {
     };
   }
 
-  private void noteGone() {
+  /**
+   * Begins to time the absent ranks of a model whose worker claims its rank. The next sweep may
+   * come after its first step, which under FAIL would time out just before finished ranks count as
+   * gone.
+   */
+  synchronized void claiming(long modelId) {
+    long now = nanos.getAsLong();
+    for (int rank : catalog.state().goneRanks().getOrDefault(modelId, Map.of()).keySet()) {
+      goneSince.putIfAbsent(modelRank(modelId, rank), now);
+    }
+  }
+
+  private synchronized void noteGone() {
     CatalogState state = catalog.state();
     Map<Long, Set<Integer>> live = new HashMap<>();
     for (WorkerSession worker : state.workers()) {

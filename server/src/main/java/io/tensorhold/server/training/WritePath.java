@@ -259,6 +259,7 @@ public final class WritePath implements AutoCloseable {
               "session %s has joined another model".formatted(Long.toUnsignedString(session)))
           .with("value", Long.toUnsignedString(session));
     }
+    workers.claiming(model.getId());
     node.shard(shard).state().dropOverlay(term);
     return node.shard(shard)
         .fence()

@@ -143,6 +143,19 @@ class WorkersTest {
   }
 
   @Test
+  void finishedRanksAreGoneBeforeTheFirstStepOfARestartedRankTimesOut() {
+    long first = join(0);
+    end(join(1), true);
+    end(join(2), true);
+    end(first, false);
+    join(0);
+    workers.claiming(model);
+    now += TimeUnit.SECONDS.toNanos(1); // its step waits, and there was no sweep yet
+    pass(4);
+    assertThat(workers.gone(model, false, TimeUnit.SECONDS.toNanos(5))).containsExactly(1, 2);
+  }
+
+  @Test
   void ranksThatFinishAnEpochLaterAreWaitedForInTheNext() {
     long first = join(0);
     long second = join(1);
