@@ -61,3 +61,25 @@ def test_step_that_was_made_unnoticed_is_logged(client, name, caplog):
         assert worker.last_step == 0
         assert worker.begin(plan).number == 2
     assert "step 1 was not finished here, but is made" in caplog.text
+
+
+def test_a_step_that_others_completed_counts_after_they_have_gone_on(client, name):
+    client.create_model(
+        name,
+        {"a": (4,), "b": (4,)},
+        optimizer=tensorhold.Optimizer("sgd", {"lr": 1}, clip_norm=100),
+        consistency="bsp",
+        workers=2,
+        on_straggler="proceed",
+        straggler_timeout=2,
+    )
+    ones = dict.fromkeys("ab", np.ones(4, np.float32))
+    with client.join(name, 0) as slow, client.join(name, 1) as fast:
+        step = slow.begin(slow.plan([[slow.model[one]] for one in ones]))
+        for bucket, one in enumerate(ones):
+            slow.send(step, bucket, {one: 3 * ones[one]})
+        fast.step(ones)
+        fast.step(ones)  # shards keep the factors of the latest step only
+        slow.finish(step)
+        assert slow.last_step == 1
+    assert all((one == -3).all() for one in client.pull(name).values())

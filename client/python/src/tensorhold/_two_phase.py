@@ -235,8 +235,9 @@ class SecondPhase:
                 factors.trust.extend(self._ratios())
             first = min(waiting, key=lambda i: (self._messages[i].shard, self._messages[i].part))
             await self._send([first], factors)
-            if self._answers[first].HasField("sums"):
-                # Another gradient has come since, of a rank that was started again.
+            if not self._answers[first].HasField("factors"):
+                # Another gradient has come since, of a rank that was started again. Or others have
+                # made this step and a later one: either way, the remaining answers are outdated.
                 ends = time.monotonic() + JOINING_SECONDS
                 await self._send([i for i in waiting if i != first], None)
 

@@ -238,10 +238,11 @@ final class TwoPhaseStep {
     return exchange(List.of(first), factors.build())
         .thenComposeAsync(
             answered -> {
-              if (!answers[first].hasSums()) {
+              if (answers[first].hasFactors()) {
                 return next();
               }
-              // Another gradient has come since, of a rank that was started again.
+              // Another gradient has come since, of a rank that was started again. Or others have
+              // made this step and a later one: either way, the remaining answers are outdated.
               this.answered = System.nanoTime();
               return send(waiting.stream().filter(i -> i != first).toList(), null);
             },
