@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import base64
 import itertools
+import json
 import os
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
 import pytest
 from browser import CHROMIUM, Browser
+from safetensors.numpy import save
 
 import tensorhold
 from tensorhold import Tensor
@@ -70,6 +74,44 @@ def test_every_page_shows_the_store(server, client, browser):
     assert str(float(f"{np.linalg.norm(1.5 * weights):.4g}")) in text
     shot(browser, "tensor")
     assert browser.js("document.title") != "1"
+
+
+def figures(server, path: str):
+    with urllib.request.urlopen(f"http://{server.http_address}/console/{path}") as answer:
+        return json.load(answer)
+
+
+@pytest.fixture(scope="module")
+def uploaded(server, client) -> str:
+    """Three commits: without weights, with weights that are forked, and with other weights."""
+
+    def post(path: str, *lines: dict) -> None:
+        body = "\n".join(map(json.dumps, lines)).encode()
+        url = f"http://{server.http_address}/api/{path}"
+        request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
+        urllib.request.urlopen(request).close()
+
+    name = "console/uploaded"
+    post("repos/create", {"organization": "console", "name": "uploaded"})
+    weights = [("model.safetensors", save({"w": np.full(4, n, np.float32)})) for n in (1, 2)]
+    for path, content in [("config.json", b"{}"), *weights]:
+        file = {"path": path, "encoding": "base64", "content": base64.b64encode(content).decode()}
+        header = {"key": "header", "value": {"summary": path}}
+        post(f"models/{name}/commit/main", header, {"key": "file", "value": file})
+    client.versions(name).fork("commit-2", "console/tuned")
+    return name
+
+
+def test_commits_without_a_tensor_are_left_out_of_its_page(server, browser, uploaded):
+    browser.open(f"http://{server.http_address}/#/tensor/{uploaded.replace('/', '%2F')}/w")
+    text = browser.wait(lambda text: "Figures" in text or "no parameter" in text)
+    assert "commit-2" in text
+    assert "commit-1" not in text
+
+
+def test_earlier_commits_have_their_forks(server, uploaded):
+    forks = figures(server, f"model?model={uploaded}")["forks"]
+    assert [fork["name"] for fork in forks] == ["console/tuned"]
 
 
 @pytest.mark.parametrize(

@@ -54,8 +54,13 @@ final class Console {
           .preservingProtoFieldNames()
           .omittingInsignificantWhitespace();
 
+  /** For so long, a model is taken to have the same name. */
+  private static final long NAME_NANOS = 10_000_000_000L;
+
+  private record Name(String text, long nanos) {}
+
   /** Models that have had workers: listing all models for each look would cost too much. */
-  private final Map<Long, String> names = new ConcurrentHashMap<>();
+  private final Map<Long, Name> names = new ConcurrentHashMap<>();
 
   private final Handles handles;
   private final ConsoleModels models;
@@ -167,13 +172,16 @@ final class Console {
   private Map<String, String> names(TensorholdClient client, TrainingView view) {
     Set<Long> trained =
         view.sessions().stream().map(WorkerSession::getModelId).collect(Collectors.toSet());
-    if (!names.keySet().containsAll(trained)) {
+    long now = System.nanoTime();
+    if (trained.stream()
+        .map(names::get)
+        .anyMatch(one -> one == null || now - one.nanos > NAME_NANOS)) {
       client.list("", false).stream()
           .filter(model -> trained.contains(model.getId()))
-          .forEach(model -> names.put(model.getId(), model.getName()));
+          .forEach(model -> names.put(model.getId(), new Name(model.getName(), now)));
     }
     Map<String, String> found = new TreeMap<>();
-    names.forEach((id, name) -> found.put(String.valueOf(id), name));
+    names.forEach((id, name) -> found.put(String.valueOf(id), name.text));
     found.keySet().retainAll(trained.stream().map(String::valueOf).toList());
     return found;
   }

@@ -25,6 +25,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.stream.Collectors;
 import java.util.stream.LongStream;
@@ -132,7 +133,7 @@ final class ConsoleModels {
     answer.put("version_count", versions.size());
     answer.put("manages", Console.caller(client).may(Permission.MANAGE, model.name()));
     if (!exchange.asks("alone")) {
-      addFamily(client, model.id(), summary.getBase(), answer);
+      addFamily(client, versions, summary.getBase(), answer);
     }
     return answer;
   }
@@ -151,7 +152,9 @@ final class ConsoleModels {
 
   /** Adds what the model was forked from, and its own forks. */
   private void addFamily(
-      TensorholdClient client, long model, Base base, Map<String, Object> answer) {
+      TensorholdClient client, List<Version> versions, Base base, Map<String, Object> answer) {
+    // Not by the model's id, which changes with each commit.
+    Set<Long> own = versions.stream().map(Version::getId).collect(Collectors.toSet());
     List<Map<String, String>> forks = new ArrayList<>();
     for (Entry other : client.list("", false)) {
       if (other.getId() == base.getModelId()) {
@@ -162,7 +165,7 @@ final class ConsoleModels {
                 .collect(Collectors.joining());
         answer.put("base", Map.of("name", other.getName(), "version", version));
       }
-      if (other.getBase().getModelId() == model && forks.size() < LISTED) {
+      if (own.contains(other.getBase().getVersion()) && forks.size() < LISTED) {
         String version = String.valueOf(other.getBase().getVersion());
         forks.add(Map.of("name", other.getName(), "version", version));
       }

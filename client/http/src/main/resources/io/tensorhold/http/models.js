@@ -130,7 +130,14 @@ export async function tensorPage(model, tensor) {
   const about = await ask('model', { model, filter: tensor, alone: 1 });
   const states = [...about.versions.slice(-6).map((one) => one.name), ''];
   const figures = [];
-  for (const version of states) figures.push({ name: version || 'now', ...(await ask('tensor', { model, tensor, version })) });
+  for (const version of states) {
+    try {
+      figures.push({ name: version || 'now', ...(await ask('tensor', { model, tensor, version })) });
+    } catch (error) {
+      // An earlier commit may lack the tensor or have another dtype, and a version may be deleted meanwhile.
+      if (!version || !['PARAMETER_UNKNOWN', 'CODEC_INVALID', 'RevisionNotFound'].includes(error.code)) throw error;
+    }
+  }
   const one = about.parameters.find((parameter) => parameter.name === tensor);
   const compared = figures.length > 1 ? [figures[0], figures.at(-1)] : figures;
   return [

@@ -27,7 +27,7 @@ export async function ask(what, parameters = {}, post = false) {
   });
   const answer = await response.json().catch(() => ({ error: `HTTP ${response.status}` }));
   if (response.status === 401 && (await login(answer.error))) return ask(what, parameters, post);
-  if (!response.ok) throw new Error(answer.error ?? `HTTP ${response.status}`);
+  if (!response.ok) throw Object.assign(new Error(answer.error ?? `HTTP ${response.status}`), { code: response.headers.get('X-Error-Code') });
   return answer;
 }
 
@@ -50,7 +50,7 @@ function dialog(text, label, action, check = () => true, secret = false) {
 }
 
 async function login(why) {
-  const token = await dialog(why ?? 'This cluster asks for a token.', 'token', 'Sign in', (text) => text.length > 0, true);
+  const token = await dialog(why ?? 'This cluster asks for a token.', 'token', 'Sign in', (text) => /^[!-~]+$/.test(text.trim()), true);
   if (token) sessionStorage.setItem('token', token.trim());
   return Boolean(token);
 }
