@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 import pickle
+import urllib.error
+import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -86,6 +88,19 @@ def test_watch_goes_on_with_the_next_token(closed: tuple[Server, str], tmp_path:
             os.utime(file, (1, 1))  # whatever the steps of the clock are
             client.versions("followed").seal("v2")
             assert process.stdout.readline() == "v2\n"
+
+
+@pytest.mark.parametrize("path", ["metrics", "console/cluster", "m/resolve/main/config.json"])
+def test_http_asks_for_a_missing_token(closed: tuple[Server, str], path: str) -> None:
+    server, _ = closed
+    audit = server.folder / "data" / "audit.log"
+    before = len(audit.read_text())
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        urllib.request.urlopen(f"http://{server.http_address}/{path}")
+    with refused.value as answer:
+        assert answer.code == 401
+        assert "shows no token" in answer.headers["X-Error-Message"]
+    assert " for 127.0.0.1" in audit.read_text()[before:]
 
 
 def test_what_is_no_token_is_refused_without_being_shown(tmp_path: Path) -> None:

@@ -56,7 +56,12 @@ final class Answers {
           refuse(exchange, HttpResponseStatus.NOT_FOUND, "RevisionNotFound", e.getMessage());
       case "UNAUTHENTICATED" -> {
         exchange.set("WWW-Authenticate", "Bearer realm=\"tensorhold\"");
-        refuse(exchange, HttpResponseStatus.UNAUTHORIZED, "GatedRepo", e.getMessage());
+        // The cluster was shown a stand-in for a missing token, and takes that for a revoked one.
+        String why =
+            exchange.token().isEmpty()
+                ? "this cluster has access control, and the request shows no token (HF_TOKEN)"
+                : e.getMessage();
+        refuse(exchange, HttpResponseStatus.UNAUTHORIZED, "GatedRepo", why);
       }
       case String reason when reason.equals("LIMIT") && e.details().containsKey("retry") -> {
         exchange.set("Retry-After", 1);

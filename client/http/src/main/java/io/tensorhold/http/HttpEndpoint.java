@@ -47,6 +47,10 @@ public final class HttpEndpoint implements HttpListener {
 
   private static final long QUIET_NANOS = TimeUnit.MINUTES.toNanos(1);
 
+  /** Paths whose own calls would not put a stranger's address into the audit log. */
+  private static final List<String> FIGURES =
+      List.of("/metrics", "/console/cluster", "/console/training");
+
   /** They only copy to sockets, and encrypt. */
   private static final int THREADS =
       Math.clamp(Runtime.getRuntime().availableProcessors() / 4, 1, 8);
@@ -201,6 +205,8 @@ public final class HttpEndpoint implements HttpListener {
             if (exchange.is(HttpMethod.POST) && hasForm(exchange.path())) {
               Callers.requireKnown(caller);
               exchange.readForm();
+            } else if (FIGURES.contains(exchange.rawPath())) {
+              Callers.requireKnown(caller);
             }
             exchange.lookUp(() -> answer(caller.client, exchange));
           } finally {
