@@ -155,7 +155,7 @@ final class HubApi {
     if (asked != null) {
       exchange.set(
           HttpHeaderNames.CONTENT_RANGE,
-          "bytes %d-%d/%d".formatted(sent.begin(), sent.end() - 1, file.bytes()));
+          "bytes %s-%s/%s".formatted(sent.begin(), sent.end() - 1, file.bytes()));
     }
     exchange.set(HttpHeaderNames.CONTENT_TYPE, type(path));
     exchange.set(HttpHeaderNames.CONTENT_LENGTH, sent.end() - sent.begin());
