@@ -4,6 +4,7 @@ import static io.tensorhold.cli.AccessTest.connect;
 import static io.tensorhold.cli.AccessTest.grant;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import com.google.protobuf.ByteString;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientCall;
@@ -190,6 +191,20 @@ class HeldCallsTest {
     Channel hal = identity("hal", grant(Permission.READ, "hal/*"));
     change(ChangeAccessRequest.newBuilder().setEnforced(false));
     Held<?, ?> held = pulls(hal, id);
+    change(ChangeAccessRequest.newBuilder().setEnforced(true));
+    assertThat(held.status.get(20, TimeUnit.SECONDS).getCode()).isEqualTo(Status.Code.UNAVAILABLE);
+  }
+
+  @Test
+  void limitsEndAStreamThatIsOlderThanItsIdentity() throws Exception {
+    long id = operator.create(AccessTest.model("ida/a")).id();
+    change(ChangeAccessRequest.newBuilder().setEnforced(false));
+    Held<?, ?> held = pulls(showing("ida"), id);
+    Identity.Builder ida =
+        Identity.newBuilder().setName("ida").addGrants(grant(Permission.READ, "ida/*"));
+    ida.addTokensBuilder().setSha256(ByteString.copyFrom(BearerToken.sha256("ida")));
+    ida.getLimitsBuilder().setRequestsPerSecond(10);
+    change(ChangeAccessRequest.newBuilder().setAdd(ida));
     change(ChangeAccessRequest.newBuilder().setEnforced(true));
     assertThat(held.status.get(20, TimeUnit.SECONDS).getCode()).isEqualTo(Status.Code.UNAVAILABLE);
   }

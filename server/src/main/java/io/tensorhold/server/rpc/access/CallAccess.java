@@ -463,7 +463,10 @@ public final class CallAccess<Q, A> {
     return who == null ? Principal.NOBODY : who;
   }
 
-  /** Ends the stream if its caller could not begin it now. */
+  /**
+   * Ends the stream if its caller could not begin it now, or has limits that don't count it, since
+   * it is older than the identity.
+   */
   void endIfRevoked() {
     AccessTable table = control.table();
     Runnable end = ending;
@@ -475,6 +478,7 @@ public final class CallAccess<Q, A> {
     boolean still =
         who != null
             && (caller.hasToken() || !who.grants().isEmpty())
+            && (usage != null || !table.limited().contains(who.name()))
             && (name == null || rule.allows(who, name, null));
     if (!still) {
       end.run();
