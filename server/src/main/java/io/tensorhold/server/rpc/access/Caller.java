@@ -9,6 +9,9 @@ import io.tensorhold.server.rpc.call.Connections;
 import io.tensorhold.server.rpc.call.Connections.Connection;
 import io.tensorhold.wire.channel.RelayedClient;
 import io.tensorhold.wire.channel.TokenHeader;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 
@@ -25,7 +28,17 @@ import org.jspecify.annotations.Nullable;
 record Caller(boolean server, @Nullable ByteString token, List<String> names, String from) {
   private static final Principal SERVER = Principal.unlimited("server");
   private static final String FOR = " for ";
-  private static final String OWN_USER = "user:" + System.getProperty("user.name");
+  private static final String OWN_USER = "user:" + ownUser();
+
+  /** As the socket names it: by its number if the host has no name for it, as in containers. */
+  private static String ownUser() {
+    String name = System.getProperty("user.name");
+    try {
+      return name.equals("?") ? Files.getOwner(Path.of("/proc/self")).getName() : name;
+    } catch (IOException notLinux) {
+      return name;
+    }
+  }
 
   static Caller of(boolean server, Metadata headers, ServerCall<?, ?> call) {
     Connection connection = Connections.of(call);
