@@ -1,6 +1,8 @@
 # Three servers, for clients on any machine. HOST1 is the address of this machine, as clients reach it:
-#   ./build packages && HOST1=10.77.0.1 docker compose -f deploy/docker/compose.yaml up -d
-# On three machines, set HOST1, HOST2 and HOST3 alike on all of them, and end the command with `server1` on the first,
+#   export HOST1=10.77.0.1 # every command of compose needs it
+#   ./build packages && docker compose -f deploy/docker/compose.yaml build server1 # the image of all three
+#   docker compose -f deploy/docker/compose.yaml up -d
+# On three machines, set HOST1, HOST2 and HOST3 alike on all of them, and end the last command with `server1` on the first,
 # `server2` on the second and `server3` on the third.
 # Ports are published on these addresses alone; BIND is the machine's own address if clients use another one, or a name.
 # New servers are open to whoever reaches them. Close the cluster before you load models:
