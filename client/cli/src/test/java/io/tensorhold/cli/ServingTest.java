@@ -35,13 +35,18 @@ class ServingTest {
   private final TensorholdClient client = SharedServer.client();
 
   private ModelHandle create(String name) {
+    return create(name, 1);
+  }
+
+  private ModelHandle create(String name, int usersDim) {
     ParameterSpec.Builder table =
         ParameterSpec.newBuilder().setDtype(DType.F32).setTable(TableSpec.newBuilder().setDim(1));
     return client.create(
         ModelSpec.newBuilder()
             .setName(name)
             .addParameters(ParameterSpec.newBuilder().setName("w").setDtype(DType.BF16).addDims(2))
-            .addParameters(table.setName("users").build())
+            .addParameters(
+                table.clone().setName("users").setTable(TableSpec.newBuilder().setDim(usersDim)))
             .addParameters(table.setName("items").build())
             .build());
   }
@@ -133,6 +138,26 @@ class ServingTest {
             }
           });
       assertThat(users.version().getName()).isEqualTo("v1");
+    }
+  }
+
+  @Test
+  void tableOfAnotherDimIsFollowedAnewBesideItsFormerCopy() {
+    ModelHandle model = create("widened");
+    seal("widened", 1);
+    try (TableCopy same = client.versions(model).follow(model.table("items"));
+        TableCopy narrow = client.versions(model).follow(model.table("users"))) {
+      client.delete("widened", false);
+      ModelHandle next = create("widened", 2);
+      client.versions(next).seal("v2");
+      Replicas.until("it says so", () -> String.valueOf(narrow.failure()).contains("anew"));
+      try (TableCopy wide = client.versions(next).follow(next.table("users"))) {
+        client.versions(next).seal("v3");
+        Replicas.until("v3 is served", () -> wide.version().getName().equals("v3"));
+        assertThat(wide.failure()).isNull();
+        assertThat(same.version()).isEqualTo(narrow.version());
+        assertThat(same.failure()).hasMessageContaining("follow it anew");
+      }
     }
   }
 

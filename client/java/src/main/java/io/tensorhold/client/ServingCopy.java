@@ -111,9 +111,26 @@ public final class ServingCopy implements AutoCloseable {
       return null;
     }
     Version version = sealed.getLast();
-    ModelSnapshot read = new ModelSnapshot(cluster, versions.model(version), version, former);
-    last = version;
-    return read;
+    try {
+      ModelSnapshot read = new ModelSnapshot(cluster, versions.model(version), version, former);
+      last = version;
+      return read;
+    } catch (TensorholdException e) {
+      if (former == null && wasDeleted(versions, version, e)) {
+        return null;
+      }
+      throw e;
+    }
+  }
+
+  /** Whether the first read of a copy failed since its version was deleted; logs that. */
+  static boolean wasDeleted(ModelVersions versions, Version version, TensorholdException failure) {
+    if (!failure.is(Reason.VERSION_UNKNOWN)
+        || versions.list().stream().anyMatch(one -> one.getId() == version.getId())) {
+      return false;
+    }
+    logger.warn("version \"{}\" was deleted while it was read: reading another", version.getName());
+    return true;
   }
 
   /** Whether the latest version is now an earlier one. A tag's version can't be deleted. */

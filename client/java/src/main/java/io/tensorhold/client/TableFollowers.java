@@ -13,7 +13,8 @@ import org.jspecify.annotations.Nullable;
 /**
  * The copies that a client has of a model's tables: all get each version at the same moment. They
  * follow the latest version, or a tag. If the model is deleted, they go on with the one that then
- * has its name.
+ * has its name. If one of them doesn't fit that model, all copies of the former stay at their
+ * version until it is closed; copies that were opened on the new model follow meanwhile.
  */
 final class TableFollowers {
   /** What copies have in common that follow together. */
@@ -30,7 +31,7 @@ final class TableFollowers {
 
   private volatile ModelHandle model;
 
-  /** Whether the model is another than that of the copies. */
+  /** Whether the model is another than that of some copies. */
   private volatile boolean replaced;
 
   private boolean following;
@@ -69,15 +70,21 @@ final class TableFollowers {
         } // else it was deleted
       }
     }
-    List<Version> known = List.of();
-    while (known.isEmpty()) {
-      known = versions().await(tag, null, PATIENCE);
+    while (true) {
+      List<Version> known = versions().await(tag, null, PATIENCE);
+      if (known.isEmpty()) {
+        continue;
+      }
+      try {
+        CopiedRows rows = CopiedRows.read(cluster, table, known.getLast(), null);
+        change(known.getLast()); // the others only wait for a later one
+        return rows;
+      } catch (TensorholdException e) {
+        if (!ServingCopy.wasDeleted(versions(), known.getLast(), e)) {
+          throw e;
+        }
+      }
     }
-    CopiedRows rows = CopiedRows.read(cluster, table, known.getLast(), null);
-    if (!replaced) { // the others wait for a later version, and this may be an earlier one
-      change(known.getLast());
-    }
-    return rows;
   }
 
   /** What a copy has now; null if it was removed. */
@@ -114,7 +121,11 @@ final class TableFollowers {
         if (!sealed.isEmpty()) {
           change(sealed.getLast());
         }
-        states.keySet().forEach(copy -> copy.failed(null));
+        TensorholdException misfit = misfit();
+        states.forEach((copy, state) -> copy.failed(isFormer(state) ? misfit : null));
+        if (replaced) {
+          LockSupport.parkNanos(PAUSE_NANOS);
+        }
       } catch (TensorholdException | OutOfMemoryError e) {
         states.keySet().forEach(copy -> copy.failed(e));
         boolean deleted = e instanceof TensorholdException gone && gone.is(Reason.MODEL_UNKNOWN);
@@ -150,22 +161,45 @@ final class TableFollowers {
 
   private synchronized void change(Version version) {
     Map<TableCopy, CopiedRows> read = new HashMap<>();
-    states.forEach((copy, state) -> read.put(copy, next(state, version)));
+    boolean held = misfit() != null;
+    states.forEach(
+        (copy, state) -> read.put(copy, held && isFormer(state) ? state : next(state, version)));
     synchronized (changes) {
       read.keySet().retainAll(states.keySet()); // without those that were closed meanwhile
       states = read;
     }
-    replaced = false;
+    replaced = held;
   }
 
   private CopiedRows next(CopiedRows former, Version version) {
+    return former.version().getId() == version.getId()
+        ? former
+        : CopiedRows.read(cluster, fitting(former), version, former);
+  }
+
+  private boolean isFormer(CopiedRows state) {
+    return state.table().model().id() != model.id();
+  }
+
+  /** Why the copies of a former model can't go on with this one; null if they can. */
+  private @Nullable TensorholdException misfit() {
+    try {
+      states.values().forEach(this::fitting);
+      return null;
+    } catch (TensorholdException e) {
+      return e;
+    }
+  }
+
+  /** The model's table of the same name; refuses another dim. */
+  private Table fitting(CopiedRows former) {
     Table table = model.table(former.table().name());
     if (table.dim() != former.table().dim()) {
       throw new TensorholdException(
           "SHAPE_INVALID",
-          "%s of %s has rows of %d values now, not of %d: follow it anew"
+          "%s of %s has rows of %d values now, not of %d: close its copy, and follow it anew"
               .formatted(table.name(), model.name(), table.dim(), former.table().dim()));
     }
-    return CopiedRows.read(cluster, table, version, former);
+    return table;
   }
 }
