@@ -15,7 +15,9 @@ from conftest import Server
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec
+from tensorhold._scan import RowScan
 from tensorhold._successor import Successor
+from tensorhold.errors import error
 
 pytestmark = pytest.mark.long
 
@@ -338,3 +340,59 @@ def test_serve_says_that_it_waits_for_a_tag(client, model, name, caplog):
             client.versions(model).tag("only", "late")
         with opening.result() as served:
             assert served.snapshot.version.name == "only"
+
+
+@pytest.mark.parametrize(
+    ("kind", "of", "option", "value"),
+    [("sgd", "a", "weight_decay", 0.5), ("ftrl", "a", "alpha", 0.5), ("adagrad_row", "", "l1", 0)],
+)
+def test_other_options_that_a_table_may_not_expect_are_told(client, name, kind, of, option, value):
+    client.create_model(name, dict.fromkeys("abc", TableSpec(2)), optimizer=kind)
+    client.set_optimizer(name, {of: {option: 0.5}})
+    client.versions(name).seal("v")
+    others = {"b": TableSpec(4), "own": TableSpec(4, optimizer=Optimizer("", {option: 1}))}
+    with pytest.warns(UserWarning, match=f"^b will step with {option}={value},"):
+        client.change_model(name, "v", f"{name}-before", others)
+
+
+def test_a_table_of_another_dim_is_followed_anew_beside_its_former_copy(client, model, name):
+    seal(client, name, 1)
+    former = client.versions(name)
+    with former.follow(model.table("large")) as same, former.follow(model.table("small")) as narrow:
+        changed = client.change_model(name, "v1", f"{name}-before", {"small": TableSpec(3)})
+        client.delete_model(f"{name}-before", flatten=True)
+        until(lambda: "follow it anew" in str(narrow.failure))
+        with client.versions(name).follow(changed.table("small")) as wide:
+            client.versions(name).seal("v2")
+            until(lambda: wide.version.name == "v2" and wide.failure is None)
+            assert same.version == narrow.version
+            assert "follow it anew" in str(same.failure)
+            narrow.close()
+            until(lambda: same.version == wide.version and same.failure is None)
+
+
+@pytest.mark.parametrize("whole", [False, True])
+def test_a_copy_opens_though_its_first_version_is_deleted(monkeypatch, client, model, name, whole):
+    first, versions, changes = seal(client, name, 1), client.versions(name), RowScan.changes
+
+    async def overtaken(scan):
+        if scan._version == first.id:
+            await versions.core.seal("v2")
+            await versions.core.delete("v1")
+            raise error("VERSION_UNKNOWN", "as shards answer once they have freed it")
+        async for some in changes(scan):
+            yield some
+
+    monkeypatch.setattr(RowScan, "changes", overtaken)
+    with client.serve(name) if whole else versions.follow(model.table("small")) as copy:
+        assert (copy.snapshot if whole else copy).version.name == "v2"
+
+
+def test_a_version_object_stands_for_itself_and_not_for_its_name(client, model, name):
+    first = seal(client, name, 1)
+    seal(client, name, 2)
+    assert values(client.snapshot(name, first)) == {1}
+    assert client.pull_rows(model.table("large"), [0], first).tolist() == [[1, 1]]
+    client.roll_back(name, first, f"{name}-bad")
+    with pytest.raises(tensorhold.UnknownError, match="of another model"):
+        client.snapshot(name, first)

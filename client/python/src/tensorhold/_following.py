@@ -26,6 +26,8 @@ class Source(Protocol):
 
     async def _after(self, version: int, wait: bool, tag: str = "") -> list[Any]: ...
 
+    async def _was_deleted(self, version: Any, failure: TensorholdError) -> bool: ...
+
 
 class Served(Protocol):
     """A `TableCopy`."""
@@ -45,13 +47,14 @@ class Followers:
     """The copies that a client has of a model's tables: all get each version at the same moment.
 
     They follow the latest version, or a tag. If the model is deleted, they go on with the one that
-    then has its name.
+    then has its name. If one of them doesn't fit that model, all copies of the former stay at their
+    version until it is closed; copies that were opened on the new model follow meanwhile.
     """
 
     def __init__(self, versions: Source, tag: str) -> None:
         self._versions, self._tag = versions, tag
         self._replaced = False
-        """Whether the model is another than that of the copies."""
+        """Whether the model is another than that of some copies."""
         self.states: dict[Served, State] = {}
         """By copy. Lookups in all of them go on with a new dictionary at one moment."""
         self._task: asyncio.Task[None] | None = None
@@ -75,13 +78,15 @@ class Followers:
                 except TensorholdError as why:
                     if why.reason != "VERSION_UNKNOWN":
                         raise  # else it was deleted
-            sealed: list[Any] = []
-            while not sealed:
-                sealed = await self._versions._after(0, True, self._tag)
-            rows = await read_rows(self._versions._cluster, table, sealed[-1].id)
-            if not self._replaced:  # the others wait for a later version, and this may be earlier
-                await self._change(sealed[-1])
-            return sealed[-1], rows
+            while True:
+                for version in (await self._versions._after(0, True, self._tag))[-1:]:
+                    try:
+                        rows = await read_rows(self._versions._cluster, table, version.id)
+                        await self._change(version)  # the others only wait for a later one
+                        return version, rows
+                    except TensorholdError as why:
+                        if not await self._versions._was_deleted(version, why):
+                            raise
 
     def add(self, served: Served, state: State) -> None:
         self.states = {**self.states, served: state}
@@ -106,7 +111,8 @@ class Followers:
                     async with self._changes:  # a copy that begins meanwhile gets this version
                         await self._change(sealed[-1])
                 self._tell(None)
-                continue
+                if not self._replaced:
+                    continue
             except ClosedError:
                 return
             except (TensorholdError, MemoryError) as why:
@@ -116,24 +122,39 @@ class Followers:
             await asyncio.sleep(pause)
 
     def _tell(self, failure: Exception | None) -> None:
+        held = self._held_back()
         for one in self.states:
-            one.failure = failure
+            one.failure = failure or held.get(one)
+
+    def _held_back(self) -> dict[Served, TensorholdError]:
+        """The copies of a former model, with the reason, if one of them doesn't fit this one."""
+        model = self._versions.model
+        former = {
+            one: state.table
+            for one, state in self.states.items()
+            if state.table.model.id != model.id
+        }
+        try:
+            for table in former.values():
+                _require_fit(table, model)
+        except TensorholdError as why:
+            return dict.fromkeys(former, why)
+        return {}
 
     async def _change(self, version: Any) -> None:
-        """Switches all copies to a version; the caller holds `_changes`."""
-        read = {one: await self._read(state, version) for one, state in self.states.items()}
+        """Switches the copies to a version; the caller holds `_changes`."""
+        held = self._held_back()
+        read = {
+            one: await self._read(state, version)
+            for one, state in self.states.items()
+            if one not in held and state.version.id != version.id
+        }
         # Some were closed meanwhile.
         self.states = {one: read.get(one, state) for one, state in self.states.items()}
-        self._replaced = False
+        self._replaced = bool(held)
 
     async def _read(self, former: State, version: Any) -> State:
         cluster, table = self._versions._cluster, self._versions.model.table(former.table.name)
-        if table.dim != former.table.dim:
-            raise error(
-                "SHAPE_INVALID",
-                f"{table.name} of {self._versions.model.name} has rows of {table.dim} values now, "
-                f"not of {former.table.dim}: follow it anew",
-            )
         if table.id != former.table.id:
             return State(table, version, await read_rows(cluster, table, version.id))
         rows = await read_changed_rows(cluster, table, version.id, former.rows, former.version.id)
@@ -154,3 +175,14 @@ class Followers:
         known.setdefault((versions.model.id, self._tag), self)
         self._versions, self._replaced = versions, True
         return True
+
+
+def _require_fit(former: Table, model: Model) -> None:
+    """Refuses a model that lacks a table of this name and dim."""
+    table = model.table(former.name)
+    if table.dim != former.dim:
+        raise error(
+            "SHAPE_INVALID",
+            f"{table.name} of {model.name} has rows of {table.dim} values now, not of "
+            f"{former.dim}: close its copy, and follow it anew",
+        )

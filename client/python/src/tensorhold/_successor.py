@@ -58,7 +58,7 @@ class Successor:
         self._unseen: list[Model] = []
         """Forks under names of their own, which are deleted in the end."""
 
-    async def take_over(self, version: str, parameters: Mapping[str, Any]) -> Model:
+    async def take_over(self, version: Version | str, parameters: Mapping[str, Any]) -> Model:
         """Makes it of a version, with other parameters too, and gives it the name."""
         base, catalog = await self._versions.get(version), Catalog(self._cluster)
         if any(one.name == self._aside for one in await catalog.list_models(self._aside, False)):
@@ -94,7 +94,7 @@ class Successor:
                     f"TableSpec for a table",
                 )
         present = await Catalog(self._cluster).edition(self._versions.model.name, before.id)
-        _warn_of_rate(present, parameter_specs(parameters))
+        _warn_of_inherited(present, parameter_specs(parameters))
         if (rate := base_rate(present)) != present.hyper.get("lr", 0.0):
             kind = present.spec.optimizer.kind
             parameters = {
@@ -208,7 +208,6 @@ def _inherits(model: Model, spec: types_pb2.ParameterSpec, option: str) -> bool:
     return (
         types_pb2.DType.Name(spec.dtype) in COMPUTABLE
         and spec.optimizer.kind in ("", model.spec.optimizer.kind)
-        and option in model.hyper
         and option not in spec.optimizer.hyper
     )
 
@@ -220,33 +219,35 @@ def _default_accumulators(model: Model, specs: list[types_pb2.ParameterSpec]) ->
     """
     for one in specs:
         inherits = one.HasField("table") and _inherits(model, one, "row")
-        if inherits and model.hyper["row"] == _DEFAULT_ROW:
+        if inherits and model.hyper.get("row") == _DEFAULT_ROW:
             one.optimizer.hyper["row"] = one.table.dim
 
 
-def _warn_of_rate(model: Model, specs: list[types_pb2.ParameterSpec]) -> None:
-    """Warns if new parameters get a rate of the model that is not that of most others.
+def _warn_of_inherited(model: Model, specs: list[types_pb2.ParameterSpec]) -> None:
+    """Warns if new parameters get an option of the model that is not that of most others.
 
     After `set_optimizer`, a model shows the options of its first parameter that was created without
     any of its own. If there is none, it still shows those that it was created with.
     """
-    names = [one.name for one in specs if _inherits(model, one, "lr")]
-    if not names:
-        return
     # Later groups of an optimizer of PyTorch differ from the model on purpose.
     apart = {name for group in (stored_layout(model) or [])[1:] for name in group["params"]}
     tensors = (one for one in model.values() if one.computable and one.name not in apart)
     known: list[Parameter | Table] = [*tensors, *model.tables.values()]
     alike = [one for one in known if one.optimizer == model.spec.optimizer.kind]
-    others = [one for one in alike if one.hyper["lr"] != model.hyper["lr"]]
-    if others and 2 * len(others) >= len(alike):
-        warnings.warn(
-            f"{', '.join(names)} will step with lr={base_rate(model):g}, and {len(others)} of "
-            f'{len(alike)} parameters of "{model.name}" have another rate, such as '
-            f"{others[0].name} with {others[0].hyper['lr']:g}: name the rate in the optimizer of "
-            f"a TableSpec or Tensor, or call set_optimizer afterwards",
-            stacklevel=1,
-        )
+    # An option that is off may have no entry, and `row` follows each table's dim.
+    for option in sorted(set(model.hyper).union(*(one.hyper for one in alike)) - {"row"}):
+        value = model.hyper.get(option, 0.0)
+        names = [one.name for one in specs if _inherits(model, one, option)]
+        others = [one for one in alike if one.hyper.get(option, 0.0) != value]
+        if names and others and 2 * len(others) >= len(alike):
+            used, what = (base_rate(model), "rate") if option == "lr" else (value, "value")
+            warnings.warn(
+                f"{', '.join(names)} will step with {option}={used:g}, and {len(others)} of "
+                f'{len(alike)} parameters of "{model.name}" have another {what}, such as '
+                f"{others[0].name} with {others[0].hyper.get(option, 0.0):g}: name the {what} in "
+                f"the optimizer of a TableSpec or Tensor, or call set_optimizer afterwards",
+                stacklevel=1,
+            )
 
 
 def _set_parameters(

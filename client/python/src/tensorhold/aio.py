@@ -39,7 +39,7 @@ from tensorhold.session import SessionCore, WorkerCore, this_process
 from tensorhold.tables import Table, TableSpec
 from tensorhold.tls import TlsFiles
 from tensorhold.v1 import catalog_pb2, cluster_pb2, rows_pb2, types_pb2
-from tensorhold.versions import AsyncVersions
+from tensorhold.versions import AsyncVersions, Version
 
 ROOM = 64 << 20
 
@@ -240,18 +240,18 @@ class AsyncClient:
         """Renames a model; see `tensorhold.Client.rename_model`."""
         return await self._catalog.rename_model((await self._known(model)).id, name, aside)
 
-    async def roll_back(self, model: ModelOrName, version: str, aside: str) -> Model:
+    async def roll_back(self, model: ModelOrName, version: Version | str, aside: str) -> Model:
         """Takes a model back to a version; see `tensorhold.Client.roll_back`."""
         return await self.change_model(model, version, aside, {})
 
     async def change_model(
-        self, model: ModelOrName, version: str, aside: str, parameters: Mapping[str, Any]
+        self, model: ModelOrName, version: Version | str, aside: str, parameters: Mapping[str, Any]
     ) -> Model:
         """Gives a model other parameters; see `tensorhold.Client.change_model`."""
         successor = Successor(await self.versions(model), await self.own_session(), aside)
         return await successor.take_over(version, parameters)
 
-    async def snapshot(self, model: ModelOrName, version: str) -> ModelSnapshot:
+    async def snapshot(self, model: ModelOrName, version: Version | str) -> ModelSnapshot:
         """A version in this process's memory; see `tensorhold.Client.snapshot`."""
         versions = await self.versions(model)
         return await ModelSnapshot._read(versions, await versions.get(version))
@@ -293,7 +293,7 @@ class AsyncClient:
         *,
         codec: str | None = None,
         out: Mapping[str, Array] | None = None,
-        version: str | None = None,
+        version: Version | str | None = None,
     ) -> dict[str, Array]:
         """Pulls tensors; see `tensorhold.Client.pull`."""
         known = await self._known(model)
@@ -348,11 +348,11 @@ class AsyncClient:
 
     # Rows of tables
 
-    async def _version(self, model: Model, version: str | None) -> int:
+    async def _version(self, model: Model, version: Version | str | None) -> int:
         return 0 if version is None else (await (await self.versions(model)).get(version)).id
 
     async def pull_rows(
-        self, table: Table, keys: Any, version: str | None = None, *, default: Any = None
+        self, table: Table, keys: Any, version: Version | str | None = None, *, default: Any = None
     ) -> Array:
         """Pulls rows; see `tensorhold.Client.pull_rows`."""
         if default is not None:
@@ -367,7 +367,7 @@ class AsyncClient:
         return rows.reshape(*keys.shape, table.dim)
 
     async def pull_texts(
-        self, table: Table, keys: Any, version: str | None = None
+        self, table: Table, keys: Any, version: Version | str | None = None
     ) -> list[str | None]:
         """Gives the texts of keys; see `tensorhold.Client.pull_texts`."""
         asked = table.checked_keys(keys).reshape(-1)
@@ -376,7 +376,7 @@ class AsyncClient:
         return _texts.decoded(await self.pull_rows(table.texts, asked, version))
 
     async def pull_written_rows(
-        self, table: Table, keys: Any, version: str | None = None
+        self, table: Table, keys: Any, version: Version | str | None = None
     ) -> tuple[Array, Array]:
         """Pulls rows that were pushed to; see `tensorhold.Client.pull_written_rows`."""
         asked = table.checked_keys(keys)
@@ -392,26 +392,28 @@ class AsyncClient:
         await session.push_rows(table, keys, values, operation)
 
     def scan_rows(
-        self, table: Table, version: str | None = None
+        self, table: Table, version: Version | str | None = None
     ) -> AsyncIterator[tuple[Array, Array]]:
         """Walks over the rows that were ever pushed to; see `tensorhold.Client.scan_rows`."""
         return self._scan_rows(table, version)
 
     async def _scan_rows(
-        self, table: Table, version: str | None
+        self, table: Table, version: Version | str | None
     ) -> AsyncIterator[tuple[Array, Array]]:
         scan = RowScan(self.cluster, table, await self._version(table.model, version))
         async with contextlib.aclosing(scan.values()) as rows:
             async for some in rows:
                 yield some
 
-    async def count_rows(self, table: Table, version: str | None = None) -> rows_pb2.RowSummary:
+    async def count_rows(
+        self, table: Table, version: Version | str | None = None
+    ) -> rows_pb2.RowSummary:
         """Counts the rows that were ever pushed to; see `tensorhold.Client.count_rows`."""
         state = await self._version(table.model, version)
         return await RowScan(self.cluster, table, state).summary()
 
     async def top_rows(
-        self, table: Table, count: int = 10, by: str = "steps", version: str | None = None
+        self, table: Table, count: int = 10, by: str = "steps", version: Version | str | None = None
     ) -> tuple[Array, Array]:
         """Finds the most trained or longest rows; see `tensorhold.Client.top_rows`."""
         state = await self._version(table.model, version)

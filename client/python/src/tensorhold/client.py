@@ -19,7 +19,7 @@ from tensorhold.serving import ModelSnapshot, ServingCopy
 from tensorhold.tables import Table, TableSpec
 from tensorhold.tls import TlsFiles
 from tensorhold.v1 import catalog_pb2, cluster_pb2, rows_pb2
-from tensorhold.versions import Versions
+from tensorhold.versions import Version, Versions
 from tensorhold.worker import Closing, Worker
 
 __all__ = ["Client", "Session", "connect"]
@@ -249,7 +249,7 @@ class Client(Closing):
         """
         return self._loop.run(self.core.rename_model(model, name, aside))
 
-    def roll_back(self, model: Model | str, version: str, aside: str) -> Model:
+    def roll_back(self, model: Model | str, version: Version | str, aside: str) -> Model:
         """Takes a model back to a version: weights, rows, optimizer state and steps.
 
         A fork of the version gets the model's name, with that version and the tags that point to it
@@ -262,7 +262,7 @@ class Client(Closing):
         return self._loop.run(self.core.roll_back(model, version, aside))
 
     def change_model(
-        self, model: Model | str, version: str, aside: str, parameters: Mapping[str, Any]
+        self, model: Model | str, version: Version | str, aside: str, parameters: Mapping[str, Any]
     ) -> Model:
         """Does what `roll_back` does, and the model has other parameters too.
 
@@ -276,7 +276,7 @@ class Client(Closing):
         """
         return self._loop.run(self.core.change_model(model, version, aside, parameters))
 
-    def snapshot(self, model: Model | str, version: str) -> ModelSnapshot:
+    def snapshot(self, model: Model | str, version: Version | str) -> ModelSnapshot:
         """A version's tensors and tables in this process's memory, for serving."""
         return self._loop.run(self.core.snapshot(model, version))
 
@@ -323,7 +323,7 @@ class Client(Closing):
         *,
         codec: str | None = None,
         out: Mapping[str, Array] | None = None,
-        version: str | None = None,
+        version: Version | str | None = None,
     ) -> dict[str, Array]:
         """Pulls whole tensors.
 
@@ -383,7 +383,7 @@ class Client(Closing):
         return self._loop.run(self.core.push_pull(model, values, operation, codec=codec, out=out))
 
     def pull_rows(
-        self, table: Table, keys: Any, version: str | None = None, *, default: Any = None
+        self, table: Table, keys: Any, version: Version | str | None = None, *, default: Any = None
     ) -> Array:
         """Pulls rows of a table: `client.pull_rows(model.table("users"), [7, 3, 7])`.
 
@@ -402,7 +402,9 @@ class Client(Closing):
         """
         return self._loop.run(self.core.pull_rows(table, keys, version, default=default))
 
-    def pull_texts(self, table: Table, keys: Any, version: str | None = None) -> list[str | None]:
+    def pull_texts(
+        self, table: Table, keys: Any, version: Version | str | None = None
+    ) -> list[str | None]:
         """Gives the texts that keys are hashes of, up to 63 bytes of each; None: it is not known.
 
         A table keeps them if it was created with `TableSpec(…, texts=True)`.
@@ -410,7 +412,7 @@ class Client(Closing):
         return self._loop.run(self.core.pull_texts(table, keys, version))
 
     def pull_written_rows(
-        self, table: Table, keys: Any, version: str | None = None
+        self, table: Table, keys: Any, version: Version | str | None = None
     ) -> tuple[Array, Array]:
         """Pulls rows that were pushed to: others are zeros, and False in the second array."""
         return self._loop.run(self.core.pull_written_rows(table, keys, version))
@@ -427,7 +429,9 @@ class Client(Closing):
         """
         self._loop.run(self.core.push_rows(table, keys, values, operation))
 
-    def scan_rows(self, table: Table, version: str | None = None) -> Iterator[tuple[Array, Array]]:
+    def scan_rows(
+        self, table: Table, version: Version | str | None = None
+    ) -> Iterator[tuple[Array, Array]]:
         """Walks over the rows of a table that were ever pushed to, some at a time.
 
         Each comes once, as it was at some moment of the walk, in no order that means anything. The
@@ -439,12 +443,12 @@ class Client(Closing):
         """
         return self._loop.iterate(self.core.scan_rows(table, version))
 
-    def count_rows(self, table: Table, version: str | None = None) -> rows_pb2.RowSummary:
+    def count_rows(self, table: Table, version: Version | str | None = None) -> rows_pb2.RowSummary:
         """Counts the rows that were ever pushed to: `rows`, `norms` and `steps` by powers of 2."""
         return self._loop.run(self.core.count_rows(table, version))
 
     def top_rows(
-        self, table: Table, count: int = 10, by: str = "steps", version: str | None = None
+        self, table: Table, count: int = 10, by: str = "steps", version: Version | str | None = None
     ) -> tuple[Array, Array]:
         """Finds the rows with the most optimizer steps, or the largest norms. All rows travel.
 

@@ -14,7 +14,7 @@ from tensorhold._catalog import Catalog
 from tensorhold._cluster import Cluster
 from tensorhold._copy import CopiedRows, read_changed_rows, read_rows
 from tensorhold._tensors import pull_tensors
-from tensorhold.errors import ClosedError, error
+from tensorhold.errors import ClosedError, TensorholdError, error
 from tensorhold.model import Model
 from tensorhold.tables import Table
 from tensorhold.versions import AsyncVersions, Version
@@ -72,7 +72,7 @@ class ModelSnapshot(Mapping[str, Array]):
 
         Args:
             keys: integers, or texts.
-            default: what keys without a row get: a number, or a row.
+            default: what keys without a row get: a number, or a row. None gives NaN.
         """
         known = self.model.table(table)
         if table not in self._rows:
@@ -127,7 +127,12 @@ class _Name:
                     f'{lacking}: "{former.version.name}" of the former is served until it has',
                 )
             return None
-        read = await ModelSnapshot._read(self._versions, sealed[-1], former)
+        try:
+            read = await ModelSnapshot._read(self._versions, sealed[-1], former)
+        except TensorholdError as why:
+            if former is None and await self._versions._was_deleted(sealed[-1], why):
+                return None
+            raise
         self._last = read.version.id
         return read
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import builtins
+import logging
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
@@ -29,6 +30,8 @@ from tensorhold.model import Model, Parameter
 from tensorhold.session import nonce
 from tensorhold.tables import Table
 from tensorhold.v1 import catalog_pb2, data_pb2, types_pb2, versions_pb2
+
+logger = logging.getLogger("tensorhold")
 
 CALL_SECONDS = 30.0
 """Of one answer: a BSP model is sealed at the end of a step."""
@@ -144,11 +147,29 @@ class AsyncVersions:
         """Later versions; of a tag, the one that it points to if that is another."""
         return [_version(one) for one in (await self._listed(version, wait, tag)).versions]
 
-    async def get(self, name: str) -> Version:
+    async def _was_deleted(self, version: Version, failure: TensorholdError) -> bool:
+        """Whether the first read of a copy failed since its version was deleted; logs that."""
+        if failure.reason != "VERSION_UNKNOWN" or version in await self.list():
+            return False
+        logger.warning(
+            "%s@%s was deleted while it was read: reading another", self.model.name, version.name
+        )
+        return True
+
+    async def get(self, name: Version | str) -> Version:
         """The version of a name; see `Versions.get`."""
         listed = await self._listed()
-        tagged = listed.tags.get(name, 0)
         known = [_version(one) for one in listed.versions]
+        if isinstance(name, Version):
+            for version in known:
+                if version.id == name.id:
+                    return version
+            raise error(
+                "VERSION_UNKNOWN",
+                f'version "{name.name}" was deleted, or is of another model than the one that was '
+                f'opened as "{self.model.name}", as after a rollback',
+            )
+        tagged = listed.tags.get(name, 0)
         for version in known:
             if version.id == tagged or version.name == name:
                 return version
@@ -230,7 +251,7 @@ class AsyncVersions:
         await BlockPull(self._cluster, self.model, targets, int(Codec.F32), version=version).run()
         return values
 
-    async def fork(self, version: str, name: str, workers: int | None = None) -> Model:
+    async def fork(self, version: Version | str, name: str, workers: int | None = None) -> Model:
         """Creates a model that starts as a version; see `Versions.fork`."""
         if workers is not None and workers < 0:
             raise error("REQUEST_INVALID", f"workers: value={workers} allowed=0 to 4096")
@@ -370,7 +391,7 @@ class TableCopy:
 
         Args:
             keys: integers, or texts.
-            default: what keys without a row get: a number, or a row.
+            default: what keys without a row get: a number, or a row. None gives NaN.
         """
         table, _, rows = self._state
         return rows.lookup(table.checked_keys(keys), default)
@@ -424,7 +445,7 @@ class Versions:
         """The versions, oldest first."""
         return self._loop.run(self.core.list())
 
-    def get(self, name: str) -> Version:
+    def get(self, name: Version | str) -> Version:
         """The version of a name, or the one that a tag of this name points to.
 
         Raises:
@@ -479,10 +500,10 @@ class Versions:
         return self._loop.iterate(self.core.watch(after, tag, latest=latest))
 
     def diff(self, old: str, new: str) -> builtins.list[BlockChange]:
-        """The blocks that differ between two versions."""
+        """The blocks that differ between two versions; `tensorhold diff` also counts rows."""
         return self._loop.run(self.core.diff(old, new))
 
-    def fork(self, version: str, name: str, workers: int | None = None) -> Model:
+    def fork(self, version: Version | str, name: str, workers: int | None = None) -> Model:
         """Creates a model that starts as a version, and stores what it changes alone.
 
         It has the version's weights, optimizer state and steps, so that a worker's `last_step` and
