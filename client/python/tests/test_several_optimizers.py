@@ -95,7 +95,9 @@ def test_the_scale_of_a_step_that_failed_is_not_applied_to_the_next(client, name
     assert net[0].item() == -1
 
 
-def test_weights_are_put_back_after_an_interrupt_at_the_end_of_a_step(client, name):
+def test_weights_are_put_back_after_an_interrupt_at_the_end_of_a_step(client, name, monkeypatch):
+    monkeypatch.setattr(torch, "get_num_threads", lambda: 2)  # one thread copies without `copy_`
+
     class Interrupting(TorchFunctionMode):
         pressed = False
 
