@@ -60,3 +60,13 @@ def test_ids_are_any_array_of_integers(client, name, ids):
     table = client.create_model(name, {"rows": TableSpec(1)}, optimizer="sgd").table("rows")
     client.push_rows(table, [1], np.ones((1, 1), np.float32))
     assert RemoteEmbedding(client, table)(ids).tolist() == [[1]]
+
+
+@pytest.mark.parametrize("key", ["tied", "typo"])
+def test_an_array_of_out_that_is_passed_over_is_told(client, name, key):
+    values = torch.ones(2).numpy()
+    client.create_model(name, {"w": values}, aliases={"tied": "w"})
+    with pytest.warns(UserWarning, match=f"{key} of out is not filled"):
+        client.pull(name, out={key: values.copy()})
+    with pytest.warns(UserWarning, match=f"{key} of out is not filled"):
+        client.push_pull(name, {"w": values}, out={key: values.copy()})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -38,6 +39,7 @@ async def pull_tensors(
     if isinstance(names, str) and names in model:
         names = [names]
     into, targets, copies = whole_targets(model, model if names is None else names, asked, out)
+    _warn_of_unfilled(model, into, out)
     await together(
         *(
             BlockPull(cluster, model, blocks, int(sent), version=version).run()
@@ -86,4 +88,18 @@ def updated_arrays(
                 f"out of {name}: value={access} {list(into[name].shape)} "
                 f"allowed=writable {list(model[name].shape)}",
             )
+    _warn_of_unfilled(model, into, out)
     return into
+
+
+def _warn_of_unfilled(model: Model, into: Mapping[str, Array], out: Mapping[str, Array]) -> None:
+    """Warns if a tensor gets a new array while `out` has one under an alias or an unknown name."""
+    new = {model[name].id for name in into if name not in out} if out else set()
+    for name in out if new else ():
+        if name not in into and (name not in model or model[name].id in new):
+            warnings.warn(
+                f'{name} of out is not filled: no tensor of model "{model.name}" is pulled under '
+                f"that name",
+                stacklevel=1,
+            )
+            return
