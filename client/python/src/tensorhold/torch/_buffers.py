@@ -8,12 +8,12 @@ goes on without any one rank: there, those of the lowest live rank count.
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 import warnings
 from collections.abc import Awaitable, Iterable, Mapping
+from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -47,8 +47,18 @@ SHARE = 20
 SAMPLES = 64
 """Elements of a frozen parameter that are compared."""
 
-Changes = dict[str, Array | torch.Tensor]
-"""By name in the model a copy of the values, or the tensor itself if its dtype was converted."""
+_IN_STATE_DICT = ContextVar("in_state_dict", default=False)
+"""Set for calls of the client from a module's `state_dict()`, while buffers are compared."""
+
+
+class _Change(NamedTuple):
+    mark: _Mark
+    values: Array | torch.Tensor
+    """A copy, or the tensor itself if its dtype was converted."""
+
+
+Changes = dict[str, _Change]
+"""By name in the model."""
 
 
 class Buffers:
@@ -61,6 +71,9 @@ class Buffers:
 
     A worker's optimizers may have modules of their own, such as a generator and a discriminator:
     the last one that is made sends what all of them have, and the worker's `Edits`.
+
+    A tensor's mark moves only when the store has its values. So a look for changes can be
+    interrupted or run beside another one, and holds no lock that a signal handler could wait for.
 
     Args:
         outer: the worker's DiLoCos; None for a RemoteOptimizer.
@@ -98,13 +111,13 @@ class Buffers:
         self._first = frozenset(_state(self._modules))
         self._left_out = edits.told
         """Names of what the model has no place for, and the program was told of."""
-        self._lock, self._turn = threading.Lock(), asyncio.Lock()
+        self._turn = asyncio.Lock()
         self._next = 0.0
         self._sending: Started[None] | None = None
         self._may_count = worker.rank == 0 or worker.model.consistency == "quorum"
         edits.buffers = self
         if self._may_count:
-            self._changed()
+            self._settle(self._changed())
             add_holder(worker, self)
             worker.core.cluster.local_state[worker.core] = worker.model.id, self.send_all
 
@@ -123,7 +136,7 @@ class Buffers:
         if diloco is not None and (taken := {name for name in names if name in diloco}):
             diloco.end(taken)
             if self._may_count:
-                self._changed()  # its other tensors are the program's from now on
+                self._settle(self._changed())  # its other tensors are the program's from now on
 
     def _take_over(self, present: Mapping[str, torch.Tensor]) -> list[str]:
         """Pulls what differs: most often the module was just stored or pulled."""
@@ -143,11 +156,10 @@ class Buffers:
     def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
         model = self._core.model
-        with self._lock:
-            for stored, tensor in _state(self._modules).items():
-                kept = _fits(model, stored, tensor) and not self._is_trained(model[stored].name)
-                if kept and filled(tensor):
-                    self._marks[model[stored].name] = _Mark(tensor)
+        for stored, tensor in _state(self._modules).items():
+            kept = _fits(model, stored, tensor) and not self._is_trained(model[stored].name)
+            if kept and filled(tensor):
+                self._marks[model[stored].name] = _Mark(tensor)
 
     def send_now(self) -> None:
         """Sends what this worker has changed, whoever keeps it."""
@@ -165,7 +177,7 @@ class Buffers:
         idle = self._sending is None or self._sending.done()
         if self._may_count and idle and time.monotonic() >= self._next:
             began = time.monotonic()
-            self._sending = self._loop.start(self._push(self._changed(), began))
+            self._sending = self._loop.start(self._push_in_turn(self._changed(), began))
 
     async def send_all(self) -> None:
         """Sends what has changed; returns when the store has it.
@@ -173,13 +185,11 @@ class Buffers:
         Raises:
             TensorholdError: why it does not have it.
         """
+        if _IN_STATE_DICT.get():  # sending would call that hook again
+            return
         async with self._turn:  # after what is under way, which may fail
-            changed = self._changed(exactly=True)
-        try:
-            await self._send_all(changed)
-        except BaseException:
-            self._send_later(changed)
-            raise
+            # Not in the loop, which hooks of the module may wait for.
+            await self._send_all(await in_thread(partial(self._changed, exactly=True)))
 
     async def _send_all(self, changed: Changes) -> None:
         edited = self._edits.any()
@@ -197,6 +207,7 @@ class Buffers:
                 if not told:
                     raise error("SESSION_EXPIRED", lost) from None
                 warnings.warn(lost, stacklevel=1)
+            self._settle(changed)
             return
         except UnavailableError as failure:
             raise error(failure.reason, f"{self._lacks(changed)}: {failure.args[0]}") from None
@@ -205,7 +216,7 @@ class Buffers:
         try:
             await self._push(changed, time.monotonic())
         except StaleError:  # a checkpointed model went back: all that was sent since is new again
-            await self._push(self._changed(), time.monotonic())
+            await self._push(await in_thread(self._changed), time.monotonic())
 
     def _lacks(self, changed: Changes) -> str:
         names = ", ".join([*self._edits.changes(), *changed][:5]) or "its optimizer's state"
@@ -219,13 +230,17 @@ class Buffers:
         except UnknownError:
             return False
 
+    async def _push_in_turn(self, changed: Changes, began: float) -> None:
+        async with self._turn:
+            await self._push(changed, began)
+
     async def _push(self, changed: Changes, began: float) -> None:
         try:
-            async with self._turn:
-                if changed and await self._counts():
-                    await self._core.change(await self._unrounded(changed))
-                else:
-                    self._send_later(changed)
+            if changed and await self._counts():
+                await self._core.change(await self._unrounded(changed))
+                self._settle(changed)
+            else:
+                self._send_later(changed)
         except BaseException as failure:
             self._send_later(changed, lost=isinstance(failure, StaleError))
             raise
@@ -241,6 +256,10 @@ class Buffers:
         live = (await training_status(core.cluster, core.model.id)).sessions
         return bool(live) and min(live, key=lambda one: one.rank).session == core.joined.session
 
+    def _settle(self, changed: Changes) -> None:
+        """Has later looks compare with these values."""
+        self._marks.update({key: one.mark for key, one in changed.items()})
+
     def _send_later(self, changed: Changes, lost: bool = False) -> None:
         """Has changes found again at the next look; with `lost`, also all that were sent."""
         for key in list(self._marks):
@@ -251,7 +270,7 @@ class Buffers:
         """The changes without those of a conversion: it takes no digits from what is stored."""
         model, client = self._core.model, aio.AsyncClient(self._core.cluster, aio.ROOM)
         values: dict[str, Array] = {}
-        for name, one in changed.items():
+        for name, (_, one) in changed.items():
             if not isinstance(one, torch.Tensor):
                 values[name] = one
                 continue
@@ -263,7 +282,7 @@ class Buffers:
         return values
 
     def _changed(self, exactly: bool = False) -> Changes:
-        """What has changed since the last call.
+        """What differs from its mark.
 
         Args:
             exactly: look at every element; otherwise parameters, which may be most of a large
@@ -271,36 +290,35 @@ class Buffers:
         """
         model = self._core.model
         changed: Changes = {}
-        with self._lock:
-            state = _state(self._modules)
-            self._warn_of_left_out(state, exactly)
-            self._warn_of_truncated(state)
-            if exactly:
-                self._warn_of_removed(state)
-            for stored, tensor in state.items():
-                if not _fits(model, stored, tensor) or self._is_trained(model[stored].name):
-                    continue
-                if model.aliases.get(stored) in state:  # the tensor of its first name counts
-                    continue
-                key = model[stored].name
-                converted = self._dtypes.setdefault(key, tensor.dtype) != tensor.dtype
-                # A layer that is added may have the name of one that another process trains.
-                is_new = stored not in self._first and not model[stored]._trainable
-                if key not in self._marks and not converted and not is_new:
-                    self._marks[key] = _Mark(tensor)
-                    continue
-                mark = self._marks.get(key)
-                if mark is None or mark.differs(tensor, exactly):
-                    self._marks[key] = _Mark(tensor)
-                    self._sent.add(key)
-                    changed[key] = (
-                        tensor if converted else np.array(_to_stored(model[stored], tensor))
-                    )
+        state = _state(self._modules)
+        self._warn_of_left_out(state, exactly)
+        self._warn_of_truncated(state)
+        if exactly:
+            self._warn_of_removed(state)
+        for stored, tensor in state.items():
+            if not _fits(model, stored, tensor) or self._is_trained(model[stored].name):
+                continue
+            if model.aliases.get(stored) in state:  # the tensor of its first name counts
+                continue
+            key = model[stored].name
+            converted = self._dtypes.setdefault(key, tensor.dtype) != tensor.dtype
+            # A layer that is added may have the name of one that another process trains.
+            is_new = stored not in self._first and not model[stored]._trainable
+            if key not in self._marks and not converted and not is_new:
+                self._marks[key] = _Mark(tensor)
+                continue
+            mark = self._marks.get(key)
+            if mark is None or mark.differs(tensor, exactly):
+                self._sent.add(key)
+                changed[key] = _Change(
+                    _Mark(tensor),
+                    tensor if converted else np.array(_to_stored(model[stored], tensor)),
+                )
         return changed
 
     def _warn_of_truncated(self, state: Mapping[str, torch.Tensor]) -> None:
         """Tells once of a buffer that began as integers, and has values that these can't hold."""
-        for name, first in self._dtypes.items():
+        for name, first in self._dtypes.copy().items():
             now = state.get(name)
             if now is None or now.dtype == first or first.is_floating_point or first.is_complex:
                 continue
@@ -386,10 +404,12 @@ def _fits(model: Model, name: str, tensor: torch.Tensor) -> bool:
 
 def _state(modules: Iterable[Named]) -> dict[str, torch.Tensor]:
     """Tensors by their names in the model; the last module that has a name counts."""
+    context = copy_context()
+    context.run(_IN_STATE_DICT.set, True)
     return {
         names.get(key, key): one
         for module, names in modules
-        for key, one in state_of(module).items()
+        for key, one in context.run(state_of, module).items()
     }
 
 

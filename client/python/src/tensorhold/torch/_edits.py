@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import threading
 import warnings
 from collections.abc import Container, Iterable, Mapping, Set
 from typing import Protocol
@@ -22,6 +21,8 @@ from tensorhold.worker import Worker
 
 Named = tuple[torch.nn.Module, Mapping[str, str]]
 """A module, and what its tensors are called in the model where that differs."""
+
+_WRITING = object()
 
 
 class PulledState(Protocol):
@@ -70,6 +71,9 @@ class Edits:
     each other. These workers go on meanwhile, so what an element lacks is added there.
 
     All optimizers of a worker share one object, since they may train the same tensors in turn.
+
+    A step holds no lock: a signal handler may interrupt it anywhere, and wait for a seal that looks
+    for changes in another thread. Readers check a tensor's stamp instead, as with a seqlock.
     """
 
     def __init__(self, worker: Worker) -> None:
@@ -90,7 +94,9 @@ class Edits:
         """How often a state was stored: one that was read before may be the store's no more."""
         self._latest: dict[str, torch.Tensor] = {}
         """What the store gave last, on the host. No step writes to it: one may never end."""
-        self._lock, self._turn = threading.Lock(), asyncio.Lock()
+        self._stamps: dict[str, object] = {}
+        """By name: `_WRITING` while a step writes to the tensor, and a new object after that."""
+        self._turn = asyncio.Lock()
         self._sent: set[str] = set()
         """Names of the tensors whose changes were sent since the latest step began."""
         self._replace_earlier()
@@ -182,8 +188,9 @@ class Edits:
         Args:
             kept: names of those that stay as they are, which is an edit of these values.
         """
-        with self._lock:
-            for name, values in updated.items():
+        for name, values in updated.items():
+            try:
+                self._stamps[name] = _WRITING
                 tensor = tensors[name]
                 # Autograd refuses a graph whose tensors were written to, even with the same values.
                 if name not in kept:
@@ -195,8 +202,10 @@ class Edits:
                 # The store may have got an edit after the step: undoing it is another edit.
                 if own and (name in kept or name not in self._sent):
                     self._latest[name] = values
-            for state in list(self.states.values()):
-                state.forget()
+            finally:
+                self._stamps[name] = object()
+        for state in list(self.states.values()):
+            state.forget()
 
     async def send_all(self) -> None:
         """Sends the changes so far, also if a step was begun and has not ended."""
@@ -234,16 +243,19 @@ class Edits:
 
     def changes(self) -> dict[str, torch.Tensor]:
         """Copies of the values that have changed, by name."""
-        changes: dict[str, torch.Tensor] = {}
-        with self._lock:
-            for name, latest in self._latest.items():
-                if name in self.outer:
-                    continue
-                tensor = self.tensors[name]
-                now = tensor.detach().to("cpu")
-                if now.shape == latest.shape and not same(now, latest.to(now.dtype)):
-                    changes[name] = now.clone()
-        return changes
+        names = [name for name in list(self._latest) if name not in self.outer]
+        return {name: one for name in names if (one := self._change(name)) is not None}
+
+    def _change(self, name: str) -> torch.Tensor | None:
+        """A copy of a tensor that has changed; None also while a step replaces its values."""
+        while (stamp := self._stamps.get(name)) is not _WRITING:
+            latest, now = self._latest[name], self.tensors[name].detach().to("cpu")
+            if now.shape != latest.shape or same(now, latest.to(now.dtype)):
+                break
+            values = now.clone()
+            if self._stamps.get(name) is stamp and self._latest[name] is latest:
+                return values
+        return None
 
     async def _send(self, changes: Mapping[str, torch.Tensor]) -> None:
         """Sends changes; if this fails, they are changes still."""
@@ -274,14 +286,12 @@ class Edits:
         for values, operation in (assigned, "assign"), (added, "add"), (rest, "add"):
             if values:
                 await self._core.change(values, operation)
-        with self._lock:
-            self._latest.update(changes)  # in their own dtype, which may have more digits
-            self._sent.update(changes)
+        self._sent.update(changes)  # first: `end_step` then leaves these in `_latest`
+        self._latest.update(changes)  # in their own dtype, which may have more digits
 
     def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
-        with self._lock:
-            for name, tensor in self.tensors.items():
-                if filled(tensor):
-                    self.watch(name, tensor)
-                    self._core.model._renew_pulls(through[name], through)
+        for name, tensor in self.tensors.items():
+            if filled(tensor):
+                self.watch(name, tensor)
+                self._core.model._renew_pulls(through[name], through)

@@ -104,6 +104,8 @@ class DiLoCo:
         """Those of `_sent` that required gradients when the outer step began."""
         self._sent_work = 0, 0
         self._updated: dict[str, torch.Tensor] = {}
+        self._assigning: Mapping[str, torch.Tensor] | None = None
+        """The values of an outer step, while only some tensors may have them."""
         self.inner_steps = 0
         self._take_turn()
         add_holder(worker, parts)
@@ -336,7 +338,9 @@ class DiLoCo:
         """
         core = self._worker.core
         failed = core.failed
-        if not failed and self._made_unseen():
+        if self._assigning is not None:  # a signal handler closes the worker
+            self._assign(self._assigning)
+        elif not failed and self._made_unseen():
             await self._catch_up()
         received = self._received
         # Rows go with the worker's next step. If it leaves, its last DiLoCo has to make one.
@@ -408,16 +412,20 @@ class DiLoCo:
             for name, sent in self._sent.items()
         }
         try:
+            self._assigning = values
             self._assign(values)
-        except KeyboardInterrupt:  # the step stays pending: taking it over again must add nothing
+        except BaseException:  # the step stays pending: taking it over again must add nothing
             self._assign(values)
             self._sent = {name: self._received[name].clone() for name in values}
             raise
+        finally:
+            self._assigning = None
         self._pending = None
         self._unsent_steps -= self._sent_work[0]
         self._unsent_samples -= self._sent_work[1]
         self._buffers.stepped()
 
+    @torch.no_grad()
     def _assign(self, values: Mapping[str, torch.Tensor]) -> None:
         for name, one in values.items():
             self._tensors[name].copy_(one)

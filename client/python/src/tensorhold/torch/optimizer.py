@@ -422,7 +422,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if made is not None:
             try:
                 made.take_over()
-            except KeyboardInterrupt:  # the step is made: no tensor may stay behind
+            except BaseException:  # the step is made: no tensor may stay behind
                 made.take_over()
                 raise
         if not self._exchange.keeps_gradients:

@@ -1,0 +1,129 @@
+"""Signal handlers, other threads and hooks of a module that use the client during a step."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import torch
+from test_habits import BSP, assert_stored, momentum, network, train
+
+import tensorhold
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteOptimizer,
+    _buffers,
+    _edits,
+    create_from_module,
+    pull_state_dict,
+)
+
+HANG_SECONDS = 20
+
+
+@pytest.fixture
+def interrupt(monkeypatch):
+    """Runs a handler after the next call of a function, as a signal would."""
+
+    def after(owner, function, handler):
+        original = getattr(owner, function)
+
+        def interrupted(*arguments):
+            monkeypatch.setattr(owner, function, original)
+            result = original(*arguments)
+            handler()
+            return result
+
+        monkeypatch.setattr(owner, function, interrupted)
+
+    return after
+
+
+@pytest.mark.parametrize(
+    ("owner", "function"), [(_edits, "same"), (_edits, "copy"), (_buffers, "_to_stored")]
+)
+def test_a_handler_seals_during_a_step(client, name, interrupt, owner, function):
+    net, expected = network(), network()
+    train(expected, momentum(expected))
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    seal = client.versions(name).seal
+    with client.join(name, 0, 1) as worker, ThreadPoolExecutor() as pool:
+        optimizer = RemoteOptimizer(net, worker)
+        interrupt(owner, function, lambda: pool.submit(seal, "one").result(HANG_SECONDS))
+        train(net, optimizer)
+    assert pull_state_dict(client, name, version="one")["1.num_batches_tracked"] == 1
+    assert_stored(client, name, expected, 1e-5)
+
+
+def test_values_that_a_step_writes_are_no_edits(client, name, interrupt):
+    net, seen = network(), []
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        interrupt(_edits, "copy", lambda: seen.append(worker.core.edits.changes()))
+        train(net, optimizer)
+    assert seen == [{}]
+
+
+def test_buffers_of_an_interrupted_step_are_stored(client, name, interrupt):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        interrupt(_buffers, "_to_stored", sys.exit)
+        with pytest.raises(SystemExit):
+            train(net, optimizer)
+    assert_stored(client, name, net)
+
+
+def test_a_slow_seal_leaves_later_buffers(client, name, monkeypatch):
+    net, waiting, stepped = network(), threading.Event(), threading.Event()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+
+    async def slowly():
+        waiting.set()
+        await asyncio.to_thread(stepped.wait, HANG_SECONDS)
+
+    with client.join(name, 0, 1) as worker, ThreadPoolExecutor() as pool:
+        optimizer = RemoteOptimizer(net, worker)
+        monkeypatch.setattr(worker.core, "_require_rank", slowly)
+        net(torch.eye(4))
+        sealing = pool.submit(client.versions(name).seal, "one")
+        assert waiting.wait(HANG_SECONDS)
+        net(torch.eye(4)).sum().backward()
+        optimizer.step()
+        stepped.set()
+        sealing.result()
+    assert_stored(client, name, net)
+
+
+def test_a_hook_of_the_state_dict_calls_the_client(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        train(net, RemoteOptimizer(net, worker))
+        with net.register_state_dict_pre_hook(lambda *_: pull_state_dict(client, name)):
+            client.versions(name).seal("one")
+    torch.testing.assert_close(pull_state_dict(client, name, version="one"), dict(net.state_dict()))
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_an_exit_during_an_outer_step_makes_no_second_one(client, name, interrupt, closes):
+    net = network()
+    create_from_module(client, name, net, optimizer=tensorhold.Optimizer("sgd", {"lr": 0.5}), **BSP)
+
+    def handler():
+        if closes:
+            worker.close()
+        sys.exit()
+
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, momentum(net), worker, 1)
+        interrupt(outer, "_receive", handler)
+        with pytest.raises(SystemExit):
+            train(net, outer)
+    assert worker.last_step == 1
+    assert_stored(client, name, net)
