@@ -21,6 +21,9 @@ public final class WireLimits {
   /** Blocks of a push. */
   public static final int PUSH_BLOCKS = 4096;
 
+  /** Unanswered pushes that a server reads of a stream; all of one BSP step if that has more. */
+  public static final int STREAM_PUSHES = 1024;
+
   /** Runs of elements of one block in a push. */
   public static final int PUSH_RUNS = 1 << 16;
 

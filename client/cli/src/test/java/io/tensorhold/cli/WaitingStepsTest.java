@@ -103,6 +103,24 @@ class WaitingStepsTest {
     }
   }
 
+  /** The shard asks for step 1 again, since the other rank goes on without it. */
+  @Test
+  void gradientIsSentAgainWithMoreStepsAheadThanTheServerReads() {
+    client.create(model("ahead", 1).bsp(2));
+    Worker ahead = client.joinModel("ahead", 0, 2);
+    Worker skipping = client.joinModel("ahead", 1, 2);
+    try {
+      for (int number = 1; number <= 1100; number++) {
+        var _ = step(ahead, number);
+      }
+      assertThat(step(skipping, 2)).succeedsWithin(Duration.ofMinutes(1));
+      assertThat(client.pullFloats(ahead.model().parameter("w"))).containsExactly(-2);
+    } finally {
+      ahead.abandon();
+      skipping.abandon();
+    }
+  }
+
   /** Another thread sends a step with rows: most of these workers are closed before it does. */
   @Test
   void closingWorkersLeaveStepsBehindThatTheyHaveYetToSend() {

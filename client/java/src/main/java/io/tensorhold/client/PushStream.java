@@ -172,7 +172,18 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
     Map.Entry<Long, PushMessage> next = unacked.higherEntry(sentUpTo);
     return !askedFor.isEmpty()
         ? unacked.get(askedFor.getFirst())
-        : next == null ? null : next.getValue();
+        : next == null || isTooFarAhead(next.getValue()) ? null : next.getValue();
+  }
+
+  /**
+   * Whether a message is of a BSP step that was sent ahead, and the server would not read it yet.
+   * On the call it would block those that the server asks for again, and that all others wait for.
+   */
+  private boolean isTooFarAhead(PushMessage message) {
+    return message.step.attempt() != null
+        && unacked.size() > WireLimits.STREAM_PUSHES
+        && message.step.step() > unacked.firstEntry().getValue().step.step()
+        && unacked.headMap(message.seq()).size() >= WireLimits.STREAM_PUSHES;
   }
 
   /** Whether the paired stream has an earlier message that this one must not overtake. */

@@ -13,6 +13,7 @@ import io.tensorhold.server.rpc.check.RequestChecks;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.training.ClientPush;
 import io.tensorhold.server.training.PushAck;
+import io.tensorhold.wire.WireLimits;
 import io.tensorhold.wire.frame.Frame;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
@@ -31,7 +32,7 @@ import org.jspecify.annotations.Nullable;
  */
 public abstract class PushStream<H extends Message> implements StreamObserver<Frame<H>> {
   private static final long IN_FLIGHT_BYTES = 4 << 20;
-  private static final int IN_FLIGHT_PUSHES = 1024;
+  private static final int IN_FLIGHT_PUSHES = WireLimits.STREAM_PUSHES;
 
   private final ServiceContext server;
   private final RequestChecks<H> checks;
