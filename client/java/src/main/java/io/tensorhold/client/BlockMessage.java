@@ -112,7 +112,7 @@ final class BlockMessage extends PushMessage {
     while (to < blocks.size() && to - from < WireLimits.PUSH_BATCH_BLOCKS) {
       bytes += blocks.get(to).bytes() + blocks.get(to).absentBytes();
       bytes += (long) Integer.BYTES * blocks.get(to).runs().size(); // as the log has them
-      f32Bytes += blocks.get(to).f32Bytes();
+      f32Bytes += blocks.get(to).touchedBytes();
       if (to > from
           && (bytes > WireLimits.BATCH_BYTES || f32Bytes > WireLimits.PUSH_BATCH_DECODED_BYTES)) {
         break;

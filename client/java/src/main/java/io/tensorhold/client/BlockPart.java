@@ -173,6 +173,11 @@ record BlockPart(
     return codec.computable() ? 4L * elements() : bytes();
   }
 
+  /** As {@link #f32Bytes}, but runs count as their whole block, which the server rewrites. */
+  long touchedBytes() {
+    return Math.max(runs.isEmpty() ? 0 : 4L * parameter.elementsIn(block), f32Bytes());
+  }
+
   /** The block's header in a push, with the checksum of its bytes. */
   BlockHeader.Builder header() {
     Crc32c crc = new Crc32c();
