@@ -37,6 +37,13 @@ def test_plan_of_another_model_is_refused(client, name):
         worker.begin(plan)
 
 
+def test_tensor_of_another_model_is_refused_in_a_plan(client, name):
+    client.create_model(name, {"w": (4,)}, optimizer=SGD)
+    other = client.create_model(f"{name}-other", {"w": (4,)}, optimizer=SGD)
+    with client.join(name, 0) as worker, pytest.raises(tensorhold.UnknownNameError, match="other"):
+        worker.plan([[other["w"]]])
+
+
 def test_step_that_was_given_up_is_begun_anew(client, name):
     client.create_model(name, {"a": (4,), "b": (4,)}, optimizer=SGD, consistency="bsp", workers=2)
     with client.join(name, 0) as worker, client.join(name, 1) as other:

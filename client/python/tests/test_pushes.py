@@ -9,6 +9,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -16,6 +17,8 @@ import pytest
 from conftest import Server
 
 import tensorhold
+from tensorhold import aio
+from tensorhold._blocks import messages
 from tensorhold._calls import SocketCall
 from tensorhold._loop import together
 from tensorhold._pool import Pool
@@ -237,6 +240,37 @@ def test_a_leader_that_hangs_is_left(three_servers, name):
             pushed.result()
             assert client.pull(model)["w"][0] == 2
             client.create_model(name + "-2", {"w": (3,)})
+
+
+def test_a_column_of_a_large_tensor_is_cut_by_the_blocks_that_it_touches(client, name):
+    """Servers refuse a message whose blocks take more than 96 MiB with their optimizer state."""
+    model = client.create_model(name, {"w": (256, MIB)}, optimizer="adam")
+    session = client._loop.run(client.core.own_session())
+    parts = session.parts(model, {"w": np.ones(256, np.float32)}, {"w": np.s_[:, 0]}, None)
+    counts = [len(one.blocks) for one in messages(parts, model.shard_count)]
+    assert sum(counts) == 256
+    assert 3 * max(counts) < 96
+
+
+@pytest.mark.parametrize("of_worker", [False, True])
+def test_an_implicit_session_that_shards_have_forgotten_is_replaced(client, name, of_worker):
+    model = client.create_model(name, {"w": (4,)}, optimizer="sgd")
+    ones = {"w": np.ones(4, np.float32)}
+
+    async def pushes() -> None:
+        connecting = aio.connect(client.core.cluster.seeds)
+        async with await connecting as own, await own.join(model) as worker:
+            push = worker.change if of_worker else partial(own.push, model)
+            await push(ones, "add")
+            session = await (worker._session_aside() if of_worker else own.own_session())
+            async with SessionCore(own.cluster, session.id, 1 << 20) as same:
+                same.numbers = session.numbers  # its end is told to the same shards
+            with pytest.raises(tensorhold.SessionExpiredError):
+                await push(ones, "add")
+            await push(ones, "add")
+
+    asyncio.run(pushes())
+    assert client.pull(model)["w"][0] == 2
 
 
 def test_a_session_that_was_closed_is_over(client, name):

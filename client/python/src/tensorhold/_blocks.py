@@ -55,6 +55,12 @@ class BlockPart:
     def f32_bytes(self) -> int:
         return self.payload_bytes if self.codec is Codec.RAW else 4 * self.elements
 
+    @property
+    def touched_bytes(self) -> int:
+        """As `f32_bytes`, but runs count as their whole block, which the server rewrites."""
+        whole = 4 * self.parameter.elements_in(self.block) if self.runs else 0
+        return max(whole, self.f32_bytes)
+
     def with_few_runs(self) -> Iterator[BlockPart]:
         """The same as parts that servers take, of at most RUNS runs: a narrow tensor has more.
 
@@ -120,14 +126,16 @@ def _cut(blocks: Sequence[BlockPart], most: int) -> list[list[BlockPart]]:
     for block in blocks:
         size = block.payload_bytes + RUN_BYTES * len(block.runs) // 2
         full = (
-            payload + size > most or decoded + block.f32_bytes > F32_BYTES or len(cut[-1]) == BLOCKS
+            payload + size > most
+            or decoded + block.touched_bytes > F32_BYTES
+            or len(cut[-1]) == BLOCKS
         )
         if cut[-1] and full:
             cut.append([])
             payload = decoded = 0
         cut[-1].append(block)
         payload += size
-        decoded += block.f32_bytes
+        decoded += block.touched_bytes
     return cut
 
 

@@ -25,7 +25,7 @@ from tensorhold._two_phase import clips_alone, own_factors
 from tensorhold._waits import WaitNotice
 from tensorhold.codecs import Codec
 from tensorhold.errors import DeadlineError, TensorholdError, error
-from tensorhold.v1 import data_pb2, types_pb2
+from tensorhold.v1 import catalog_pb2, data_pb2, types_pb2
 
 STALL_SECONDS = 1.0
 """How long the window holds back a bsp step while nothing is answered: other ranks may need it."""
@@ -95,6 +95,8 @@ class SessionCore:
         self._stalled = False
         """Whether nothing was answered while a push waited for the window."""
         self._turn = asyncio.Lock()
+        self._expired = False
+        """Whether a shard has forgotten its present number."""
         self._sending = 0
         self._idle = asyncio.Event()
         self._idle.set()
@@ -329,10 +331,26 @@ class SessionCore:
             self.pulled_bytes += push.pulled_bytes
         elif answer is not None and answer.reason == "OVERLAY_LOST" and not self.of_worker:
             self.terms[model.id, shard] = int(answer.details.get("term", 0))
+        elif answer is not None and answer.reason == "SESSION_EXPIRED":
+            self._expired |= push.header.session == self.id
         for method in METHODS:
             stream = self._streams.get((shard, method))
             if stream is not None:
                 stream.wake()
+
+    async def _renew(self, label: str) -> None:
+        """Takes a new number if it has expired: for sessions that the program can't open anew.
+
+        The push that was refused is not repeated, since other shards may have applied their parts.
+        """
+        if not self._expired:
+            return
+        async with self._turn:
+            if self._expired:
+                request = catalog_pb2.OpenSessionRequest(label=label)
+                answer = catalog_pb2.OpenSessionResponse
+                opened = await self.cluster.catalog("Catalog/OpenSession", request, answer)
+                self.id, self._expired = opened.session, False
 
     async def _accept_loss(self, model: Model) -> None:
         """Accepts a lost overlay on all shards: the caller learns of it once."""

@@ -456,7 +456,9 @@ class AsyncClient:
             self._sessions = [one for one in self._sessions if one.loop is loop]
         if self._own is None or (self._own.done() and self._own.exception() is not None):
             self._own = loop.create_task(self.open_session())
-        return await asyncio.shield(self._own)
+        session = await asyncio.shield(self._own)
+        await session._renew(this_process())
+        return session
 
     async def join(
         self,

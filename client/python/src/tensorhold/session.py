@@ -272,6 +272,7 @@ class WorkerCore:
                 answer = catalog_pb2.OpenSessionResponse
                 opened = await self.cluster.catalog("Catalog/OpenSession", request, answer)
                 self._aside = SessionCore(self.cluster, opened.session, self._window)
+            await self._aside._renew(self._request.label)
             return self._aside
 
     async def change(self, values: Mapping[str, Array], operation: str = "assign") -> None:
@@ -290,7 +291,15 @@ class WorkerCore:
         self._work = (operator.index(steps), operator.index(samples))
 
     def plan(self, buckets: Sequence[Sequence[Parameter]]) -> StepPlan:
-        return StepPlan(self.model, buckets, self.encoder.codec.form)
+        plan = StepPlan(self.model, buckets, self.encoder.codec.form)
+        for one in (one for bucket in plan.buckets for one in bucket):
+            if one.model.id != self.model.id:  # shards without its blocks would count the step
+                raise error(
+                    "PARAMETER_UNKNOWN",
+                    f'{one.name} is of model "{one.model.name}" (id {one.model.id}), the worker of '
+                    f'"{self.model.name}" (id {self.model.id}): take it from worker.model',
+                )
+        return plan
 
     async def start(
         self, plan: StepPlan, targets: Mapping[str, Array] | None, hyper: Hyper | None = None
