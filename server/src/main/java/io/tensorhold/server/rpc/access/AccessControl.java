@@ -110,15 +110,24 @@ public final class AccessControl implements AutoCloseable {
   /** What an identity takes of this server; null for one that the cluster does not know. */
   @Nullable IdentityUsage usage(AccessTable table, Principal who) {
     IdentityUsage known = usages.get(who.name());
-    return known != null || table.named(who.name()) == null
-        ? known
-        : usages.computeIfAbsent(
-            who.name(),
-            name -> {
-              IdentityUsage usage = new IdentityUsage(name, sweeper);
-              usage.limit(table.limits(name));
-              return usage;
-            });
+    return known != null || table.named(who.name()) == null ? known : addUsage(who.name());
+  }
+
+  /** Reads the table anew, under the lock of {@link #updateUsages}: the caller's may be older. */
+  private synchronized IdentityUsage addUsage(String name) {
+    return usages.computeIfAbsent(
+        name,
+        _ -> {
+          IdentityUsage usage = new IdentityUsage(name, sweeper);
+          usage.limit(table().limits(name));
+          return usage;
+        });
+  }
+
+  private synchronized void updateUsages() {
+    AccessTable now = table();
+    usages.keySet().removeIf(name -> now.named(name) == null);
+    usages.forEach((name, usage) -> usage.limit(now.limits(name)));
   }
 
   /** What each identity takes of this server. */
@@ -244,8 +253,7 @@ public final class AccessControl implements AutoCloseable {
     }
     if (now != swept) {
       remember(now);
-      usages.keySet().removeIf(name -> now.named(name) == null);
-      usages.forEach((name, usage) -> usage.limit(now.limits(name)));
+      updateUsages();
     }
     boolean due = now.enforced() && ++sweeps % EXPIRY_SWEEPS == 0;
     if (now != swept || due) {
