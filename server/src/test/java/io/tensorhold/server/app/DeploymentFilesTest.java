@@ -196,6 +196,14 @@ class DeploymentFilesTest {
     assertThat(service(root, "upgrade", "0.3.0")).contains("try-restart").doesNotContain("enable");
   }
 
+  @Test
+  void packageLeavesAMaskedServiceAlone(@TempDir Path root) throws Exception {
+    Files.createDirectories(root.resolve("run/systemd/system"));
+    Files.writeString(root.resolve("state"), "masked");
+    assertThat(service(root, "install", "0.3.0")).doesNotContain("enable");
+    assertThat(service(root, "upgrade", "0.3.0")).doesNotContain("restart");
+  }
+
   /** A server needs a token in its environment to join a cluster with access control. */
   @Test
   void serviceHasTheVariablesOfTheFileThatTheManualNames() throws IOException {
@@ -211,8 +219,9 @@ class DeploymentFilesTest {
         """
         getent() { :; }
         tensorhold() { :; }
-        systemctl() { echo "$*"; }
-        """;
+        systemctl() { if [ "$1" = is-enabled ]; then cat '%s'; else echo "$*"; fi; }
+        """
+            .formatted(root.resolve("state"));
     StringBuilder printed = new StringBuilder();
     for (List<String> script :
         List.of(List.of("preinst", how, former), List.of("postinst", "configure", former))) {
