@@ -63,6 +63,19 @@ class HubHeapTest {
   }
 
   @Test
+  void blocksCountForEachAlias() throws Exception {
+    long count = 256_000_000;
+    ModelSpec.Builder spec = model("many-aliases", bytes("w", count).setBlockElements(256));
+    for (int i = 0; i < 1100; i++) {
+      spec.addAliasesBuilder().setName("a" + i).setOf("w").addDims(count);
+    }
+    client.versions(client.create(spec.build())).seal("one");
+    assertThat(hub.get("/api/models/many-aliases/revision/one").said())
+        .startsWith("400")
+        .contains("aliases");
+  }
+
+  @Test
   void checksumsOfSeveralBatchesReachTheirBlocks() throws Exception {
     int blocks = 17_000;
     ModelHandle model =

@@ -51,6 +51,12 @@ final class Snapshot {
   /** Checksums per pull: the client keeps objects for each block until it has arrived. */
   private static final int BATCH_BLOCKS = 16_384;
 
+  /** Of all files. Aliases repeat blocks at no cost, and an ETag hashes each repetition. */
+  private static final long MAX_FILE_BLOCKS = 1L << 30;
+
+  /** Checksums that a virtual thread may hash; see {@link PlatformThreads}. */
+  private static final int QUICK_BLOCKS = 512;
+
   private static final ByteBuffer ZEROS = ByteBuffer.allocateDirect(4096);
 
   private static final ParsedSize PARSED = ParsedSize.of(ModelSpec.getDescriptor());
@@ -98,6 +104,20 @@ final class Snapshot {
       throw new TensorholdException("REQUEST_INVALID", e.getMessage());
     }
     files.forEach((path, file) -> bySha256.putIfAbsent(uploaded(path).getSha256(), file));
+    long blocks = files.values().stream().mapToLong(Snapshot::blocks).sum();
+    if (blocks > MAX_FILE_BLOCKS) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          "blocks of model \"%s\" and its aliases: value=%d limit=%d; use tensorhold export"
+              .formatted(model.name(), blocks, MAX_FILE_BLOCKS));
+    }
+  }
+
+  private static long blocks(ModelFile file) {
+    return file.parts().stream()
+        .filter(part -> part.bytes() > 0)
+        .mapToLong(part -> part.blocks(part.begin(), part.end()).getCount())
+        .sum();
   }
 
   /** Pulls the GGUF entries of a model; empty if it has none. */
@@ -163,6 +183,12 @@ final class Snapshot {
   /** A hash of the file's content, from the checksums that the servers keep. */
   String etag(Reader reader, ModelFile file) {
     measure(reader, file.parts());
+    return blocks(file) > QUICK_BLOCKS
+        ? PlatformThreads.call("http-etag", () -> hash(file))
+        : hash(file);
+  }
+
+  private String hash(ModelFile file) {
     Hash hash = new Hash();
     file.own().forEach(own -> hash.add(own.bytes()));
     for (Part part : file.parts()) {
