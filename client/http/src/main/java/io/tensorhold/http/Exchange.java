@@ -22,7 +22,6 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.net.InetSocketAddress;
 import java.nio.ByteBuffer;
-import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
@@ -58,7 +57,7 @@ final class Exchange {
   private final List<String> path;
   private final QueryStringDecoder query;
   private final Map<String, String> headers = new TreeMap<>();
-  private Map<String, List<String>> form = Map.of();
+  private Form form = Form.EMPTY;
 
   /** The caller's identity if it has a rate; else null. */
   private @Nullable String paced;
@@ -260,13 +259,7 @@ final class Exchange {
 
   /** Reads the form in the body. */
   void readForm() throws IOException {
-    String text = new String(body(FORM_BYTES).readAllBytes(), StandardCharsets.UTF_8);
-    try {
-      // Netty drops the parameters beyond a limit without a word; by default it is 1024.
-      form = new QueryStringDecoder(text, StandardCharsets.UTF_8, false, FORM_BYTES).parameters();
-    } catch (IllegalArgumentException e) {
-      throw new TensorholdException("REQUEST_INVALID", "the form in the body: " + e.getMessage());
-    }
+    form = new Form(body(FORM_BYTES).readAllBytes());
   }
 
   /** The parts of the path, decoded: a part may contain a slash. */
@@ -287,7 +280,7 @@ final class Exchange {
   /** The values of a parameter of the query, or of the form in the body. */
   List<String> values(String parameter) {
     List<String> values = query.parameters().get(parameter);
-    return values != null ? values : form.getOrDefault(parameter, List.of());
+    return values != null ? values : form.values(parameter);
   }
 
   /** The first value of a parameter; empty if there is none. */

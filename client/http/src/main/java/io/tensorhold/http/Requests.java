@@ -157,6 +157,9 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
                   new DefaultFullHttpResponse(HttpVersion.HTTP_1_1, HttpResponseStatus.CONTINUE));
         }
       }
+      if (ended) {
+        piece = ByteBuffer.allocate(0); // the request may still wait for long
+      }
       wanted = coming;
       piece.clear();
       if (!context.channel().isActive()) {
