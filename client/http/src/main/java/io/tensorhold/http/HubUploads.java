@@ -246,6 +246,10 @@ final class HubUploads {
           "REQUEST_INVALID",
           "a repository needs a name; type: value=%s allowed=model".formatted(type));
     }
+    if (!body.path("files").isEmpty()) {
+      throw new TensorholdException(
+          "REQUEST_INVALID", "files: allowed=none; create the repository, then commit them");
+    }
     String owner = body.path("organization").asText("");
     return (owner.isEmpty() ? Repositories.owner(client) : owner)
         + "/"
