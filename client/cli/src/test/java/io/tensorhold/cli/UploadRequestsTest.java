@@ -392,4 +392,37 @@ class UploadRequestsTest extends Uploading {
     }
     assertThat(hub.commit(name, Map.of(WEIGHTS + ".index.json", broken)).said()).startsWith("400");
   }
+
+  @Test
+  void javascriptClientAsksForPathsInJson() throws Exception {
+    hub.create("script/paths");
+    hub.commit("script/paths", Map.of("100%.txt", new byte[1]));
+    String url = "/api/models/script/paths/paths-info/main";
+    for (Object paths : List.of(List.of("100%.txt", "none"), "100%.txt")) {
+      assertThat(hub.post(url, Map.of("paths", paths)).json().findValuesAsText("path"))
+          .containsExactly("100%.txt");
+    }
+    assertThat(hub.send("POST", url, "application/json", new byte[] {'{'}).said())
+        .startsWith("400");
+  }
+
+  @Test
+  void javascriptClientLosesNoFilesOfANewRepository() throws Exception {
+    Map<String, String> file = Map.of("path", "a", "content", "YQ==", "encoding", "base64");
+    String url = "/api/repos/create";
+    assertThat(hub.post(url, Map.of("name", "script-files", "files", List.of(file))).said())
+        .startsWith("400");
+    assertThat(hub.post(url, Map.of("name", "script-files", "files", List.of())).said())
+        .startsWith("200");
+  }
+
+  @Test
+  void consoleShowsWhatAnEarlierCommitTakesAlone() throws Exception {
+    hub.create("own/bytes");
+    hub.commit("own/bytes", Map.of("a", new byte[] {1, 2, 3}));
+    hub.commit("own/bytes", Map.of("a", new byte[] {4, 5, 6}));
+    String first = hub.get("/console/model?model=own/bytes").json().at("/versions/0/id").asText();
+    assertThat(hub.get("/console/sharing?model=own/bytes").json().at("/alone/" + first).asLong())
+        .isPositive();
+  }
 }

@@ -176,18 +176,26 @@ final class ConsoleModels {
   /** Bytes that each model alone refers to, or, of one model, each of its versions. */
   Map<String, Object> sharing(TensorholdClient client, Exchange exchange) {
     String name = exchange.value("model");
-    long model = name.isEmpty() ? 0 : handles.model(client, name).id();
+    ModelHandle model = name.isEmpty() ? null : handles.model(client, name);
+    List<Version> versions = model == null ? List.of() : client.versions(model).list();
     SharedBytes shared = client.sharedBytes();
     Map<String, Long> alone = new TreeMap<>();
-    if (model == 0) {
+    if (model == null) {
       shared.models().forEach((id, bytes) -> alone.put(String.valueOf(id), bytes));
     } else {
+      Map<Long, Long> perEdition =
+          versions.stream()
+              .collect(Collectors.groupingBy(Version::getModelId, Collectors.counting()));
       shared
           .states()
           .forEach(
               (state, bytes) -> {
-                if (state.model() == model) {
+                long sealed = state.version() == 0 ? 0 : perEdition.getOrDefault(state.model(), 0L);
+                if (state.model() == model.id() || sealed > 1) {
                   alone.put(String.valueOf(state.version()), bytes.unique());
+                } else if (sealed == 1) { // a former edition goes with its last version
+                  long edition = shared.models().getOrDefault(state.model(), 0L);
+                  alone.put(String.valueOf(state.version()), Math.min(edition, bytes.bytes()));
                 }
               });
     }
