@@ -80,6 +80,10 @@ public final class ChannelSettings {
 
   /** Loops of a process with a server; a client has none of these. */
   private static final class ServerLoops {
+    /** Two thirds of the heap at 3 KiB each: a little above what the server admits as calls. */
+    static final StreamLimit STREAMS =
+        new StreamLimit(Runtime.getRuntime().maxMemory() / 3 * 2 / (3 << 10));
+
     static final EventLoopGroup ACCEPT = new EventLoops.Loops(1, "accept");
     static final EventLoopGroup CONNECTIONS =
         new EventLoops.Loops(EventLoops.PROCESSORS, "server-io") {
@@ -99,6 +103,7 @@ public final class ChannelSettings {
   private static void prepare(Http2ConnectionHandler http2, ChannelHandlerContext context) {
     InboundMemory.watch(http2, context);
     LateHeaders.dropOn(http2);
+    ServerLoops.STREAMS.watch(http2, context.channel());
   }
 
   /** A channel to a server, without TLS. */

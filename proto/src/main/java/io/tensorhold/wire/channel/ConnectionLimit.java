@@ -42,10 +42,15 @@ final class ConnectionLimit {
     if (begin(from)) {
       connection.closeFuture().addListener(closed -> end(from));
     } else {
-      connection // past the handlers, which would wait for calls
-          .eventLoop()
-          .execute(() -> connection.unsafe().close(connection.unsafe().voidPromise()));
+      close(connection);
     }
+  }
+
+  /** Closes a connection past its handlers, which would wait for calls. */
+  static void close(Channel connection) {
+    connection
+        .eventLoop()
+        .execute(() -> connection.unsafe().close(connection.unsafe().voidPromise()));
   }
 
   /** Counts a connection from an address; false: it is over the limit. */

@@ -33,11 +33,8 @@ public final class Connections {
       Attributes.Key.create("tensorhold-connection");
   private static final Context.Key<Call> OF_CALL = Context.key("tensorhold-call");
 
-  private static final Metadata.Key<String> ENCODINGS =
-      Metadata.Key.of("grpc-accept-encoding", Metadata.ASCII_STRING_MARSHALLER);
-
-  /** Bytes of headers that a call or connection may keep uncounted; clients can send 64 KiB. */
-  private static final int FREE_HEADER_BYTES = 512;
+  /** Of the longest token that a connection keeps; clients can send 64 KiB. */
+  private static final int TOKEN_CHARACTERS = 512;
 
   private Connections() {}
 
@@ -75,9 +72,7 @@ public final class Connections {
         new ServerStreamTracer.Factory() {
           @Override
           public ServerStreamTracer newServerStreamTracer(String method, Metadata headers) {
-            Call call = new Call(traffic, open);
-            call.addHeader(headers.get(ENCODINGS));
-            return call;
+            return new Call(traffic, open);
           }
         });
   }
@@ -145,7 +140,7 @@ public final class Connections {
       ShownToken last = shown;
       if (last == null || !last.text.equals(token)) {
         last = new ShownToken(token, ByteString.copyFrom(BearerToken.sha256(token)));
-        shown = token.length() > FREE_HEADER_BYTES ? null : last;
+        shown = token.length() > TOKEN_CHARACTERS ? null : last;
       }
       return last.sha256;
     }
@@ -168,9 +163,6 @@ public final class Connections {
     private volatile @Nullable CallerLimits limits;
     private long inFlight;
     private boolean over;
-
-    /** Bytes of the headers that gRPC keeps until the call has ended. */
-    private int headerBytes;
 
     /** As how many calls it is counted in {@link #open}. */
     private int counted;
@@ -243,11 +235,7 @@ public final class Connections {
      * @throws io.tensorhold.server.base.Refusal if its client has too many
      */
     public void begin() {
-      count(1 + (headerBytes > FREE_HEADER_BYTES ? OpenCalls.worth(headerBytes) : 0));
-    }
-
-    private void addHeader(@Nullable String value) {
-      headerBytes += value == null ? 0 : value.length();
+      count(1);
     }
 
     /** The same for the heap of a request, until {@link #release} or the end of the call. */
@@ -300,7 +288,6 @@ public final class Connections {
     @Override
     public void serverCallStarted(ServerCallInfo<?, ?> call) {
       connection = call.getAttributes().get(OF_TRANSPORT);
-      addHeader(call.getAuthority());
       MethodDescriptor<?, ?> method = call.getMethodDescriptor();
       // A stream lasts as long as its client: what it carries is measured where it is answered.
       if (traffic != null
