@@ -18,15 +18,17 @@ final class Form {
 
   private final byte[] body;
 
+  /**
+   * A form that can be decoded.
+   *
+   * @throws TensorholdException REQUEST_INVALID if it can't
+   */
   Form(byte[] body) {
     this.body = body;
+    var _ = values("");
   }
 
-  /**
-   * The values of a parameter.
-   *
-   * @throws TensorholdException REQUEST_INVALID if the body can't be decoded
-   */
+  /** The values of a parameter. */
   List<String> values(String parameter) {
     if (body.length == 0) {
       return List.of();
