@@ -80,6 +80,21 @@ class DeploymentFilesTest {
   }
 
   @ParameterizedTest
+  @ValueSource(strings = {"a:1, b:1, c:1", "a:1,\nb:1,\nc:1\n", "\na:1\r\n\tb:1,,c:1"})
+  void theEntrypointReadsAllServers(String servers, @TempDir Path folder) throws Exception {
+    Files.createFile(folder.resolve("IDENTITY"));
+    Path command =
+        Files.writeString(folder.resolve("tensorhold"), "#!/bin/sh\necho $TENSORHOLD_JOIN");
+    assertThat(command.toFile().setExecutable(true)).isTrue();
+    var container = new ProcessBuilder(DEPLOY.resolve("docker/entrypoint").toString());
+    container.environment().merge("PATH", folder + ":", (path, first) -> first + path);
+    container.environment().put("TENSORHOLD_DATA_DIR", folder.toString());
+    container.environment().put("TENSORHOLD_SERVERS", servers);
+    container.environment().put("TENSORHOLD_ADVERTISE", "a:1");
+    assertThat(container.start().getInputStream()).hasContent("b:1,c:1");
+  }
+
+  @ParameterizedTest
   @ValueSource(strings = {"", "#tls "})
   void manifestsAreWhatKubernetesKnows(String removed) throws Exception {
     String yaml = Files.readString(DEPLOY.resolve("kubernetes/tensorhold.yaml"));
