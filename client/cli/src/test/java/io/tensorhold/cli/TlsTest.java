@@ -36,6 +36,7 @@ import java.util.List;
 import java.util.Map;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManager;
+import javax.net.ssl.X509KeyManager;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -226,6 +227,21 @@ class TlsTest {
       connect(server.address(), after).close();
       refuses(server, before, "none of the authorities");
     }
+  }
+
+  /** As when a new key gets its owner late, or a new certificate is not valid yet. */
+  @Test
+  void filesAreUsedOnceTheyCanBeThoughTheirTimesStay() throws Exception {
+    TestCertificates used = new TestCertificates(data);
+    replace(used, "server", "servers", 1);
+    TlsIdentity identity = TlsIdentity.ofServer(used.files("ca", "server"));
+    X509KeyManager keys = (X509KeyManager) identity.keyManager();
+    String first = keys.chooseServerAlias("EC", null, null);
+    replace(used, "expired", "servers", 2);
+    assertThat(keys.chooseServerAlias("EC", null, null)).isEqualTo(first);
+    replace(used, "stranger", "others", 2);
+    Replicas.until(
+        "the new certificate", () -> !first.equals(keys.chooseServerAlias("EC", null, null)));
   }
 
   private static void replace(TestCertificates used, String name, String authority, int time)

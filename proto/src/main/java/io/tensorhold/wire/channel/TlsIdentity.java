@@ -49,11 +49,15 @@ public final class TlsIdentity {
   /** States that handshakes may still use: the present one and the one before. */
   private static final int STATES_KEPT = 2;
 
+  /** Files can become usable without a new time: by chown, or when their validity begins. */
+  private static final long RETRY_NANOS = 1_000_000_000;
+
   private final boolean server;
   private final List<TlsFiles> files;
   private final Map<String, State> states = new ConcurrentHashMap<>();
   private volatile State state;
   private Map<Path, FileTime> failed = Map.of();
+  private long failedNanos;
   private @Nullable SslContext clientContext;
 
   private record State(
@@ -224,7 +228,8 @@ public final class TlsIdentity {
       return state;
     }
     synchronized (this) {
-      if (!now.equals(state.times()) && !now.equals(failed)) {
+      if (!now.equals(state.times())
+          && (!now.equals(failed) || System.nanoTime() - failedNanos > RETRY_NANOS)) {
         try {
           State next = read(state.number() + 1, now);
           states.put(next.alias(), next);
@@ -232,8 +237,11 @@ public final class TlsIdentity {
           state = next;
           log.info("TLS: the certificates were read again");
         } catch (IllegalArgumentException e) {
+          if (!now.equals(failed)) {
+            log.log(Level.WARNING, "{0}; what was read before stays in use", e.getMessage());
+          }
           failed = now;
-          log.log(Level.WARNING, "{0}; what was read before stays in use", e.getMessage());
+          failedNanos = System.nanoTime();
         }
       }
       return state;
