@@ -55,10 +55,12 @@ tensorhold_run() {
 # As the first process of a container it can't be killed from inside, and ends with 3: containers are started again anyway.
 # Netty's events for JFR, the JVM's profiler, would load all of that at each start.
 # With the export a process loads the incubating Vector API itself, as --add-modules would, which warns of it at each start.
+# TLS sessions are not resumed: that checks no certificate, which may have expired or lost its authority since.
 tensorhold_flags=(--add-exports=java.base/jdk.internal.module=ALL-UNNAMED --enable-native-access=ALL-UNNAMED --sun-misc-unsafe-memory-access=allow
   -XX:CompileCommand=quiet "-XX:OnOutOfMemoryError=kill -KILL %p" -XX:+ExitOnOutOfMemoryError
   -XX:CompileCommand=dontinline,io.tensorhold.numerics.{Optimizer::step,Codec::*code*,Codec::firstNonFinite,VectorKernels::*}
   -XX:-UsePerfData -XX:+UseParallelGC -XX:MaxDirectMemorySize=256m
+  -Djdk.tls.server.enableSessionTicketExtension=false {-Dio.,-Dorg.apache.ratis.thirdparty.io.}netty.handler.ssl.openssl.sessionCacheServer=false
   -Dio.netty.leakDetection.level=disabled {-Dio.,-Dorg.apache.ratis.thirdparty.io.}netty.jfr.enabled=false -Xlog:disable)
 
 # tensorhold_rocksdb names RocksDB's native library for this machine, as its jar does; nothing if that is not known.

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import multiprocessing
 import os
 import shutil
+import socket
+import ssl
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -105,6 +108,30 @@ def test_a_forked_process_is_told_how_to_use_tls(
         process.join()
         assert process.exitcode == 0
         client.list_models()
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_no_port_takes_an_earlier_session_in_place_of_a_certificate(
+    secure: Server, certificates: Certificates, version: ssl.TLSVersion
+) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(certificates.folder / "servers.pem")
+    context.load_cert_chain(certificates.folder / "server.pem", certificates.folder / "server.key")
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    context.maximum_version = version
+    for address in (secure.address, secure.raft_address, secure.http_address):
+        host, port = address.split(":")
+        session = None
+        with contextlib.ExitStack() as sockets:
+            for _ in range(2):
+                plain = socket.create_connection((host, int(port)), 30)
+                one = context.wrap_socket(plain, server_hostname=host, session=session)
+                sockets.enter_context(one)
+                if address == secure.http_address:
+                    one.sendall(b"GET /livez HTTP/1.1\r\n\r\n")
+                assert one.recv(1)  # tickets come before it
+                assert not one.session_reused, address
+                session = one.session
 
 
 def refusal(server: Server, tls: TlsFiles, seconds: float = 20) -> str:
