@@ -206,7 +206,8 @@ public final class ApiServer implements AutoCloseable {
       if (QUICK.contains(method)) {
         return Runnable::run;
       }
-      return PUSHES.contains(method) ? virtual : Connections.of(call).threads();
+      Executor threads = PUSHES.contains(method) ? virtual : Connections.of(call).threads();
+      return Connections.Call.current().heap().admit(headers, threads);
     }
   }
 

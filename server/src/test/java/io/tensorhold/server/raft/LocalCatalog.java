@@ -29,6 +29,9 @@ public final class LocalCatalog implements CatalogLog {
   /** What a fence waits for. */
   public CompletableFuture<Void> fence = CompletableFuture.completedFuture(null);
 
+  /** What {@link #until} returns. */
+  public final CompletableFuture<Void> awaited = new CompletableFuture<>();
+
   /** How long no leader was heard. */
   public volatile Duration age = Duration.ZERO;
 
@@ -49,7 +52,7 @@ public final class LocalCatalog implements CatalogLog {
 
   @Override
   public CompletableFuture<Void> until(BooleanSupplier condition) {
-    throw new UnsupportedOperationException();
+    return awaited;
   }
 
   @Override

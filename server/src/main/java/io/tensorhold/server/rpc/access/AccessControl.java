@@ -102,9 +102,9 @@ public final class AccessControl implements AutoCloseable {
     return new ModelLookup(catalog);
   }
 
-  /** Waits until this server's catalog has an index, for some seconds at most. */
-  void catchUp(long catalogIndex) {
-    var _ = cache.caughtUp(catalogIndex).exceptionally(late -> null).join();
+  /** Completes when this server's catalog has an index, or after some seconds. */
+  CompletableFuture<Void> caughtUp(long catalogIndex) {
+    return cache.caughtUp(catalogIndex).exceptionally(late -> null);
   }
 
   /** What an identity takes of this server; null for one that the cluster does not know. */

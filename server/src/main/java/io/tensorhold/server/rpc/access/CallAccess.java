@@ -3,9 +3,14 @@ package io.tensorhold.server.rpc.access;
 import com.google.protobuf.Descriptors.FieldDescriptor;
 import com.google.protobuf.Message;
 import com.google.rpc.ErrorInfo;
+import io.grpc.Context;
 import io.grpc.MethodDescriptor.MethodType;
 import io.tensorhold.proto.v1.GetServerStatusRequest;
 import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.proto.v1.PullRequest;
+import io.tensorhold.proto.v1.PullRowsRequest;
+import io.tensorhold.proto.v1.PushHeader;
+import io.tensorhold.proto.v1.PushRowsHeader;
 import io.tensorhold.proto.v1.ServerStatus;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
@@ -17,6 +22,7 @@ import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.wire.frame.Frame;
 import java.util.Locale;
 import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
@@ -230,8 +236,17 @@ public final class CallAccess<Q, A> {
   }
 
   private boolean isBehind(Q request, long id) {
-    return control.models().name(id) == null
-        && control.models().catalog().appliedIndex() < catalogIndex(request);
+    return control.models().name(id) == null && isAheadOfCatalog(request);
+  }
+
+  /** Whether a request names an index of the catalog that this server has yet to apply. */
+  public boolean isAheadOfCatalog(Q request) {
+    return rule.id() != null && control.models().catalog().appliedIndex() < catalogIndex(request);
+  }
+
+  /** Completes when it has, or after some seconds. */
+  public CompletableFuture<Void> caughtUp(Q request) {
+    return control.caughtUp(catalogIndex(request));
   }
 
   /**
@@ -303,8 +318,8 @@ public final class CallAccess<Q, A> {
   }
 
   private Q numbered(Q request, long id, Principal who, AccessTable table) {
-    if (isBehind(request, id)) {
-      control.catchUp(catalogIndex(request));
+    if (isBehind(request, id) && !Context.current().isCancelled()) {
+      caughtUp(request).join();
     }
     String name = control.models().name(id);
     if (name == null) {
@@ -358,9 +373,16 @@ public final class CallAccess<Q, A> {
   }
 
   private static long catalogIndex(Object request) {
-    Message message = message(request);
-    FieldDescriptor field = message.getDescriptorForType().findFieldByName("catalog_index");
-    return field == null ? 0 : (Long) message.getField(field);
+    return switch (message(request)) { // the frequent ones without reflection
+      case PullRequest pull -> pull.getCatalogIndex();
+      case PullRowsRequest pull -> pull.getCatalogIndex();
+      case PushHeader push -> push.getCatalogIndex();
+      case PushRowsHeader push -> push.getCatalogIndex();
+      case Message other -> {
+        FieldDescriptor field = other.getDescriptorForType().findFieldByName("catalog_index");
+        yield field == null ? 0 : (Long) other.getField(field);
+      }
+    };
   }
 
   @SuppressWarnings("unchecked") // the same type with another id

@@ -155,7 +155,7 @@ public final class Connections {
   public static final class Call extends ServerStreamTracer {
     private final long begun = System.nanoTime();
     private final @Nullable TrafficCounters traffic;
-    private final @Nullable OpenCalls open;
+    private final CallHeap heap;
     private @Nullable DurationHistogram durations;
     private @Nullable Connection connection;
     private Context.@Nullable CancellableContext context;
@@ -164,14 +164,9 @@ public final class Connections {
     private long inFlight;
     private boolean over;
 
-    /** As how many calls it is counted in {@link #open}. */
-    private int counted;
-
-    private boolean closed;
-
     private Call(@Nullable TrafficCounters traffic, @Nullable OpenCalls open) {
       this.traffic = traffic;
-      this.open = open;
+      this.heap = new CallHeap(open, () -> connection().client);
     }
 
     /** The present call. */
@@ -229,41 +224,18 @@ public final class Connections {
       return inFlight > 0;
     }
 
+    /** Its share of the open calls. */
+    public CallHeap heap() {
+      return heap;
+    }
+
     /**
-     * Counts the call among the open ones until it has ended.
+     * Counts heap of the method among the open calls, until the call has ended.
      *
      * @throws io.tensorhold.server.base.Refusal if its client has too many
      */
-    public void begin() {
-      count(1);
-    }
-
-    /** The same for the heap of a request, until {@link #release} or the end of the call. */
-    public void keep(long heap) {
-      count(OpenCalls.worth(heap));
-    }
-
-    /** A request that was kept is answered. */
-    public synchronized void release(long heap) {
-      if (open != null && !closed) {
-        open.end(connection().client, OpenCalls.worth(heap));
-        counted -= OpenCalls.worth(heap);
-      }
-    }
-
-    private synchronized void count(int calls) {
-      if (open != null && !closed && calls > 0) {
-        open.begin(connection().client, calls);
-        counted += calls;
-      }
-    }
-
-    private synchronized void uncount() {
-      closed = true;
-      if (open != null && counted > 0) {
-        open.end(connection().client, counted);
-        counted = 0;
-      }
+    public void keep(long bytes) {
+      heap.keepWhileOpen(bytes);
     }
 
     private void end() {
@@ -299,7 +271,7 @@ public final class Connections {
 
     @Override
     public void streamClosed(Status status) {
-      uncount();
+      heap.streamClosed();
       end();
       if (durations != null) {
         durations.recordSince(begun);

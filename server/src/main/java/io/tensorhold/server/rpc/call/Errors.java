@@ -83,6 +83,7 @@ public final class Errors {
       reply.onError(exception(e));
       return;
     }
+    Connections.Call.current().heap().holdUntil(result);
     var _ =
         result.whenComplete(
             (value, failure) -> {

@@ -2,6 +2,7 @@ package io.tensorhold.server.rpc.guard;
 
 import com.google.protobuf.Descriptors.Descriptor;
 import io.grpc.BindableService;
+import io.grpc.Context;
 import io.grpc.MethodDescriptor;
 import io.grpc.ServerCall;
 import io.grpc.ServerMethodDefinition;
@@ -19,6 +20,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
+import java.util.concurrent.Executor;
 
 /** Wraps every method of every service in a {@link GuardedCall}. */
 public final class CallGuard {
@@ -77,7 +79,7 @@ public final class CallGuard {
         (call, headers) -> {
           CallAccess<Q, A> caller = allowed.begin(call, headers);
           try {
-            Call.current().begin();
+            Call.current().heap().begin();
             caller.begin();
           } catch (Refusal why) {
             errors.close(call, why);
@@ -87,8 +89,15 @@ public final class CallGuard {
               new GuardedCall<>(call, plain, errors, caller)
                   .start(method.getServerCallHandler(), headers);
           return onLoop
-              ? new LargeRequests<>(requests, Connections.of(call).threads(), caller::mayWait)
+              ? new LargeRequests<>(requests, threadsOf(call), caller::mayWait)
               : requests;
         });
+  }
+
+  /**
+   * Threads that have the present call's context, in which its method finds the caller's limits.
+   */
+  private static Executor threadsOf(ServerCall<?, ?> call) {
+    return Context.current().fixedContextExecutor(Connections.of(call).threads());
   }
 }

@@ -1,5 +1,6 @@
 package io.tensorhold.server.rpc.guard;
 
+import com.google.protobuf.Message;
 import com.google.rpc.ErrorInfo;
 import io.grpc.ForwardingServerCall.SimpleForwardingServerCall;
 import io.grpc.Metadata;
@@ -9,8 +10,10 @@ import io.grpc.ServerCallHandler;
 import io.grpc.Status;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.rpc.access.CallAccess;
+import io.tensorhold.server.rpc.call.CallHeap;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
+import io.tensorhold.wire.ParsedSize;
 import io.tensorhold.wire.VisibleText;
 import io.tensorhold.wire.frame.Frame;
 import java.util.Objects;
@@ -26,10 +29,13 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
   /** Longest description: it is sent in headers, and too many end the client's connection. */
   private static final int DESCRIPTION_BYTES = 1024;
 
+  /** Estimated heap of a parked virtual thread. */
+  private static final int STACK_BYTES = 6 << 10;
+
   private final MethodDescriptor<Q, A> method;
   private final Errors errors;
   private final CallAccess<Q, A> access;
-  private final Call call = Call.current();
+  private final CallHeap heap = Call.current().heap();
 
   /**
    * Heap of each pull of a stream that has no answer yet. Answers come in any order, so each
@@ -90,7 +96,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
     if (!refused) {
       Long answered = unanswered.poll();
       if (answered != null) {
-        call.release(answered);
+        heap.release(answered);
       }
       A shown;
       try {
@@ -141,6 +147,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
 
     Requests(ServerCall.Listener<Q> plain) {
       this.plain = plain;
+      heap.hold(); // the last event may wait for a thread long after the stream is closed
     }
 
     @Override
@@ -150,26 +157,41 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
       } else if (request.refusal() != null) {
         refuseAll(request.refusal());
       } else {
-        Q message;
-        try {
-          message = access.check(Objects.requireNonNull(request.message()));
-          keep(request.kept());
-        } catch (Refusal why) {
-          drop(request);
-          refuseAll(why);
-          return;
-        }
-        pass(message, request);
+        handle(request);
       }
     }
 
-    private void keep(long bytes) {
-      if (bytes > 0) {
-        call.keep(bytes);
-        if (!method.getType().clientSendsOneMessage()) {
-          unanswered.add(bytes);
-        }
+    private void handle(ReceivedRequest<Q> request) {
+      Q message = Objects.requireNonNull(request.message());
+      boolean waits = access.isAheadOfCatalog(message);
+      long header = waits ? uncountedHeap(message) : 0;
+      try {
+        heap.keep(header);
+        message = access.check(message);
+      } catch (Refusal why) {
+        drop(request);
+        refuseAll(why);
+        return;
       }
+      if (request.kept() > 0 && !method.getType().clientSendsOneMessage()) {
+        unanswered.add(request.kept());
+      }
+      if (waits && !(message instanceof Frame)) { // pushes wait in this thread, others without one
+        heap.holdUntil(access.caughtUp(message));
+      }
+      pass(message, request);
+      heap.release(header);
+    }
+
+    /** Of a push that waits: its thread, and a small header, which is otherwise not measured. */
+    private static long uncountedHeap(Object request) {
+      if (!(request instanceof Frame<?> frame)) {
+        return 0;
+      }
+      Message header = frame.header();
+      return header.getSerializedSize() >= RequestMarshaller.SMALL_BYTES
+          ? STACK_BYTES
+          : STACK_BYTES + ParsedSize.of(header.getDescriptorForType()).of(header.toByteArray());
     }
 
     private void refuseAll(Refusal why) {
@@ -202,9 +224,10 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
       over = true;
       access.over();
       if (held != null) {
-        held.release();
+        heap.whenIdle(held::release);
         held = null;
       }
+      heap.done();
     }
 
     @Override

@@ -29,7 +29,7 @@ import java.util.function.Supplier;
  * refusals.
  */
 final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<ReceivedRequest<Q>> {
-  private static final int SMALL_BYTES = 16 << 10;
+  static final int SMALL_BYTES = 16 << 10;
 
   /** Largest request that an event loop parses, which takes a few milliseconds. */
   private static final int QUICK_BYTES = 1 << 20;
@@ -133,7 +133,9 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
       return ReceivedRequest.message(marshaller.parse(in), null, 0);
     }
     byte[] bytes = in.readNBytes(in.available());
-    return ReceivedRequest.message(marshaller.parse(new Known(bytes)), null, size.of(bytes));
+    long kept = size.of(bytes);
+    Call.current().heap().keep(kept);
+    return ReceivedRequest.message(marshaller.parse(new Known(bytes)), null, kept);
   }
 
   /** gRPC parses a stream of known length as an array, which is faster. */
@@ -179,7 +181,9 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
     ReceivedRequest<Q> with(Supplier<Q> reading) {
       try {
         Q request = reading.get();
-        return ReceivedRequest.message(request, claim, quick && !oneRequest ? claim.bytes() : 0);
+        long kept = quick && !oneRequest ? claim.bytes() : 0;
+        Call.current().heap().keep(kept);
+        return ReceivedRequest.message(request, claim, kept);
       } catch (Refusal refusal) {
         claim.release();
         return ReceivedRequest.refused(refusal);
