@@ -400,7 +400,7 @@ def test_a_gradient_that_is_refused_is_heard_of(client, name):
     remote(torch.tensor([1])).sum().backward()
     remote.close()
     with pytest.raises(tensorhold.InvalidError, match="no optimizer"):
-        RemoteEmbedding(client, table(client, name + "-plain"))
+        RemoteEmbedding(client, table(client, name + "-plain"))(torch.tensor([1]))
     with pytest.raises(tensorhold.InvalidError, match="int64"):
         remote(torch.tensor([1.5]))
 
