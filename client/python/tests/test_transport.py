@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 import hpack
 import numpy as np
 import pytest
+from conftest import Server
 
 import tensorhold
 from tensorhold import _http2
@@ -356,3 +357,14 @@ def test_a_large_request_does_not_wait_for_the_end_of_its_call(server, name):
     tensors = {f"layers.{i}.attention.weight": [8] for i in range(4000)}  # 200 KB
     with tensorhold.connect(server.address, deadline=4) as client:
         assert len(client.create_model(name, tensors)) == 4000
+
+
+def test_a_leader_that_is_too_slow_for_an_attempt_gets_more_time(server: Server) -> None:
+    async def ask() -> cluster_pb2.ClusterMap:
+        async with await tensorhold.aio.connect(server.address, deadline=20) as client:
+            request = cluster_pb2.GetClusterMapRequest()
+            return await client.cluster.catalog(
+                "Cluster/GetClusterMap", request, cluster_pb2.ClusterMap, seconds=1e-5
+            )
+
+    assert asyncio.run(ask()).shard_count == 4

@@ -265,12 +265,13 @@ class Cluster:
     ) -> M:  # fmt: skip
         attempts = Attempts(self)
         named: str | None = None
+        allowed = seconds
         while True:
             address = named or leader()
             try:
                 if address is None:
                     raise error("UNAVAILABLE", f"{of} has no leader now")
-                limit = seconds if seconds > self.deadline else attempts.left(seconds)
+                limit = seconds if seconds > self.deadline else attempts.left(allowed)
                 call = asyncio.ensure_future(
                     self.transport.unary(address, method, request, answer, limit)
                 )
@@ -284,6 +285,8 @@ class Cluster:
                     call.cancel()
                     call.add_done_callback(lambda one: one.cancelled() or one.exception())
             except TensorholdError as failure:
+                if isinstance(failure, DeadlineError):
+                    allowed *= 2  # it still leads, and might never answer within that time
                 # Follow the leader that NOT_LEADER names at once, but only one such hint in a row.
                 refused = failure.retryable and named is None
                 named = failure.details.get("leader") if refused else None

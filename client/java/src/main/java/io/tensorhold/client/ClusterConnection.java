@@ -21,6 +21,7 @@ import io.tensorhold.proto.v1.VersionsGrpc;
 import io.tensorhold.wire.channel.TlsIdentity;
 import java.time.Duration;
 import java.util.Collection;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.Set;
@@ -411,12 +412,25 @@ final class ClusterConnection implements AutoCloseable {
       Duration attempt,
       long deadline,
       Function<S, T> call) {
+    // A server that still leads after an attempt ran out of time is slow, and would never answer
+    // within that time: it gets twice as much. Shorter attempts are for calls that can't be late.
+    Map<Channel, Duration> longer = new HashMap<>();
     try {
       return leader(
           "the catalog",
           leaderId,
           deadline,
-          channel -> call.apply(within(service.apply(channel), attempt, deadline)));
+          channel -> {
+            Duration time = longer.getOrDefault(channel, attempt);
+            try {
+              return call.apply(within(service.apply(channel), time, deadline));
+            } catch (StatusRuntimeException e) {
+              if (e.getStatus().getCode() == Status.Code.DEADLINE_EXCEEDED && attempt.compareTo(ATTEMPT) >= 0) {
+                longer.put(channel, time.multipliedBy(time.toNanos() < deadlineNanos ? 2 : 1));
+              }
+              throw e;
+            }
+          });
     } catch (TensorholdException e) {
       throw e.reason().equals("DEADLINE_EXCEEDED")
           ? new TensorholdException("UNAVAILABLE", String.valueOf(e.getMessage()))

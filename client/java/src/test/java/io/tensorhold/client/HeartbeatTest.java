@@ -3,6 +3,7 @@ package io.tensorhold.client;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.grpc.Context;
 import io.grpc.Status;
 import io.grpc.netty.NettyServerBuilder;
 import io.grpc.stub.StreamObserver;
@@ -38,6 +39,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 
@@ -53,6 +55,9 @@ class HeartbeatTest {
 
   /** Whether heartbeats are answered. */
   private volatile boolean hangs;
+
+  /** Joins with less time are not answered. */
+  private volatile int secondsToJoin;
 
   private volatile boolean refusesClaims;
   private final List<LeaveRequest> left = new CopyOnWriteArrayList<>();
@@ -87,6 +92,18 @@ class HeartbeatTest {
     try (TensorholdClient client = connect()) {
       Worker worker = join(client);
       assertThat(beats.getCount()).isZero();
+      worker.abandon();
+    }
+  }
+
+  @Test
+  @Tag("long")
+  void catalogThatIsTooSlowForAnAttemptGetsMoreTime() {
+    ready = true;
+    secondsToJoin = 6;
+    try (TensorholdClient client = connect()) {
+      Worker worker = join(client);
+      assertThat(worker.model().id()).isEqualTo(1);
       worker.abandon();
     }
   }
@@ -179,6 +196,9 @@ class HeartbeatTest {
   private final class Training extends TrainingGrpc.TrainingImplBase {
     @Override
     public void joinModel(JoinModelRequest request, StreamObserver<JoinModelResponse> to) {
+      if (Context.current().getDeadline().timeRemaining(TimeUnit.SECONDS) < secondsToJoin) {
+        return;
+      }
       answer(
           to,
           JoinModelResponse.newBuilder().setSession(1).setLeaseMs(request.getLeaseMs()).build());
