@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pty
+import random
 import subprocess
 import sys
 import time
@@ -140,3 +141,16 @@ def test_without_a_server_one_line_says_how_to_get_it(tmp_path, monkeypatch) -> 
     monkeypatch.setattr(_server, "__file__", str(tmp_path / "a" / "b" / "c" / "d" / "e.py"))
     with pytest.raises(ModuleNotFoundError, match=r'pip install "tensorhold\[server\]"'):
         tensorhold.start_server()
+
+
+def test_a_port_is_not_given_again_before_its_server_listens(monkeypatch: pytest.MonkeyPatch) -> None:
+    given = _server.free_port()
+    draws = iter([given, *range(20_000, 32_000)])
+    monkeypatch.setattr(_server.RANDOM, "randrange", lambda *_: next(draws))
+    assert _server.free_port() != given
+
+
+def test_choosing_a_port_leaves_the_programs_random_numbers_alone() -> None:
+    before = random.getstate()
+    _server.free_port()
+    assert random.getstate() == before

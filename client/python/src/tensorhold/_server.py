@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import os
-import random
 import re
 import shutil
 import socket
@@ -15,6 +15,7 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
+from tensorhold._cluster import RANDOM
 from tensorhold._loop import LoopThread
 from tensorhold.errors import error
 
@@ -22,6 +23,10 @@ logger = logging.getLogger("tensorhold")
 
 _KEPT = ("TENSORHOLD_HEAP", "TENSORHOLD_JVM", "TENSORHOLD_LOG_LEVEL")
 """Other variables configure servers, and would have this one join their cluster."""
+
+_MAX_CLAIMS = 64
+_claims: list[int] = []
+"""The UDP port of the same number claims a TCP port, and leaves it free for its server."""
 
 
 class Server:
@@ -129,12 +134,24 @@ def start_server(
 
 
 def free_port() -> int:
-    """One that the system gives to no outgoing connection while no server listens there."""
+    """One that the system gives to no outgoing connection while no server listens there.
+
+    Nor do the next calls, here or in other processes.
+    """
     while True:
-        port = random.randrange(20_000, 32_000)
-        with contextlib.suppress(OSError), socket.socket() as listener:
-            listener.bind(("127.0.0.1", port))
-            return port
+        port = RANDOM.randrange(20_000, 32_000)
+        with socket.socket(type=socket.SOCK_DGRAM) as claim, socket.socket() as listener:
+            try:
+                claim.bind(("127.0.0.1", port))
+                listener.bind(("127.0.0.1", port))
+            except OSError as failure:
+                if failure.errno != errno.EADDRINUSE:
+                    raise
+                continue
+            _claims.append(claim.detach())
+        if len(_claims) > _MAX_CLAIMS:
+            socket.close(_claims.pop(0))
+        return port
 
 
 def _command() -> str:

@@ -3,13 +3,16 @@ package io.tensorhold.examples;
 import java.io.IOException;
 import java.lang.management.ManagementFactory;
 import java.net.BindException;
+import java.net.DatagramSocket;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
+import java.util.Queue;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.Stream;
@@ -24,6 +27,11 @@ public final class LocalCluster implements AutoCloseable {
 
   /** System property with flags, one a line, for clusters that are given none: tests set it. */
   public static final String FLAGS = "tensorhold.local-cluster.jvm";
+
+  private static final int MAX_CLAIMS = 64;
+
+  /** The UDP port of the same number claims a TCP port, and leaves it free for its server. */
+  private static final Queue<DatagramSocket> claims = new ArrayDeque<>();
 
   private final List<String> jvm;
   private final Path directory;
@@ -125,12 +133,18 @@ public final class LocalCluster implements AutoCloseable {
 
   /**
    * A port that is free, and that the system gives to no outgoing connection before a server
-   * listens there, or while it is dead.
+   * listens there, or while it is dead. Nor do the next calls, here or in other processes.
    */
-  public static int freePort() throws IOException {
+  public static synchronized int freePort() throws IOException {
     while (true) {
       int port = ThreadLocalRandom.current().nextInt(20_000, 32_000);
-      try (var _ = new ServerSocket(port, 1, InetAddress.getLoopbackAddress())) {
+      InetAddress loopback = InetAddress.getLoopbackAddress();
+      try {
+        claims.add(new DatagramSocket(port, loopback));
+        if (claims.size() > MAX_CLAIMS) {
+          claims.remove().close();
+        }
+        new ServerSocket(port, 1, loopback).close();
         return port;
       } catch (BindException taken) {
         // Another may be free.

@@ -35,8 +35,13 @@ final class Rehearsal {
 
   private static int server(String[] args) throws IOException, InterruptedException {
     Path folder = Path.of(args[0]);
-    String address = "127.0.0.1:" + freePort();
-    String raft = "127.0.0.1:" + freePort();
+    String address;
+    String raft;
+    try (ServerSocket first = new ServerSocket(0);
+        ServerSocket second = new ServerSocket(0)) {
+      address = "127.0.0.1:" + first.getLocalPort();
+      raft = "127.0.0.1:" + second.getLocalPort();
+    }
     Thread.ofPlatform()
         .daemon()
         .start(
@@ -76,11 +81,5 @@ final class Rehearsal {
     byte[] json = header.getBytes(StandardCharsets.UTF_8);
     ByteBuffer file = ByteBuffer.allocate(8 + json.length + 1024).order(ByteOrder.LITTLE_ENDIAN);
     return file.putLong(json.length).put(json).array();
-  }
-
-  private static int freePort() throws IOException {
-    try (ServerSocket socket = new ServerSocket(0)) {
-      return socket.getLocalPort();
-    }
   }
 }
