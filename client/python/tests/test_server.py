@@ -143,7 +143,9 @@ def test_without_a_server_one_line_says_how_to_get_it(tmp_path, monkeypatch) -> 
         tensorhold.start_server()
 
 
-def test_a_port_is_not_given_again_before_its_server_listens(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_port_is_not_given_again_before_its_server_listens(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     given = _server.free_port()
     draws = iter([given, *range(20_000, 32_000)])
     monkeypatch.setattr(_server.RANDOM, "randrange", lambda *_: next(draws))

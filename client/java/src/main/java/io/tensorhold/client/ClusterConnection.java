@@ -425,7 +425,8 @@ final class ClusterConnection implements AutoCloseable {
             try {
               return call.apply(within(service.apply(channel), time, deadline));
             } catch (StatusRuntimeException e) {
-              if (e.getStatus().getCode() == Status.Code.DEADLINE_EXCEEDED && attempt.compareTo(ATTEMPT) >= 0) {
+              if (e.getStatus().getCode() == Status.Code.DEADLINE_EXCEEDED
+                  && attempt.compareTo(ATTEMPT) >= 0) {
                 longer.put(channel, time.multipliedBy(time.toNanos() < deadlineNanos ? 2 : 1));
               }
               throw e;
