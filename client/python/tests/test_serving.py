@@ -11,6 +11,7 @@ from functools import partial
 
 import numpy as np
 import pytest
+import torch
 from conftest import Server
 
 import tensorhold
@@ -18,6 +19,7 @@ from tensorhold import Optimizer, TableSpec
 from tensorhold._scan import RowScan
 from tensorhold._successor import Successor
 from tensorhold.errors import error
+from tensorhold.torch import follow
 
 pytestmark = pytest.mark.long
 
@@ -396,3 +398,23 @@ def test_a_version_object_stands_for_itself_and_not_for_its_name(client, model, 
     client.roll_back(name, first, f"{name}-bad")
     with pytest.raises(tensorhold.UnknownError, match="of another model"):
         client.snapshot(name, first)
+
+
+def test_a_copy_of_a_table_says_that_its_client_is_closed(server, client, model, name):
+    seal(client, name, 1)
+    with tensorhold.connect(server.address) as own:
+        copy = own.versions(name).follow(model.table("small"))
+    until(lambda: copy.failure is not None)
+
+
+def test_an_evaluator_that_is_behind_skips_deleted_versions(client, model, name):
+    state, versions = {"w": torch.zeros(4)}, client.versions(name)
+    seal(client, name, 1)
+    followed = follow(client, name, state, strict=False)
+    next(followed)
+    sealed = [seal(client, name, number) for number in (2, 3, 4)]
+    assert next(followed) == sealed[0]
+    versions.delete("v3")
+    with pytest.raises(tensorhold.UnknownNameError):  # once the shards have dropped it
+        until(lambda: not versions.copy(sealed[1]))
+    assert (next(followed), state["w"][0]) == (sealed[2], 4)

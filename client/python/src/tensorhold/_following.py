@@ -113,7 +113,8 @@ class Followers:
                 self._tell(None)
                 if not self._replaced:
                     continue
-            except ClosedError:
+            except ClosedError as why:
+                self._tell(why)
                 return
             except (TensorholdError, MemoryError) as why:
                 self._tell(why)

@@ -148,7 +148,7 @@ class AsyncVersions:
         return [_version(one) for one in (await self._listed(version, wait, tag)).versions]
 
     async def _was_deleted(self, version: Version, failure: TensorholdError) -> bool:
-        """Whether the first read of a copy failed since its version was deleted; logs that."""
+        """Whether a read of a copy failed since its version was deleted; logs that."""
         if failure.reason != "VERSION_UNKNOWN" or version in await self.list():
             return False
         logger.warning(

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import warnings
 from collections.abc import Iterator, Mapping
 
 import torch
 
 from tensorhold.client import Client
+from tensorhold.errors import TensorholdError
 from tensorhold.model import Model
 from tensorhold.torch._holders import place_of
 from tensorhold.torch._loading import copies_in, state_of
@@ -29,7 +31,8 @@ def follow(
 
     Yields a version when the module has its values. Only elements that have changed travel. The
     module's parameters and buffers must not be changed by others. They may be moved or converted,
-    as by `to(device)`: the next version comes whole then.
+    as by `to(device)`: the next version comes whole then. One that is deleted before its turn is
+    skipped.
 
     Args:
         into: a module, or a state dict, as of `pull_state_dict`.
@@ -52,22 +55,26 @@ def follow(
             stacklevel=2,
         )
     versions = client.versions(known)
-    version = next(versions.watch(tag=tag, latest=True))
-    new = versions.watch(version, tag)
+    first = next(versions.watch(tag=tag, latest=True))
     places = None
-    while True:
+    for version in itertools.chain([first], versions.watch(first, tag)):
         # The copy writes to the memory that the tensors had; `share_memory()` even frees that.
         before, places = places, _places(known, into)
-        if places != before:
-            values = _Destination(known, into, strict, None)
-            copy = versions.copy(version, values.arrays)
-            values.fill(copy)
-        else:
-            values.fill(copy.update(version))
+        try:
+            if places != before:
+                values = _Destination(known, into, strict, None)
+                copy = versions.copy(version, values.arrays)
+                values.fill(copy)
+            else:
+                values.fill(copy.update(version))
+        except TensorholdError as why:
+            if not client._loop.run(versions.core._was_deleted(version, why)):
+                raise
+            places = None  # a part of it may have come
+            continue
         for embedding in embeddings_in(known, into) if rows else ():
             embedding.pin(version)
         yield version
-        version = next(new)
 
 
 def _places(model: Model, into: torch.nn.Module | Mapping[str, torch.Tensor]) -> dict[str, object]:
