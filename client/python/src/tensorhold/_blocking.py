@@ -8,6 +8,8 @@ import threading
 from collections.abc import Coroutine, Mapping
 from typing import Any
 
+import numpy as np
+
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, Started
 from tensorhold._session import SessionCore
@@ -17,6 +19,13 @@ from tensorhold.worker import Closing
 
 FAILURES = 1000
 """Limit on failures that a session keeps for a program that never checks its pushes."""
+
+
+def _copied(given: Any) -> Any:
+    """A copy of keys or rows. Lists stay lists: NumPy would convert mixed keys to one type."""
+    if isinstance(given, (list, tuple, collections.deque)):
+        return [_copied(one) for one in given]
+    return given if isinstance(given, (int, str, np.generic)) else np.asarray(given).copy()
 
 
 class Session(Closing):
@@ -105,6 +114,13 @@ class Session(Closing):
             hyper: hyper-parameters of gradients in place of the model's, as `Worker.step` takes
                 them.
         """
+        hyper = hyper and {name: dict(options) for name, options in hyper.items()}
+        return self._push_own_rows(table, _copied(keys), _copied(values), operation, hyper)
+
+    def _push_own_rows(
+        self, table: Table, keys: Any, values: Any, operation: str, hyper: Hyper | None = None
+    ) -> concurrent.futures.Future[None]:
+        """The same without copies: the loop's thread reads the arguments later."""
         return self._begin(self.core.push_rows(table, keys, values, operation, hyper))
 
     def _keep_texts(self, table: Table, keys: Any) -> concurrent.futures.Future[None]:
