@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import pickle
+import weakref
 
 import pytest
 import torch
@@ -206,3 +207,35 @@ def test_diloco_warns_of_an_inner_group_of_rows(job):
     groups = [{"params": net.parameters()}, {"params": words.parameters(), "lr": 0.25}]
     with pytest.warns(UserWarning, match="group 1 of the inner optimizer is empty"):
         DiLoCo(net, torch.optim.SGD(groups), worker, 2)
+
+
+def test_the_group_of_rows_outlasts_a_later_optimizer(job):
+    net, words, worker = job
+    first = RemoteOptimizer([{"params": words.parameters(), "lr": 0.25}], worker)
+    later = weakref.ref(RemoteOptimizer(net, worker))
+    assert later() is None
+    assert rate_of_rows(words, first) == 0.25
+
+
+def test_asp_workers_of_one_process_keep_the_rates_of_their_rows(client, name):
+    model = client.create_model(name, {"t": TableSpec(1)}, optimizer=Optimizer("sgd", {"lr": 1}))
+    ours, theirs = (RemoteEmbedding(client, model.table("t")) for _ in range(2))
+    with client.join(name, 0) as worker:
+        first = RemoteOptimizer([{"params": ours.parameters(), "lr": 0.25}], worker)
+        with client.join(name, 1) as other:
+            second = RemoteOptimizer([{"params": theirs.parameters(), "lr": 0.5}], other)
+            assert (rate_of_rows(ours, first), rate_of_rows(theirs, second)) == (0.25, 0.5)
+        assert rate_of_rows(ours, first) == 0.25
+
+
+def test_row_wise_tables_of_different_dims_share_a_group(client, name):
+    model = client.create_model(
+        name, {"a": TableSpec(1), "b": TableSpec(4)}, optimizer="adagrad_row"
+    )
+    both = torch.nn.ModuleList(RemoteEmbedding(client, one) for one in model.tables.values())
+    with client.join(name, 0) as worker:
+        optimizer = RemoteOptimizer([{"params": both.parameters(), "lr": 0.25}], worker)
+        for words in both:
+            words([0]).sum().backward()
+            optimizer.step()
+            assert words([0]).unique().tolist() == [-0.25]

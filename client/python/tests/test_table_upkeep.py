@@ -227,3 +227,10 @@ def test_a_table_without_an_optimizer_is_looked_up_and_not_trained(client, name)
     with pytest.raises(tensorhold.InvalidError, match="has no optimizer"):
         embedding([7])
     assert embedding.requires_grad_(False)([7]).tolist() == [[1]]
+
+
+def test_an_embedding_takes_tensors_of_unsigned_hashes(client, name):
+    table = client.create_model(name, {"t": TableSpec(1, "normal")}).table("t")
+    words = RemoteEmbedding(client, table).eval()
+    for ids in np.array([2**63 + 5, 1], np.uint64), np.array([2**31 + 5, 1], np.uint32):
+        assert words(torch.from_numpy(ids)).tolist() == client.pull_rows(table, ids).tolist()

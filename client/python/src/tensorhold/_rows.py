@@ -39,6 +39,11 @@ def rows_of_message(table: Table) -> int:
     return max(1, min(MESSAGE_ROWS, MESSAGE_BYTES // (4 * table.dim)))
 
 
+def pending_key(table: Table) -> tuple[str, int]:
+    """Key in `Cluster.local_state` of the pushes that embeddings have under way to a table."""
+    return "rows", table.id
+
+
 def step_grid(ranks: int) -> tuple[int, int]:
     """Number of pieces of a table's rows on a shard in a step of all ranks, and of slices of each.
 

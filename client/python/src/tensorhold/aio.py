@@ -25,7 +25,7 @@ from tensorhold._cluster import Cluster
 from tensorhold._existing import require_same
 from tensorhold._hyper import Hyper
 from tensorhold._map import MAP_SECONDS
-from tensorhold._rows import Keys, RowStream, pull_rows, row_of
+from tensorhold._rows import Keys, RowStream, pending_key, pull_rows, row_of
 from tensorhold._scan import RowScan, export
 from tensorhold._sharing import stored_bytes
 from tensorhold._specs import enum_of, parameter_specs
@@ -348,8 +348,18 @@ class AsyncClient:
 
     # Rows of tables
 
-    async def _version(self, model: Model, version: Version | str | None) -> int:
-        return 0 if version is None else (await (await self.versions(model)).get(version)).id
+    async def _after_backward(self, table: Table) -> None:
+        """Waits for the pushes that this client's embeddings have under way to a table."""
+        _, wait = self.cluster.local_state.get(pending_key(table), (0, None))
+        if wait is not None:
+            await wait()
+
+    async def _version(self, table: Table, version: Version | str | None) -> int:
+        """The id of a version; 0 for the present rows, once they have this client's gradients."""
+        if version is None:
+            await self._after_backward(table)
+            return 0
+        return (await (await self.versions(table.model)).get(version)).id
 
     async def pull_rows(
         self, table: Table, keys: Any, version: Version | str | None = None, *, default: Any = None
@@ -360,7 +370,7 @@ class AsyncClient:
             rows[~written] = row_of(table, default)
             return rows
         asked = table.checked_keys(keys)
-        return await self._rows_at(table, asked, await self._version(table.model, version))
+        return await self._rows_at(table, asked, await self._version(table, version))
 
     async def _rows_at(self, table: Table, keys: Keys, version: int) -> Array:
         rows, _ = await pull_rows(self.cluster, self._row_streams, table, keys, False, version)
@@ -373,6 +383,7 @@ class AsyncClient:
         asked = table.checked_keys(keys).reshape(-1)
         if table.texts is None:
             return [None] * len(asked)
+        await self._after_backward(table)
         return _texts.decoded(await self.pull_rows(table.texts, asked, version))
 
     async def pull_written_rows(
@@ -380,7 +391,7 @@ class AsyncClient:
     ) -> tuple[Array, Array]:
         """Pulls rows that were pushed to; see `tensorhold.Client.pull_written_rows`."""
         asked = table.checked_keys(keys)
-        state = await self._version(table.model, version)
+        state = await self._version(table, version)
         rows, written = await pull_rows(self.cluster, self._row_streams, table, asked, True, state)
         return rows.reshape(*asked.shape, table.dim), written.reshape(asked.shape)
 
@@ -388,6 +399,7 @@ class AsyncClient:
         self, table: Table, keys: Any, values: Any, operation: str = "assign"
     ) -> None:
         """Pushes rows; see `tensorhold.Client.push_rows`."""
+        await self._after_backward(table)
         session = await self.own_session()
         await session.push_rows(table, keys, values, operation)
 
@@ -400,7 +412,7 @@ class AsyncClient:
     async def _scan_rows(
         self, table: Table, version: Version | str | None
     ) -> AsyncIterator[tuple[Array, Array]]:
-        scan = RowScan(self.cluster, table, await self._version(table.model, version))
+        scan = RowScan(self.cluster, table, await self._version(table, version))
         async with contextlib.aclosing(scan.values()) as rows:
             async for some in rows:
                 yield some
@@ -409,18 +421,19 @@ class AsyncClient:
         self, table: Table, version: Version | str | None = None
     ) -> rows_pb2.RowSummary:
         """Counts the rows that were ever pushed to; see `tensorhold.Client.count_rows`."""
-        state = await self._version(table.model, version)
+        state = await self._version(table, version)
         return await RowScan(self.cluster, table, state).summary()
 
     async def top_rows(
         self, table: Table, count: int = 10, by: str = "steps", version: Version | str | None = None
     ) -> tuple[Array, Array]:
         """Finds the most trained or longest rows; see `tensorhold.Client.top_rows`."""
-        state = await self._version(table.model, version)
+        state = await self._version(table, version)
         return await _upkeep.top_rows(RowScan(self.cluster, table, state), table, count, by)
 
     async def evict_rows(self, table: Table, keys: Any) -> None:
         """Evicts rows; see `tensorhold.Client.evict_rows`."""
+        await self._after_backward(table)
         await (await self.own_session()).evict_rows(table, keys)
 
     async def pause_eviction(self, name: str, paused: bool = True) -> Model:
@@ -429,11 +442,13 @@ class AsyncClient:
 
     async def prune_texts(self, table: Table) -> int:
         """Removes the texts of evicted rows; see `tensorhold.Client.prune_texts`."""
+        await self._after_backward(table)
         session = await self.own_session()
         return await _upkeep.prune_texts(self.cluster, self._row_streams, session, table)
 
     async def export_rows(self, table: Table, path: str | Path) -> int:
         """Writes a table to a file; see `tensorhold.Client.export_rows`."""
+        await self._after_backward(table)
         return await export(RowScan(self.cluster, table), table, Path(path))
 
     # Sessions

@@ -160,8 +160,13 @@ def step_hyper(
         if table.name in found and "lr" in table.hyper:
             found[table.name] = changed({"lr": base_rate_of_rows(table) * schedule}, table.hyper)
     for name, group in of_rows.items():
-        found[name] = changed(group, model.table(name).hyper)
+        found[name] = changed(group, _group_hyper(model.table(name), len(group[TABLES])))
     return {name: values for name, values in found.items() if values != rest} | {"": rest}
+
+
+def _group_hyper(table: Table, tables: int) -> Mapping[str, float]:
+    """The options that a table takes from a group of so many: `row` follows each table's dim."""
+    return {key: one for key, one in table.hyper.items() if key != "row" or tables == 1}
 
 
 def unused_options(
@@ -362,10 +367,11 @@ def with_tables(group: Any, model: Model) -> Any:
         return group
     tables = [one.table for one in module.modules() if isinstance(one, _Rows)]
     own = [model.tables[one.name] for one in tables if one.model.id == model.id]
-    if own and len(own) == len(tables) and all(one.hyper == own[0].hyper for one in own):
+    options = [_group_hyper(one, len(own)) for one in own]
+    if own and len(own) == len(tables) and all(one == options[0] for one in options):
         # The generator stays unstarted, so the next optimizer finds its module, too.
         rows = {"params": [], TABLES: [one.name for one in own]}
-        return _own_options("", own[0].hyper, model) | group | rows
+        return _own_options("", options[0], model) | group | rows
     for table in tables:
         if other := changed(group, table.hyper):
             warnings.warn(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import concurrent.futures
 import threading
 import warnings
@@ -11,8 +12,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 import torch
 
-from tensorhold._loop import in_thread
-from tensorhold._rows import Keys, Values
+from tensorhold._rows import Keys, Values, pending_key
 from tensorhold.client import Client
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import in_compiled_autograd, not_compiled
@@ -25,7 +25,7 @@ class Pending:
     """Pushes of a client's embeddings over a table that are under way.
 
     Whoever reads through the same client waits for them: an embedding, a seal, a checkpoint, a
-    state dict. A failure is for the embedding that pushed to report.
+    state dict, any call on the table. A failure is for the embedding that pushed to report.
     """
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class Pending:
     @classmethod
     def of(cls, client: Client, table: Table) -> Pending:
         known = client.core.cluster.local_state
-        _, found = known.setdefault((cls, table.model.id, table.id), (table.model.id, cls()))
+        _, found = known.setdefault(pending_key(table), (table.model.id, cls()))
         assert isinstance(found, cls)
         return found
 
@@ -46,8 +46,10 @@ class Pending:
         concurrent.futures.wait(self._pushes.copy())
 
     async def __call__(self) -> None:
-        if self._pushes:
-            await in_thread(self.wait)
+        ended = asyncio.Semaphore(0)
+        for push in self._pushes.copy():
+            push.add_done_callback(lambda _: ended.release())  # pushes end in this loop's thread
+            await ended.acquire()
 
 
 class Backward:

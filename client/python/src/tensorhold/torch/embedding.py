@@ -17,6 +17,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from tensorhold._hyper import Hyper
 from tensorhold.client import Client, Session
 from tensorhold.errors import error
 from tensorhold.tables import Table
@@ -226,8 +227,10 @@ class _Rows(torch.nn.Module):
         """The distinct keys, and where each id's stands among them."""
         if not isinstance(ids, torch.Tensor):
             ids = torch.as_tensor(self.table.checked_keys(ids).copy())  # it may be read-only
-        if ids.dtype not in (torch.int64, torch.int32):
-            raise error("DTYPE_INVALID", f"ids: value={ids.dtype} allowed=int64, int32")
+        if ids.dtype not in (torch.int64, torch.int32, torch.uint64, torch.uint32):
+            raise error(
+                "DTYPE_INVALID", f"ids: value={ids.dtype} allowed=int64, int32, uint64, uint32"
+            )
         distinct, places = torch.unique(ids.detach().cpu().long(), return_inverse=True)
         return distinct.numpy(), places.to(ids.device)
 
@@ -258,7 +261,7 @@ class _Rows(torch.nn.Module):
             )
         texts = self.table._new_texts(ids) if trained and not isinstance(ids, torch.Tensor) else []
         if texts and not self.table._admits:
-            self._pushes.append(self._own_session()._keep_texts(self.table, texts))
+            self._note_push(self._own_session()._keep_texts(self.table, texts), {self})
         fetched = self._fetched.pop(self._name_of(keys), None)
         if fetched is not None and (self._noted or any(map(_has_failed, self._pushes))):
             self.flush()  # as a pull of its own would
@@ -341,12 +344,15 @@ class _Rows(torch.nn.Module):
         elif self._worker is not None:
             self._worker.core.keep_rows(self.table, keys, gradients)
         elif len(keys):
-            hyper = present(self.client, self.table)
-            push = self._own_session().push_rows(self.table, keys, gradients, "gradient", hyper)
-            Pending.of(self.client, self.table).add(push)
-            for one in embeddings:
-                one._pushes = [old for old in one._pushes if not old.done() or old.exception()]
-                one._pushes.append(push)
+            hyper = present(self)
+            self._note_push(self._push(keys, gradients, "gradient", hyper), embeddings)
+
+    def _note_push(self, push: concurrent.futures.Future[None], embeddings: set[_Rows]) -> None:
+        """Has the client's readers wait for a push, and some embeddings report its failure."""
+        Pending.of(self.client, self.table).add(push)
+        for one in embeddings:
+            one._pushes = [old for old in one._pushes if not old.done() or _has_failed(old)]
+            one._pushes.append(push)
 
     def _own_session(self) -> Session:
         if self._session is None:
@@ -354,8 +360,10 @@ class _Rows(torch.nn.Module):
             self._session = self.client.session(label)
         return self._session
 
-    def _push(self, keys: Keys, values: Values, operation: str) -> concurrent.futures.Future[None]:
-        return self._own_session().push_rows(self.table, keys, values, operation)
+    def _push(
+        self, keys: Keys, values: Values, operation: str, hyper: Hyper | None = None
+    ) -> concurrent.futures.Future[None]:
+        return self._own_session()._push_own_rows(self.table, keys, values, operation, hyper)
 
     def extra_repr(self) -> str:
         return f"{self.table!r} of {self.table.model.name}"

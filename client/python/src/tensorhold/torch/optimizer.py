@@ -217,6 +217,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._loader.note_overwritten(buffers.overwritten)
         keep_freed_memory(self._exchange.tensors.values())
         register(worker, self, parts)
+        self._given_modules = [one for one in (module, *parts) if isinstance(one, torch.nn.Module)]
         offer(worker, self)
         hand_over(module, worker)
 
