@@ -16,6 +16,7 @@ import io.grpc.Status;
 import io.grpc.stub.ServerCallStreamObserver;
 import io.grpc.stub.ServerCalls;
 import io.grpc.stub.StreamObserver;
+import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.BlocksGrpc;
 import io.tensorhold.proto.v1.CheckpointRequest;
 import io.tensorhold.proto.v1.CheckpointResponse;
@@ -44,6 +45,7 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.nio.file.Path;
+import java.util.Collections;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.BlockingQueue;
@@ -229,7 +231,7 @@ class WaitingCallsTest {
         PushHeader.newBuilder()
             .setModelId(9)
             .setCatalogIndex(FUTURE_INDEX)
-            .setUnknownFields(heavy())
+            .addAllBlocks(Collections.nCopies(2400, BlockHeader.getDefaultInstance()))
             .build();
     for (int i = 0; i < 2; i++) {
       send(DataMethods.PUSH, Frame.of(push, List.of(), () -> {}));

@@ -1,6 +1,8 @@
 package io.tensorhold.server.rpc.guard;
 
 import com.google.protobuf.Descriptors.Descriptor;
+import com.google.protobuf.DiscardUnknownFieldsParser;
+import com.google.protobuf.Message;
 import io.grpc.KnownLength;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
@@ -10,13 +12,16 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.wire.ParsedSize;
 import io.tensorhold.wire.WireLimits;
+import io.tensorhold.wire.frame.Frame;
 import io.tensorhold.wire.frame.HeaderMarshaller;
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.PushbackInputStream;
 import java.io.UncheckedIOException;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Supplier;
+import org.jspecify.annotations.Nullable;
 
 /**
  * Reads and parses requests after it has reserved heap for their bytes and objects. A request or
@@ -24,6 +29,9 @@ import java.util.function.Supplier;
  * once. Pulls, and small requests that live as long as their call, count among the open calls of
  * their client. Methods for anybody take no large ones: their callers could keep the heap that all
  * large requests share.
+ *
+ * <p>Unknown fields are dropped. Parts of requests outlive their calls, in the catalog and in
+ * pushes that wait, and the limits there count only the fields that they know.
  *
  * <p>gRPC answers what a marshaller throws with UNKNOWN and no reason, so this one returns
  * refusals.
@@ -37,6 +45,7 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
   private static final int QUICK_HEAP_BYTES = 4 << 20;
 
   private final MethodDescriptor.Marshaller<Q> marshaller;
+  private final WireCheck wire;
   private final ParsedSize size;
   private final ParsedHeap heap;
   private final boolean quick;
@@ -60,11 +69,10 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
     this.forAnybody = forAnybody;
     this.heap = heap;
     this.quick = quick;
-    this.size =
-        ParsedSize.of(
-            marshaller instanceof HeaderMarshaller
-                ? type.findFieldByNumber(1).getMessageType()
-                : type);
+    Descriptor parsed =
+        marshaller instanceof HeaderMarshaller ? type.findFieldByNumber(1).getMessageType() : type;
+    this.wire = new WireCheck(parsed);
+    this.size = ParsedSize.of(parsed);
   }
 
   @Override
@@ -79,12 +87,13 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
         return small(in);
       }
       if (marshaller instanceof HeaderMarshaller<Q> frames) {
-        return frame(frames, in);
+        Taken taken = new Taken();
+        return taken.with(() -> frame(frames, in, taken));
       }
       int most = in instanceof KnownLength ? in.available() : WireLimits.MESSAGE_BYTES;
       byte[] head = in.readNBytes(SMALL_BYTES); // the length of a compressed one is unknown
       if (head.length < SMALL_BYTES) {
-        return small(new Known(head));
+        return small(new ByteArrayInputStream(head));
       }
       if (forAnybody) {
         throw Refusal.limit(
@@ -98,7 +107,7 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
       return large(all, ParsedHeap.ofCopy(most));
     } catch (Refusal refusal) {
       return ReceivedRequest.refused(refusal);
-    } catch (StatusRuntimeException | IOException e) {
+    } catch (StatusRuntimeException | IOException | UncheckedIOException e) {
       return unreadable(e);
     }
   }
@@ -129,19 +138,27 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
   }
 
   private ReceivedRequest<Q> small(InputStream in) throws IOException {
-    if (!(oneRequest || quick) || marshaller instanceof HeaderMarshaller<Q>) {
-      return ReceivedRequest.message(marshaller.parse(in), null, 0);
+    if (marshaller instanceof HeaderMarshaller<Q> frames) {
+      return ReceivedRequest.message(frame(frames, in, null), null, 0);
     }
     byte[] bytes = in.readNBytes(in.available());
-    long kept = size.of(bytes);
+    long kept = oneRequest || quick ? size.of(bytes) : 0;
     Call.current().heap().keep(kept);
-    return ReceivedRequest.message(marshaller.parse(new Known(bytes)), null, kept);
+    return ReceivedRequest.message(message(bytes), null, kept);
   }
 
-  /** gRPC parses a stream of known length as an array, which is faster. */
-  private static final class Known extends ByteArrayInputStream implements KnownLength {
-    Known(byte[] bytes) {
-      super(bytes);
+  @SuppressWarnings("unchecked") // the prototype's own type
+  private Q message(byte[] bytes) {
+    var _ = wire.check(bytes);
+    Q prototype = ((MethodDescriptor.PrototypeMarshaller<Q>) marshaller).getMessagePrototype();
+    return (Q) knownFields((Message) prototype, bytes);
+  }
+
+  private static Message knownFields(Message type, byte[] bytes) {
+    try {
+      return DiscardUnknownFieldsParser.wrap(type.getParserForType()).parseFrom(bytes);
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
     }
   }
 
@@ -149,13 +166,41 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
     return taken.with(
         () -> {
           taken.claim.take(size.of(bytes));
-          return marshaller.parse(new ByteArrayInputStream(bytes));
+          return message(bytes);
         });
   }
 
-  private ReceivedRequest<Q> frame(HeaderMarshaller<Q> frames, InputStream in) {
-    Taken taken = new Taken();
-    return taken.with(() -> frames.parse(in, taken::copy, taken::header));
+  /** Parses a frame; a small one takes no heap of the large requests, and has null for that. */
+  private Q frame(HeaderMarshaller<Q> frames, InputStream in, @Nullable Taken taken) {
+    AtomicBoolean unknown = new AtomicBoolean();
+    Q frame =
+        frames.parse(
+            in,
+            taken == null ? _ -> {} : taken::copy,
+            part -> {
+              if (wire.check(part)) {
+                unknown.set(true);
+              }
+              if (taken != null) {
+                taken.header(part);
+              }
+            });
+    return unknown.get() ? withKnownHeader(frame, taken) : frame;
+  }
+
+  @SuppressWarnings("unchecked") // the header keeps its type
+  private Q withKnownHeader(Q request, @Nullable Taken taken) {
+    Frame<Message> frame = (Frame<Message>) request;
+    try {
+      byte[] header = frame.header().toByteArray();
+      if (taken != null) {
+        taken.header(header); // both are on the heap for a moment
+      }
+      return (Q) frame.with(knownFields(frame.header(), header));
+    } catch (RuntimeException e) {
+      frame.close();
+      throw e;
+    }
   }
 
   private static <Q> ReceivedRequest<Q> unreadable(Exception e) {

@@ -6,18 +6,23 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.google.protobuf.ByteString;
 import com.google.protobuf.UnknownFieldSet;
+import io.grpc.KnownLength;
 import io.grpc.MethodDescriptor;
 import io.grpc.protobuf.ProtoMethodDescriptorSupplier;
+import io.tensorhold.proto.v1.PullRequest;
+import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.wire.WireLimits;
 import io.tensorhold.wire.frame.DataMethods;
 import java.io.ByteArrayInputStream;
+import java.io.InputStream;
 import java.util.ArrayList;
+import java.util.HexFormat;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 
-/** The bytes of requests on the heap. Their streams have no known length, like compressed ones. */
+/** Requests on the heap. Streams without a known length stand for compressed ones. */
 class RequestMarshallerTest {
   private static final int LARGE_BYTES = 2 << 20;
 
@@ -37,6 +42,68 @@ class RequestMarshallerTest {
     var schema = (ProtoMethodDescriptorSupplier) requireNonNull(method.getSchemaDescriptor());
     return new RequestMarshaller<>(
         method, schema.getMethodDescriptor().getInputType(), heap, quick, false);
+  }
+
+  private static final class Known extends ByteArrayInputStream implements KnownLength {
+    Known(byte[] bytes) {
+      super(bytes);
+    }
+  }
+
+  /** A message in a small and a large form, each with and without a known length. */
+  private static List<InputStream> forms(String hex, boolean framed) {
+    List<InputStream> forms = new ArrayList<>();
+    for (String unknown : List.of("", "a00600".repeat(RequestMarshaller.SMALL_BYTES))) {
+      byte[] bytes = HexFormat.of().parseHex(unknown + hex);
+      if (framed) {
+        bytes =
+            UnknownFieldSet.newBuilder()
+                .mergeLengthDelimitedField(1, ByteString.copyFrom(bytes))
+                .build()
+                .toByteArray();
+      }
+      forms.addAll(List.of(new Known(bytes), new ByteArrayInputStream(bytes)));
+    }
+    return forms;
+  }
+
+  private void assertInvalid(String hex) {
+    for (var method : List.of(DataMethods.PULL, DataMethods.PUSH)) {
+      for (InputStream form : forms(hex, method.equals(DataMethods.PUSH))) {
+        ReceivedRequest<?> request = marshaller(method, false).parse(form);
+        assertThat(request.refusal()).as(hex).isNotNull();
+        assertThat(requireNonNull(request.refusal()).reason()).isEqualTo(Reason.REQUEST_INVALID);
+        assertThat(heap.taken()).isZero();
+      }
+    }
+  }
+
+  @Test
+  void aLengthBeyond32BitsIsRefused() {
+    assertInvalid("a2068080808010"); // protobuf reads 0
+  }
+
+  @Test
+  void groupsAndWrongWireTypesAreRefused() {
+    assertInvalid("0b08000c");
+    assertInvalid("a3060800a406");
+    assertInvalid("0a0100");
+  }
+
+  @Test
+  void unknownFieldsAreDroppedAtAnyDepth() {
+    PullRequest.Builder pull = PullRequest.newBuilder();
+    pull.addBlocksBuilder().setParameterId(7);
+    for (InputStream form : forms("12050807a00600", false)) {
+      assertThat(marshaller(DataMethods.PULL, false).parse(form).message()).isEqualTo(pull.build());
+    }
+    PushHeader.Builder push = PushHeader.newBuilder();
+    push.addBlocksBuilder().addRuns(1).addRuns(2); // sent unpacked and packed
+    for (InputStream form : forms("3a083001320102a00600", true)) {
+      try (var frame = requireNonNull(marshaller(DataMethods.PUSH, false).parse(form).message())) {
+        assertThat(frame.header()).isEqualTo(push.build());
+      }
+    }
   }
 
   @Test
