@@ -122,7 +122,7 @@ class UploadRequestsTest extends Uploading {
     String link = hub.link(name, weights);
     assertThat(hub.put(link, random(weights.length, 1)).said()).contains("400", "SHA-256");
     assertThat(hub.put(link, weights).said()).isEqualTo("200");
-    assertThat(hub.put(link, new byte[1]).said()).contains("403", "was used");
+    assertThat(hub.put(link, new byte[1]).said()).contains("400", "SHA-256");
     assertThat(hub.link(name, weights)).isEmpty();
     assertThat(hub.commit(created("team/other"), header, List.of(large(WEIGHTS, weights))).said())
         .contains("was not sent");

@@ -28,11 +28,11 @@ import org.slf4j.LoggerFactory;
 /**
  * Uploaded files on this server's disk, from their arrival until their commit. Thread-safe.
  *
- * <p>A large file comes by a link that can be used once and is the permission to send it, for as
- * long as whoever obtained it may upload. It is then known by its repository and its SHA-256, so
- * that nobody commits what was sent to a repository of others. What waits for a repository is
- * deleted when nothing has come for it for {@link #IDLE}, and at each start. Nothing is fsynced:
- * only a commit promises anything.
+ * <p>A large file comes by a link that is the permission to send it, for as long as whoever
+ * obtained it may upload. It is then known by its repository and its SHA-256, so that nobody
+ * commits what was sent to a repository of others. What waits for a repository is deleted when
+ * nothing has come for it for {@link #IDLE}, and at each start. Nothing is fsynced: only a commit
+ * promises anything.
  */
 final class Spool {
   static final Duration IDLE = Duration.ofHours(1);
@@ -54,6 +54,9 @@ final class Spool {
   private final Map<String, Link> links = new HashMap<>();
   private final Map<Key, Waiting> waiting = new HashMap<>();
 
+  /** The links of waiting files: a client that has lost the answer sends its file again. */
+  private final Map<String, Link> used = new HashMap<>();
+
   /** When something last came for each repository that has links or files. */
   private final Map<String, Long> active = new HashMap<>();
 
@@ -67,7 +70,7 @@ final class Spool {
   private record Link(Key key, long bytes, String identity, Runnable check) {}
 
   /** A file that has come, and who asked for its link. */
-  private record Waiting(File file, String identity) {}
+  private record Waiting(File file, String link, String identity) {}
 
   /** The body of a request, up to a number of bytes. */
   interface Body {
@@ -180,7 +183,7 @@ final class Spool {
   }
 
   private synchronized Link expected(String link) {
-    Link found = links.get(link);
+    Link found = links.getOrDefault(link, used.get(link));
     if (found == null) {
       throw new TensorholdException(
           "PERMISSION_DENIED",
@@ -189,7 +192,7 @@ final class Spool {
     return found;
   }
 
-  /** Takes the file of a link. After a failure the link can be used again. */
+  /** Takes the file of a link. The link can be used again until the file is committed. */
   void receive(String link, Body body) throws IOException {
     Link announced = expected(link);
     announced.check().run();
@@ -217,9 +220,12 @@ final class Spool {
     synchronized (this) {
       touch(key.repository());
       boolean unused = links.remove(link) != null;
-      if (!unused || waiting.putIfAbsent(key, new Waiting(file, announced.identity())) != null) {
+      if (!unused
+          || waiting.putIfAbsent(key, new Waiting(file, link, announced.identity())) != null) {
         file.close();
         places.free(announced.identity(), unused ? 1 : 0);
+      } else {
+        used.put(link, announced);
       }
     }
   }
@@ -247,6 +253,7 @@ final class Spool {
   private void remove(Key key) {
     Waiting gone = waiting.remove(key);
     if (gone != null) {
+      used.remove(gone.link());
       gone.file().close();
       places.free(gone.identity(), 1);
     }

@@ -36,6 +36,21 @@ class SpoolTest {
   }
 
   @Test
+  void aFileCanBeSentAgainUntilItsCommit() throws IOException {
+    Spool spool = spool();
+    Spool.Key key = new Spool.Key("bert", SHA256);
+    String link = spool.link(key, CONTENT.length, "ann", () -> {});
+    Spool.Body body = _ -> new ByteArrayInputStream(CONTENT);
+    spool.receive(link, body);
+    spool.receive(link, body);
+    try (Spool.File file = spool.open(key)) {
+      spool.committed("bert", file);
+    }
+    assertThat(folder).isEmptyDirectory();
+    assertThatThrownBy(() -> spool.receive(link, body)).hasMessageContaining("was used");
+  }
+
+  @Test
   void filesOfIdleRepositoriesGoOnceNoCommitReadsThem() throws IOException {
     Files.write(folder.resolve("of an earlier process"), CONTENT);
     Spool spool = spool();
