@@ -219,6 +219,15 @@ class DeploymentFilesTest {
     assertThat(service(root, "upgrade", "0.3.0")).doesNotContain("restart");
   }
 
+  @Test
+  void packageStartsNoServiceThatThePolicyOfTheHostForbids(@TempDir Path root) throws Exception {
+    Files.createDirectories(root.resolve("run/systemd/system"));
+    Path policy = Files.writeString(root.resolve("policy-rc.d"), "#!/bin/sh\nexit 101\n");
+    assertThat(policy.toFile().setExecutable(true)).isTrue();
+    assertThat(service(root, "install", "0.3.0")).contains("enable tensorhold");
+    assertThat(service(root, "upgrade", "0.3.0")).doesNotContain("try-restart");
+  }
+
   /** A server needs a token in its environment to join a cluster with access control. */
   @Test
   void serviceHasTheVariablesOfTheFileThatTheManualNames() throws IOException {
@@ -243,6 +252,7 @@ class DeploymentFilesTest {
       String text =
           Files.readString(DEPLOY.resolve("debian").resolve(script.getFirst()))
               .replace("/etc/tensorhold/", DEPLOY.resolve("debian") + "/")
+              .replace("/usr/sbin/", root + "/")
               .replace("/run/", root + "/run/");
       List<String> command = new ArrayList<>(List.of("sh", "-c", commands + text));
       command.addAll(script);
