@@ -1,8 +1,7 @@
 package io.tensorhold.client;
 
 import io.tensorhold.client.internal.CallerMemory;
-import java.util.ArrayList;
-import java.util.HashSet;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -21,21 +20,27 @@ final class StepProgress {
     private final long number;
     private final CallerMemory memory;
 
-    /** The attempt that it was sent ahead of; null if the caller knew how all before it ended. */
-    private @Nullable Attempt before;
+    /** Its position among all attempts of the worker. */
+    private final long position = ++attempts;
 
-    /** Attempts that were sent ahead of it. */
-    private List<Attempt> ahead = new ArrayList<>(1);
+    /** The attempts after it, up to this position, were sent ahead of it. */
+    private long lastAhead = position;
 
     private @Nullable Consumer<Throwable> messages;
     private @Nullable Throwable givenUp;
 
-    private Attempt(long number, CallerMemory memory, @Nullable Attempt before) {
+    private Attempt(long number, CallerMemory memory) {
       this.number = number;
       this.memory = memory;
-      this.before = before;
-      if (before != null) {
-        before.ahead.add(this);
+    }
+
+    /** Has the next attempt depend on this one, unless this was cancelled, given up or replaced. */
+    private void precede(Attempt next) {
+      if (lastAhead == next.position - 1
+          && number < next.number
+          && givenUp == null
+          && !memory.closed()) {
+        lastAhead = next.position;
       }
     }
 
@@ -74,29 +79,25 @@ final class StepProgress {
                 "CANCELLED",
                 "step %d, which is before this one, has failed: send that again, or this one to go on without it (%s)"
                     .formatted(number, known.getMessage()));
-        takeAhead().reversed().forEach(other -> other.giveUp(last));
+        ahead().reversed().forEach(other -> other.giveUp(last));
       }
       end();
     }
 
-    /** Removes all attempts that depend on this one, in the order in which they were sent. */
-    private List<Attempt> takeAhead() {
+    /** The attempts that depend on this one and are not given up, in the order of sending. */
+    private List<Attempt> ahead() {
       synchronized (StepProgress.this) {
-        List<Attempt> all = new ArrayList<>(ahead);
-        ahead = new ArrayList<>(1);
-        for (int i = 0; i < all.size(); i++) {
-          all.addAll(all.get(i).ahead);
-          all.get(i).ahead = new ArrayList<>(1);
-        }
-        return all;
+        return underWay.stream()
+            .filter(other -> other.position > position && other.position <= lastAhead)
+            .filter(other -> other.givenUp == null)
+            .toList();
       }
     }
 
     private void end() {
       synchronized (StepProgress.this) {
         underWay.remove(this);
-        before = null; // or each step would hold all that were made before it
-        ahead = new ArrayList<>(1);
+        lastAhead = position;
       }
     }
 
@@ -108,8 +109,8 @@ final class StepProgress {
     }
   }
 
-  private final Set<Attempt> underWay = new HashSet<>();
-  private @Nullable Attempt latest;
+  private final Set<Attempt> underWay = new LinkedHashSet<>();
+  private long attempts;
 
   /** The highest step that was made, be it without this rank. */
   private long made;
@@ -127,13 +128,8 @@ final class StepProgress {
     cancelled(number).forEach(former -> former.giveUp(PushStream.cancelled()));
     Attempt attempt;
     synchronized (this) {
-      Attempt before = latest;
-      while (before != null
-          && (before.number >= number || before.memory.closed() || !underWay.contains(before))) {
-        before = before.before;
-      }
-      attempt = new Attempt(number, memory, before);
-      latest = attempt;
+      attempt = new Attempt(number, memory);
+      underWay.forEach(earlier -> earlier.precede(attempt));
       underWay.add(attempt);
     }
     CompletableFuture<PushResult> result;

@@ -301,7 +301,9 @@ public final class Worker implements AutoCloseable {
    *
    * <p>A worker may send steps before the one in front of them has ended. If that fails, for
    * whatever reason but STEP_CLOSED, those of a BSP model fail too (CANCELLED): send it again, or
-   * go on with the next.
+   * go on with the next. A step that is sent after the failure goes on without the failed one. The
+   * client refuses some steps at once, such as those with a NaN: check a step's future before
+   * sending the next.
    *
    * @param step the worker's clock: {@link #lastStep} + 1, and so on
    * @return ends when every shard has applied the step and the model's consistency lets this worker
