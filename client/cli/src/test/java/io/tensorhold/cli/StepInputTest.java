@@ -89,6 +89,21 @@ class StepInputTest {
   }
 
   @Test
+  void stepWithATensorOfAnotherModelIsMadeOnNoShard() {
+    Table table = client.create(model("own")).table("rows");
+    Parameter foreign = client.create(model("foreign")).parameter("w");
+    try (Worker worker = client.joinModel("own", Replicas.rank(0, 0))) {
+      List<RowGradients> rows = List.of(new RowGradients(table, KEYS, ones(KEYS.length)));
+      worker.step(1, Map.of(), rows).join(); // opens the streams
+      Map<Parameter, MemorySegment> gradients = Map.of(foreign, MemorySegment.ofArray(ones(4)));
+      assertThatThrownBy(() -> worker.step(2, gradients, rows).join())
+          .hasMessageContaining("\"own\"");
+      worker.step(3, Map.of(), rows).join();
+    }
+    assertThat(RowsTest.pull(client, table, KEYS)).containsOnly(-2);
+  }
+
+  @Test
   void stepWithTooLittleMemoryForItsValuesIsNotMade() {
     Parameter w = client.create(model("short")).parameter("w");
     try (Worker worker = client.joinModel("short", Replicas.rank(0, 0))) {

@@ -20,6 +20,16 @@ final class PushCheck {
   /** The first error of a push; null if the client can see none. */
   static @Nullable TensorholdException wrong(
       ModelHandle model, Operation operation, List<BlockPart> parts) {
+    for (BlockPart part : parts) {
+      ModelHandle owner = part.parameter().model();
+      if (owner.id() != model.id()) {
+        return new TensorholdException(
+            "PARAMETER_UNKNOWN",
+            "%s is of model \"%s\" (id %d), the push of \"%s\" (id %d)"
+                .formatted(
+                    part.parameter().name(), owner.name(), owner.id(), model.name(), model.id()));
+      }
+    }
     if (operation == Operation.RESTORE) {
       return null; // whatever was stored can be stored again
     }
