@@ -101,6 +101,8 @@ abstract class PushMessage {
   /** The lowest step of its worker that the latest frame named. */
   private volatile long sentOpen;
 
+  private volatile boolean sent;
+
   PushMessage(
       ModelHandle model, int shard, Step step, List<MemorySegment> payload, CallerMemory memory) {
     this.model = model;
@@ -187,6 +189,7 @@ abstract class PushMessage {
    * @param slot takes the payload; null: the frame carries it
    */
   final Frame<Message> frame(long ackedBelow, SharedSlots.@Nullable Slot slot) {
+    sent = true;
     sentOpen = step.open(); // before the header is made, which may name a later one
     // A retry may know the term of a leader that was not known when the push was made.
     long term = expectedTerm != 0 || terms == null ? expectedTerm : terms.of(model.id(), shard);
@@ -242,6 +245,11 @@ abstract class PushMessage {
   /** Whether it has told a server that its worker takes part in a step before this one. */
   final boolean namesStepBefore(long lowest) {
     return sentOpen != 0 && givenUp == null && sentOpen < lowest;
+  }
+
+  /** Whether a server may have it. */
+  final boolean wasSent() {
+    return sent;
   }
 
   /** Its number in the session. */

@@ -59,6 +59,7 @@ final class PushSender {
   private final long leastBytes;
 
   private final Map<Target, PushStream> streams = new ConcurrentHashMap<>();
+  private final Map<Integer, AbandonedPushes> abandoned = new ConcurrentHashMap<>();
 
   /** In place of a shard: numbers of no message, which count for all. */
   private static final int ALL = -1;
@@ -227,6 +228,7 @@ final class PushSender {
     synchronized (this) { // a stream gets its messages by rising numbers
       message.number(++lastSeq, System.nanoTime() + timeoutNanos);
       outstanding(message.shard).add(lastSeq);
+      abandoned(message.shard).begin(message);
       stream = stream(message.shard, message.method());
       taken = !closed && stream.add(message);
     }
@@ -237,6 +239,9 @@ final class PushSender {
               window.release(inFlight);
               if (message.model.checkpointed() && message.givenUp == null) {
                 terms.answered(message.model.id(), message.shard, ack, failure);
+              }
+              if (abandoned(message.shard).end(message)) {
+                cluster.later(() -> streams.values().forEach(PushStream::send));
               }
             });
     if (taken && message.givenUp != null) {
@@ -270,13 +275,18 @@ final class PushSender {
     streams.values().forEach(stream -> stream.renewSteps(lowest));
   }
 
+  private AbandonedPushes abandoned(int shard) {
+    return abandoned.computeIfAbsent(shard, _ -> new AbandonedPushes());
+  }
+
   private PushStream stream(int shard, MethodDescriptor<?, ?> method) {
     Target target = new Target(shard, method);
     PushStream known = streams.get(target);
     if (known != null) {
       return known;
     }
-    PushStream stream = new PushStream(cluster, shard, method, () -> ackedBelow(shard));
+    PushStream stream =
+        new PushStream(cluster, shard, method, () -> ackedBelow(shard), abandoned(shard));
     if (method != DataMethods.PUSH_ROWS) {
       MethodDescriptor<?, ?> other =
           method == DataMethods.PUSH ? DataMethods.PUSH_PULL : DataMethods.PUSH;

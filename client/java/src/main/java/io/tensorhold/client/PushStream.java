@@ -44,6 +44,7 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
   private final int shard;
   private final MethodDescriptor<Frame<Message>, Object> method;
   private final LongSupplier ackedBelow;
+  private final AbandonedPushes abandoned;
   private final TreeMap<Long, PushMessage> unacked = new TreeMap<>();
 
   /** Shared-memory slots of messages under way, by their numbers. */
@@ -74,17 +75,20 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
    *
    * @param method Push, PushPull or PushRows
    * @param ackedBelow all messages of the session with smaller numbers have ended
+   * @param abandoned shared by the streams of the shard
    */
   @SuppressWarnings("unchecked") // headers and answers are those of the method
   PushStream(
       ClusterConnection cluster,
       int shard,
       MethodDescriptor<?, ?> method,
-      LongSupplier ackedBelow) {
+      LongSupplier ackedBelow,
+      AbandonedPushes abandoned) {
     this.cluster = cluster;
     this.shard = shard;
     this.method = (MethodDescriptor<Frame<Message>, Object>) method;
     this.ackedBelow = ackedBelow;
+    this.abandoned = abandoned;
   }
 
   /** Keeps the messages of two streams of one shard in a common order. */
@@ -138,7 +142,7 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
           return;
         }
         next = next();
-        if (next == null || !out.isReady() || mustWait(next.seq())) {
+        if (next == null || !out.isReady() || mustWait(next.seq()) || abandoned.holdsBack(next)) {
           return;
         }
         slot = leader.slot(next.bytes, !slots.isEmpty());
@@ -155,6 +159,9 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
       }
       Throwable failure = send(out, next, slot);
       synchronized (this) {
+        if (failure != null) {
+          abandoned.abandon(next);
+        }
         sending = false;
       }
       if (failure != null && remove(next.seq(), true) != null) {
@@ -349,6 +356,7 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
       cancelCall(why.getMessage());
       if (!why.retryable() && !why.reason().equals("INTERNAL")) {
         failed.addAll(unacked.values());
+        failed.forEach(abandoned::abandon);
         unacked.clear();
         updateOldest();
       }
@@ -374,6 +382,7 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
       if (expired.isEmpty()) {
         return;
       }
+      expired.forEach(abandoned::abandon);
       updateOldest();
       expired.forEach(this::recall);
     }
@@ -395,6 +404,7 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
       if (!unacked.containsKey(message.seq())) {
         return;
       }
+      abandoned.abandon(message);
       var _ = remove(message.seq(), false);
       recall(message);
     }

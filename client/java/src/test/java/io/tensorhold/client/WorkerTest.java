@@ -3,9 +3,11 @@ package io.tensorhold.client;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.grpc.Status;
 import io.grpc.netty.NettyServerBuilder;
 import io.grpc.stub.StreamObserver;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.Slice;
 import io.tensorhold.proto.v1.BlocksGrpc;
 import io.tensorhold.proto.v1.CatalogGrpc;
 import io.tensorhold.proto.v1.ClaimRankRequest;
@@ -35,6 +37,9 @@ import java.net.InetSocketAddress;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.LinkedBlockingQueue;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -54,7 +59,16 @@ class WorkerTest {
           .addService(new Blocks())
           .build();
 
+  /** Pushes that are no steps; only a test answers them. */
+  private final BlockingQueue<Received> received = new LinkedBlockingQueue<>();
+
   private volatile boolean finished;
+
+  private record Received(PushHeader push, StreamObserver<PushResponse> call) {
+    void acknowledge() {
+      call.onNext(PushResponse.newBuilder().setSeq(push.getSeq()).build());
+    }
+  }
 
   @AfterEach
   void stop() {
@@ -85,6 +99,33 @@ class WorkerTest {
       assertThatThrownBy(worker::close).hasMessageContaining("not acknowledged in time");
       assertThat(finished).isTrue();
     }
+  }
+
+  /** The server may still have the cancelled push in the buffer of the broken call. */
+  @Test
+  void pushBehindACancelledOneExcludesItOnANewCall() throws Exception {
+    try (TensorholdClient client =
+            TensorholdClient.connect("127.0.0.1:" + server.start().getPort());
+        Worker worker = client.joinModel("m", 0, 2)) {
+      var _ = assign(worker);
+      CompletableFuture<?> cancelled = assign(worker);
+      var _ = assign(worker);
+      List<Received> first = List.of(received.take(), received.take(), received.take());
+      cancelled.cancel(true);
+      first.getFirst().call.onError(Status.UNAVAILABLE.asException());
+      received.take().acknowledge();
+      Received later = received.take();
+      later.acknowledge();
+      assertThat(later.push.getAckedBelow()).isGreaterThan(first.get(1).push.getSeq());
+    }
+  }
+
+  private static CompletableFuture<?> assign(Worker worker) {
+    Parameter w = worker.model().parameter("w");
+    MemorySegment value = MemorySegment.ofArray(new float[1]);
+    return worker
+        .session()
+        .push(w, Slice.parse("0:1", w.shape()), Operation.ASSIGN, Codec.F32, value);
   }
 
   private static <T> void answer(StreamObserver<T> to, T answer) {
@@ -148,7 +189,7 @@ class WorkerTest {
   }
 
   /** Measures a step. When its factors come, another rank has made it and the next one. */
-  private static final class Blocks extends BlocksGrpc.BlocksImplBase {
+  private final class Blocks extends BlocksGrpc.BlocksImplBase {
     private volatile boolean made;
 
     @Override
@@ -158,7 +199,8 @@ class WorkerTest {
         public void onNext(PushRequest request) {
           PushHeader push = request.getHeader();
           if (push.getStep() == 0) {
-            return; // other pushes get no answer
+            received.add(new Received(push, to));
+            return;
           }
           if (push.hasFactors()) {
             made = true;
