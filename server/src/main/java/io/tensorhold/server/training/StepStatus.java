@@ -31,15 +31,16 @@ final class StepStatus {
       BspStep step, Set<Integer> excluded, Set<Integer> before, long now) {
     StepStatus status = new StepStatus();
     Map<Item, BitSet> ofItems = new HashMap<>();
+    BitSet earlier = bits(before);
     for (Arrival arrival : step.arrivals) {
-      BitSet missing = arrival.underWay() ? new BitSet() : bits(before);
+      BitSet missing = arrival.underWay() ? new BitSet() : (BitSet) earlier.clone();
       for (Item item : arrival.items) {
         missing.or(ofItems.computeIfAbsent(item, one -> bits(step.missing(one, excluded))));
       }
       status.add(arrival.push, missing);
     }
     BitSet ofStep = bits(step.missing(excluded));
-    ofStep.or(bits(before));
+    ofStep.or(earlier);
     step.late.forEach(push -> status.add(push, ofStep));
     return status.byPart.entrySet().stream()
         .map(
