@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import threading
 import time
 from collections.abc import Callable
 from typing import Any
@@ -334,15 +333,14 @@ def test_a_rank_is_told_that_others_leave_out_its_tensor_also_when_the_step_is_m
     step = ranks[0].begin(ranks[0].plan([[model[first]], [model[later]]]))
     ranks[0].send(step, 0, {first: one})
     before = client.pull(name)
-    alone = threading.Thread(target=lambda: ranks[1].step({first: one}), daemon=True)
-    alone.start()
+    alone = ranks[1].begin(ranks[1].plan([[model[first]]]))
+    ranks[1].send(alone, 0, {first: one})
     wait_until(lambda: (client.pull(name)[first] != before[first]).all())
     ranks[0].send(step, 1, {later: one})
     with pytest.raises(tensorhold.InvalidError, match="different blocks or tables in step 1"):
         ranks[0].finish(step)
     for rank in ranks:
         rank.abandon()
-    alone.join()
 
 
 def test_a_rank_whose_step_failed_before_it_left_is_missing(client, name):
