@@ -87,6 +87,17 @@ def test_a_second_gradient_of_a_tensor_in_a_step_is_warned_of(client, model):
             worker.complete(step, {0: {"w": 10 * ONES}})
 
 
+def test_a_second_gradient_of_a_tensor_is_not_in_the_norm(client, name):
+    clipped = Optimizer("sgd", {"lr": 1}, clip_norm=1)
+    model = client.create_model(name, {"w": 0 * ONES}, optimizer=clipped)
+    with client.join(model) as worker:
+        step = worker.begin(worker.plan([[model["w"]]]))
+        worker.send(step, 0, {"w": ONES})
+        with pytest.warns(UserWarning, match="several gradients of w"):
+            worker.finish(step, {"w": 10 * ONES})
+    assert client.pull(model)["w"] == pytest.approx(-ONES / 2, rel=1e-5)
+
+
 def test_a_step_whose_number_another_has_taken_is_warned_of(client, model):
     with client.join(model) as worker:
         step = worker.begin(worker.plan([[model["w"]]]))

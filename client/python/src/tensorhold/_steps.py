@@ -327,9 +327,10 @@ class StepCore:
         messages = [message for bucket in self._buckets for message in bucket]
         own = None
         if self._clips:
-            blocks = (block for message in messages for block in message.blocks)
+            first = {(one.shard, one.part): one for one in reversed(messages)}  # those that count
+            blocks = (block for message in first.values() for block in message.blocks)
             factors = partial(own_factors, self._model, blocks, self._rows)
-            own = await self._computed(range(len(self._buckets)), QUICK_ENCODED, factors)
+            own = await self._computed(range(len(self._plan.buckets)), QUICK_ENCODED, factors)
             self._header.factors.CopyFrom(own)
             self._start(self._pushes_of(messages))
         if self._rows:  # last, in the same order on all ranks
@@ -447,7 +448,7 @@ class StepCore:
     @property
     def complete(self) -> bool:
         """Whether it has all buckets, and so can be sent again."""
-        return len(self._buckets) == len(self._plan.buckets)
+        return not self._unsent
 
     @property
     def taken(self) -> bool:

@@ -291,7 +291,8 @@ class Worker(Closing):
     def retry(self) -> None:
         """Sends the step that got no answer once more, the same bytes; it is made only once.
 
-        After a step that was refused it sends nothing, and warns.
+        After a step that was refused it sends nothing, and warns. An interrupt does not withdraw
+        the step: retry it again.
         """
         with self._turn():
             self._loop.run(self.core.retry())
