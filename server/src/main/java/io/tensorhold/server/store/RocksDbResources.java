@@ -36,6 +36,9 @@ public final class RocksDbResources implements AutoCloseable {
    */
   private static final int MERGED_FLUSHES = 8;
 
+  /** A number of files that no database reaches. */
+  private static final int NEVER = 1 << 30;
+
   private final UnreadableParts unreadable;
   private final Cache cache;
   private final WriteBufferManager writeBuffers;
@@ -88,6 +91,12 @@ public final class RocksDbResources implements AutoCloseable {
         .setWriteBufferSize(WRITE_BUFFER_BYTES)
         .setCompressionType(CompressionType.NO_COMPRESSION)
         .setLevel0FileNumCompactionTrigger(MERGED_FLUSHES)
+        // No write stalls: ingestion ignores them, but deletions and checkpoints would wait for a
+        // compaction, and all flushes for those.
+        .setLevel0SlowdownWritesTrigger(NEVER)
+        .setLevel0StopWritesTrigger(NEVER)
+        .setSoftPendingCompactionBytesLimit(0)
+        .setHardPendingCompactionBytesLimit(0)
         .setTargetFileSizeBase(TARGET_FILE_BYTES)
         .setMaxBytesForLevelBase(LEVEL_BASE_BYTES)
         .setLevelCompactionDynamicLevelBytes(true)

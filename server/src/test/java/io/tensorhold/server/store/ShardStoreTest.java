@@ -19,6 +19,8 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.TreeMap;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
@@ -31,8 +33,10 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledOnOs;
 import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.io.TempDir;
+import org.rocksdb.Env;
 import org.rocksdb.LiveFileMetaData;
 import org.rocksdb.Options;
+import org.rocksdb.Priority;
 import org.rocksdb.RocksDB;
 import org.rocksdb.RocksDBException;
 
@@ -369,6 +373,29 @@ class ShardStoreTest {
       alone.set(false);
       assertThat(replica.failure("reading", first).beingMended()).isTrue();
       assertThat(found).hasSize(2).allMatch(StoreException::saysUnreadable);
+    }
+  }
+
+  /** Compactions may take minutes, or get no processor time; both calls hold up all flushes. */
+  @Test
+  void deletionsAndCopiesDoNotWaitForCompactions() throws Exception {
+    Env env = Env.getDefault();
+    int threads = env.getBackgroundThreads(Priority.LOW);
+    try (ExecutorService caller = Executors.newCachedThreadPool()) {
+      env.setBackgroundThreads(0, Priority.LOW);
+      try {
+        for (int i = 0; i < 2 * FLUSHES; i++) {
+          flush(7, 0, i);
+        }
+        assertThat(caller.submit(() -> store.checkpoint(folder.resolve("copy"))))
+            .as("a copy")
+            .succeedsWithin(20, TimeUnit.SECONDS);
+        assertThat(caller.submit(() -> store.free(ids(7))))
+            .as("a deletion")
+            .succeedsWithin(20, TimeUnit.SECONDS);
+      } finally {
+        env.setBackgroundThreads(threads, Priority.LOW);
+      }
     }
   }
 }
