@@ -196,13 +196,33 @@ public final class ShardBlocks {
     }
     BlockBuffer inherited =
         versions.load(new BlockKey(source.id(), block), source, parent.version());
-    if (inherited == null || !parent.weightsOnly() || inherited.lost()) {
+    boolean alike = !parent.weightsOnly() && source.pastWeights() == parameter.pastWeights();
+    if (inherited == null || alike || inherited.lost()) {
       return inherited;
     }
     BlockBuffer own = parameter.zeroBlock(block);
     BlockLayout.weights(own.memory()).copyFrom(BlockLayout.weights(inherited.memory()));
+    if (!parent.weightsOnly()) {
+      copyState(inherited.memory(), own.memory(), parameter.pastWeights());
+    }
     inherited.release();
     return own;
+  }
+
+  /**
+   * Copies steps and optimizer slots to a block that has another number of past weights. Those all
+   * become the present ones, so that no step before the fork is compensated for.
+   */
+  private static void copyState(MemorySegment from, MemorySegment to, int pastWeights) {
+    MemorySegment weights = BlockLayout.weights(from);
+    long slots = BlockLayout.stateOffset(to);
+    long past = to.byteSize() - pastWeights * weights.byteSize();
+    BlockLayout.setLogIndex(to, BlockLayout.logIndex(from));
+    BlockLayout.setStep(to, BlockLayout.step(from));
+    MemorySegment.copy(from, slots, to, slots, past - slots);
+    for (int i = 0; i < pastWeights; i++) {
+      to.asSlice(past + i * weights.byteSize()).copyFrom(weights);
+    }
   }
 
   /**
@@ -230,7 +250,8 @@ public final class ShardBlocks {
       }
       BlockBuffer changed = block.copy();
       update.apply(changed.memory(), parameter, push, i, offset, index);
-      boolean same = changed.memory().mismatch(block.memory()) < 0;
+      // Not the whole header: a flush may be writing the checksum.
+      boolean same = BlockLayout.same(changed.memory(), block.memory());
       changed.release();
       return same;
     } finally {

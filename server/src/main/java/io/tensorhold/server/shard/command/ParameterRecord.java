@@ -167,7 +167,7 @@ public record ParameterRecord(
   }
 
   /** Number of past weights that a block stores for delay compensation. */
-  private int pastWeights() {
+  public int pastWeights() {
     return updates == null || updates.delay() == null ? 0 : updates.delay().steps();
   }
 
