@@ -35,13 +35,15 @@ final class StoredBlocks {
       MemorySegment weights = BlockLayout.weights(memory);
       float value = weights.get(ValueLayout.JAVA_FLOAT_UNALIGNED, 400);
       weights.set(ValueLayout.JAVA_FLOAT_UNALIGNED, 400, value + 1);
-      store.flush(
-          new FlushBatch(
-              new TreeMap<>(Map.of(key, memory)),
-              Objects.requireNonNull(store.state()),
-              new TreeMap<>(),
-              null,
-              new TreeMap<>()));
+      store.readState(
+          state ->
+              store.flush(
+                  new FlushBatch(
+                      new TreeMap<>(Map.of(key, memory)),
+                      state,
+                      new TreeMap<>(),
+                      null,
+                      new TreeMap<>())));
       OffHeap.free(memory);
     }
     return shard;

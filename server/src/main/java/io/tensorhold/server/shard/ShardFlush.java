@@ -1,12 +1,14 @@
 package io.tensorhold.server.shard;
 
 import io.tensorhold.server.base.IdRanges;
+import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.shard.block.ShardBlocks;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.shard.row.RowFlush;
 import io.tensorhold.server.shard.row.ShardRows;
 import io.tensorhold.server.store.FlushBatch;
 import io.tensorhold.server.store.ShardStore;
+import java.lang.foreign.MemorySegment;
 
 /**
  * State of a shard at one log index on its way to disk. Its blocks do not change until the flush
@@ -24,11 +26,12 @@ public record ShardFlush(
   /** Begins a flush; under the shard's lock. */
   static ShardFlush begin(
       ShardStore store, ShardMetadata metadata, ShardBlocks blocks, ShardRows rows) {
+    MemorySegment state = metadata.toRecord(); // first: if it fails, nothing has begun
     RowFlush dirtyRows = rows.beginFlush();
     FlushBatch batch =
         new FlushBatch(
             blocks.cache().beginFlush(),
-            metadata.toBytes(),
+            state,
             metadata.parameters.beginFlush(),
             dirtyRows,
             blocks.versions().beginFlush());
@@ -59,6 +62,7 @@ public record ShardFlush(
 
   /** Ends the flush; under the shard's lock. */
   void end(boolean written, ShardMetadata metadata, ShardBlocks blocks, ShardRows rows) {
+    OffHeap.free(batch.state());
     blocks.endFlush(written);
     rows.endFlush(dirtyRows, written);
     metadata.parameters.endFlush(written);

@@ -490,6 +490,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
       overlay.clear();
       blocks.close();
       rows.close();
+      metadata.close();
       countDirty();
     }
   }

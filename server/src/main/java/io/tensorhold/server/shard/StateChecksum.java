@@ -124,12 +124,14 @@ public final class StateChecksum implements StoreScan.Visitor {
   }
 
   @Override
-  public void state(byte[] record) {
-    ShardMetadata metadata = new ShardMetadata();
-    metadata.read(record);
-    index = metadata.index;
-    versions = metadata.versions;
-    add(record);
+  public void state(MemorySegment record) {
+    try (ShardMetadata metadata = new ShardMetadata()) {
+      metadata.read(record);
+      index = metadata.index;
+      versions = metadata.versions;
+    }
+    digest.update(record.asByteBuffer());
+    addDigest();
   }
 
   /** Accepts a record in any supported format; the checksum is that of the present one. */

@@ -13,16 +13,15 @@ import org.rocksdb.SstFileWriter;
  * Content of a flush. A null value is a deletion.
  *
  * @param blocks their memory does not change until they are written
- * @param state new state record
+ * @param state new state record, outside the heap
  * @param parameters new parameter records, by id
  * @param rows of tables; null if there are none
  * @param kept keys of blocks that are preserved for versions from now on, and whether they had been
  *     written
  */
-@SuppressWarnings("ArrayRecordComponent") // bytes on their way to disk, never changed
 public record FlushBatch(
     NavigableMap<BlockKey, @Nullable MemorySegment> blocks,
-    byte[] state,
+    MemorySegment state,
     NavigableMap<Long, byte @Nullable []> parameters,
     @Nullable Rows rows,
     NavigableMap<BlockKey, @Nullable Boolean> kept) {
@@ -67,7 +66,7 @@ public record FlushBatch(
 
   /** Writes everything except the blocks. */
   void restTo(SstFileWriter writer) throws RocksDBException {
-    writer.put(StoreKeys.STATE, state);
+    writer.put(ShardStore.direct(StoreKeys.STATE), state.asByteBuffer());
     for (var parameter : parameters.entrySet()) {
       put(writer, StoreKeys.parameter(parameter.getKey()), parameter.getValue());
     }

@@ -16,6 +16,7 @@ import java.util.List;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BiConsumer;
 import java.util.function.BooleanSupplier;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -152,10 +153,23 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
-  /** Record of the shard's state; null before the first flush. */
-  public byte @Nullable [] state() {
-    try {
-      return database.read(rocks -> rocks.get(StoreKeys.STATE));
+  /**
+   * Calls back with the record of the shard's state, unless nothing was flushed yet; not during a
+   * flush. Its memory is outside the heap, and valid during the call.
+   */
+  public void readState(Consumer<MemorySegment> consumer) {
+    try (ReadOptions read = new ReadOptions().setFillCache(false)) {
+      int bytes = database.read(rocks -> rocks.get(read, StoreKeys.STATE, new byte[1]));
+      if (bytes == RocksDB.NOT_FOUND) {
+        return;
+      }
+      MemorySegment record = OffHeap.allocate(bytes);
+      try {
+        database.read(rocks -> rocks.get(read, direct(StoreKeys.STATE), record.asByteBuffer()));
+        consumer.accept(record);
+      } finally {
+        OffHeap.free(record);
+      }
     } catch (RocksDBException e) {
       throw failure("can't read the shard's state in " + directory, e);
     }

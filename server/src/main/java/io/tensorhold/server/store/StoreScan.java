@@ -1,6 +1,7 @@
 package io.tensorhold.server.store;
 
 import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.RowKey;
 import java.lang.foreign.MemorySegment;
 import java.util.Arrays;
@@ -33,8 +34,8 @@ public final class StoreScan implements AutoCloseable {
     /** Visits a row that is kept for versions; the bytes belong to the visitor. */
     void keptRow(RowKey key, long seal, MemorySegment row);
 
-    /** Visits the record of the shard's state, before all rows. */
-    void state(byte[] record);
+    /** Visits the record of the shard's state, before all rows; valid during the call. */
+    void state(MemorySegment record);
 
     /** Visits a parameter record. */
     void parameter(byte[] record);
@@ -74,6 +75,9 @@ public final class StoreScan implements AutoCloseable {
       return -1;
     }
     byte[] key = at.key();
+    if (Arrays.equals(key, StoreKeys.STATE)) {
+      return stepState(visitor);
+    }
     byte[] value = at.value();
     if (key[0] == StoreKeys.BLOCK) {
       MemorySegment block = MemorySegment.ofArray(value);
@@ -88,13 +92,24 @@ public final class StoreScan implements AutoCloseable {
       visitor.keptRow(StoreKeys.rowKey(key), StoreKeys.seal(key), store.checkedRow(key, value));
     } else if (key[0] == StoreKeys.KEPT) {
       visitor.kept(StoreKeys.blockKey(key), value[0] != 0);
-    } else if (Arrays.equals(key, StoreKeys.STATE)) {
-      visitor.state(value);
     } else {
       visitor.parameter(value);
     }
     at.next();
     return value.length;
+  }
+
+  /** The state record may not fit the heap. */
+  private long stepState(Visitor visitor) {
+    MemorySegment record = OffHeap.allocate(at.value(new byte[1]));
+    try {
+      var _ = at.value(record.asByteBuffer());
+      visitor.state(record);
+    } finally {
+      OffHeap.free(record);
+    }
+    at.next();
+    return record.byteSize();
   }
 
   @Override

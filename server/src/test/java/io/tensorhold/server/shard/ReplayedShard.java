@@ -164,7 +164,7 @@ final class ReplayedShard implements AutoCloseable {
           }
 
           @Override
-          public void state(byte[] record) {}
+          public void state(MemorySegment record) {}
 
           @Override
           public void parameter(byte[] record) {}

@@ -157,6 +157,7 @@ class RowExpiryTest {
       seen.add(random.nextLong());
     }
     assertThat(seen.of(-5)).isLessThan(5);
+    seen.close();
   }
 
   @Test

@@ -83,9 +83,11 @@ class ShardStoreTest {
       BlockLayout.weights(block).set(ValueLayout.JAVA_FLOAT_UNALIGNED, 0, value);
       blocks.put(new BlockKey(parameter, number), block);
     }
-    byte[] state = {(byte) first};
+    MemorySegment state = arena.allocate(1).fill((byte) first);
     store.flush(new FlushBatch(blocks, state, new TreeMap<>(), null, new TreeMap<>()));
-    assertThat(store.state()).isEqualTo(state);
+    List<Long> mismatches = new ArrayList<>();
+    store.readState(record -> mismatches.add(record.mismatch(state)));
+    assertThat(mismatches).containsExactly(-1L);
   }
 
   private float value(long parameter, int number) {
@@ -225,11 +227,11 @@ class ShardStoreTest {
     store.close();
     BlockKey key = new BlockKey(7, 0);
     FlushBatch writes =
-        new FlushBatch(new TreeMap<>(), new byte[1], new TreeMap<>(), null, new TreeMap<>());
+        new FlushBatch(new TreeMap<>(), arena.allocate(1), new TreeMap<>(), null, new TreeMap<>());
     List<ThrowingCallable> uses =
         List.of(
             () -> store.read(key, BlockLayout.bytes(WEIGHT_BYTES, 0)),
-            () -> store.state(),
+            () -> store.readState(record -> {}),
             () -> store.bytes(),
             () -> store.liveRows().bytes(7),
             () -> store.scan(),
@@ -270,7 +272,7 @@ class ShardStoreTest {
     public void row(RowKey key, MemorySegment row) {}
 
     @Override
-    public void state(byte[] record) {}
+    public void state(MemorySegment record) {}
 
     @Override
     public void parameter(byte[] record) {}

@@ -1,10 +1,14 @@
 package io.tensorhold.server.shard.metadata;
 
+import static java.lang.foreign.ValueLayout.JAVA_BYTE;
+
 import io.tensorhold.numerics.kernel.CounterRandom;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.OffHeap;
 import java.io.DataInput;
 import java.io.DataOutput;
 import java.io.IOException;
+import java.lang.foreign.MemorySegment;
 
 /**
  * Approximate counts of the recent pushes of a table's keys, with or without rows: a count-min
@@ -15,19 +19,26 @@ import java.io.IOException;
  * never too low except for the halving, and seldom too high. The sketch depends on the log alone,
  * since every gradient counts, whatever the state of its row: a replay may find rows that are ahead
  * of it.
+ *
+ * <p>The counters are outside the heap, up to 16 MiB of them, until {@link #close}.
  */
-public final class FrequencySketch {
+public final class FrequencySketch implements AutoCloseable {
   /** The largest count. */
   public static final int MOST = Limits.ADMISSION_COUNT;
 
   private static final int PROBES = 4;
 
-  private final byte[] counters;
+  /** Counters that pass through the heap at a time. */
+  private static final int CHUNK_BYTES = 4096;
+
+  private final int length;
+  private final MemorySegment counters;
   private int sinceHalved;
 
   /** An empty sketch; the window is a power of two. */
   public FrequencySketch(int window) {
-    counters = new byte[PROBES * window];
+    length = PROBES * window;
+    counters = OffHeap.allocate(length).fill((byte) 0);
   }
 
   /** Counts a push of a key. */
@@ -40,14 +51,14 @@ public final class FrequencySketch {
     if (least < MOST) {
       for (int probe = 0; probe < PROBES; probe++) {
         if (count(hash, probe) == least) {
-          counters[at(hash, probe)] = (byte) (least + 1);
+          counters.set(JAVA_BYTE, at(hash, probe), (byte) (least + 1));
         }
       }
     }
-    if (++sinceHalved == counters.length / PROBES) {
+    if (++sinceHalved == length / PROBES) {
       sinceHalved = 0;
-      for (int i = 0; i < counters.length; i++) {
-        counters[i] = (byte) ((counters[i] & 0xff) >>> 1);
+      for (int i = 0; i < length; i++) {
+        counters.set(JAVA_BYTE, i, (byte) ((counters.get(JAVA_BYTE, i) & 0xff) >>> 1));
       }
     }
   }
@@ -69,27 +80,40 @@ public final class FrequencySketch {
   /** Double hashing: two halves of one hash yield all positions. */
   private int at(long hash, int probe) {
     int step = (int) (hash >>> 32) | 1;
-    return ((int) hash + probe * step) & (counters.length - 1);
+    return ((int) hash + probe * step) & (length - 1);
   }
 
   private int count(long hash, int probe) {
-    return counters[at(hash, probe)] & 0xff;
+    return counters.get(JAVA_BYTE, at(hash, probe)) & 0xff;
   }
 
   long bytes() {
-    return counters.length;
+    return length;
   }
 
   void write(DataOutput out) throws IOException {
-    out.writeInt(counters.length / PROBES);
+    out.writeInt(length / PROBES);
     out.writeInt(sinceHalved);
-    out.write(counters);
+    byte[] chunk = new byte[Math.min(length, CHUNK_BYTES)];
+    for (int at = 0; at < length; at += chunk.length) {
+      MemorySegment.copy(counters, JAVA_BYTE, at, chunk, 0, chunk.length);
+      out.write(chunk);
+    }
   }
 
   public static FrequencySketch of(DataInput in) throws IOException {
     FrequencySketch read = new FrequencySketch(in.readInt());
     read.sinceHalved = in.readInt();
-    in.readFully(read.counters);
+    byte[] chunk = new byte[Math.min(read.length, CHUNK_BYTES)];
+    for (int at = 0; at < read.length; at += chunk.length) {
+      in.readFully(chunk);
+      MemorySegment.copy(chunk, 0, read.counters, JAVA_BYTE, at, chunk.length);
+    }
     return read;
+  }
+
+  @Override
+  public void close() {
+    OffHeap.free(counters);
   }
 }

@@ -5,6 +5,7 @@ import io.tensorhold.server.shard.command.ParameterRecord;
 import java.io.DataInput;
 import java.io.DataOutput;
 import java.io.IOException;
+import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 
@@ -36,7 +37,11 @@ public final class RowExpiry {
 
   public void drop(long first, long last) {
     tombstones.keySet().removeIf(table -> IdRanges.between(first, table, last));
-    frequencies.keySet().removeIf(table -> IdRanges.between(first, table, last));
+    for (long table : List.copyOf(frequencies.keySet())) {
+      if (IdRanges.between(first, table, last)) {
+        frequencies.remove(table).close();
+      }
+    }
   }
 
   public long bytes() {

@@ -1,6 +1,7 @@
 package io.tensorhold.server.shard.metadata;
 
 import io.tensorhold.server.base.IdRanges;
+import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.Command;
@@ -10,12 +11,13 @@ import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.store.ShardStore;
-import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
 import java.io.DataInputStream;
 import java.io.DataOutputStream;
 import java.io.IOException;
+import java.io.OutputStream;
 import java.io.UncheckedIOException;
+import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import org.jspecify.annotations.Nullable;
 
@@ -32,7 +34,7 @@ import org.jspecify.annotations.Nullable;
  * nothing that they don't know: the first one format 5, which has plain sessions only, the next one
  * format 6. Format 7 has the content of each model's latest step.
  */
-public final class ShardMetadata {
+public final class ShardMetadata implements AutoCloseable {
   private static final int FORMAT = 7;
   private static final int WHOLE_STEPS_FORMAT = 6;
   private static final int PLAIN_FORMAT = 5;
@@ -55,23 +57,18 @@ public final class ShardMetadata {
 
   /** Reads the state of a store; that of a new shard if it contains none. */
   public static ShardMetadata of(ShardStore store) {
-    ShardMetadata metadata = withoutParameters(store);
-    metadata.parameters.read(store);
-    return metadata;
-  }
-
-  private static ShardMetadata withoutParameters(ShardStore store) {
     ShardMetadata metadata = new ShardMetadata();
-    byte[] record = store.state();
-    if (record != null) {
-      metadata.read(record);
-    }
+    metadata.parameters.read(store);
+    store.readState(metadata::read);
     return metadata;
   }
 
   /** Index of the state in a store; −1 if there is none. */
   public static long indexOf(ShardStore store) {
-    return withoutParameters(store).index;
+    try (ShardMetadata metadata = new ShardMetadata()) {
+      store.readState(metadata::read);
+      return metadata.index;
+    }
   }
 
   /** The applied index in a record of {@link #toBytes}. */
@@ -176,8 +173,30 @@ public final class ShardMetadata {
     droppedSinceFlush.addAll(flushing);
   }
 
+  /**
+   * The state record, in memory from {@link OffHeap} that the caller frees: with the sketches of
+   * tables it may be larger than the heap.
+   */
+  public MemorySegment toRecord() {
+    MemorySegment record = OffHeap.allocate(write(OutputStream.nullOutputStream()));
+    try {
+      var _ = write(BufferStreams.to(record.asByteBuffer()));
+      return record;
+    } catch (RuntimeException tooLarge) {
+      OffHeap.free(record);
+      throw tooLarge;
+    }
+  }
+
+  /** The same on the heap. */
   public byte[] toBytes() {
     ByteArrayOutputStream bytes = new ByteArrayOutputStream();
+    var _ = write(bytes);
+    return bytes.toByteArray();
+  }
+
+  /** Writes the state record, and returns its size. */
+  private int write(OutputStream bytes) {
     try (DataOutputStream out = new DataOutputStream(bytes)) {
       boolean extended = steps.extended();
       boolean plain = !extended && sessions.allPlain();
@@ -190,15 +209,20 @@ public final class ShardMetadata {
       steps.write(out, extended);
       expiry.write(out);
       versions.write(out);
+      return out.size();
     } catch (IOException e) {
       throw new UncheckedIOException(e);
     }
-    return bytes.toByteArray();
   }
 
   /** Reads into a new state what {@link #toBytes} wrote. */
   public void read(byte[] bytes) {
-    try (DataInputStream in = new DataInputStream(new ByteArrayInputStream(bytes))) {
+    read(MemorySegment.ofArray(bytes));
+  }
+
+  /** The same from any memory, which is not kept. */
+  public void read(MemorySegment record) {
+    try (DataInputStream in = new DataInputStream(BufferStreams.from(record.asByteBuffer()))) {
       int format = in.readByte();
       if (format < 1 || format > FORMAT) {
         throw new IllegalStateException(
@@ -222,5 +246,11 @@ public final class ShardMetadata {
     } catch (IOException e) {
       throw new UncheckedIOException("the state record of a shard is cut short", e);
     }
+  }
+
+  /** Frees the memory outside the heap. */
+  @Override
+  public void close() {
+    expiry.drop(0, -1);
   }
 }

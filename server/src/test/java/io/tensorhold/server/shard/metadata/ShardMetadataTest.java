@@ -10,10 +10,11 @@ import io.tensorhold.server.store.ShardStore;
 import java.io.IOException;
 import java.io.InputStream;
 import java.lang.foreign.MemorySegment;
+import java.lang.foreign.ValueLayout;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.ArrayList;
 import java.util.List;
-import java.util.Objects;
 import java.util.zip.ZipEntry;
 import java.util.zip.ZipInputStream;
 import org.junit.jupiter.api.Test;
@@ -44,7 +45,9 @@ class ShardMetadataTest {
     Path shard = folder.resolve("shards/000");
     try (RocksDbResources rocks = new RocksDbResources(4 << 20);
         ShardStore store = new ShardStore(shard.resolve("db"), shard.resolve("staging"), rocks)) {
-      byte[] released = Objects.requireNonNull(store.state());
+      List<byte[]> records = new ArrayList<>();
+      store.readState(record -> records.add(record.toArray(ValueLayout.JAVA_BYTE)));
+      byte[] released = records.getFirst();
       ShardMetadata metadata = new ShardMetadata();
       metadata.read(released);
       assertThat(metadata.toBytes()).isEqualTo(released);

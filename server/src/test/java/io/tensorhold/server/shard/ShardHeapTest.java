@@ -1,0 +1,70 @@
+package io.tensorhold.server.shard;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import com.sun.management.ThreadMXBean;
+import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Initializer;
+import io.tensorhold.numerics.Optimizer;
+import io.tensorhold.numerics.UpdateRule;
+import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.shard.command.Admission;
+import io.tensorhold.server.shard.command.EntryFormat;
+import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
+import io.tensorhold.server.shard.command.RowPush;
+import io.tensorhold.server.shard.command.TableSettings;
+import io.tensorhold.server.shard.row.RowScan;
+import io.tensorhold.server.store.RocksDbResources;
+import io.tensorhold.server.store.StoreScan;
+import java.lang.foreign.MemorySegment;
+import java.lang.management.ManagementFactory;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** What a shard takes of the Java heap, which is far smaller than its memory budget. */
+class ShardHeapTest {
+  @TempDir private Path folder;
+
+  @Test
+  void admissionCountsPassFlushesScansAndStartsOutsideTheHeap() {
+    Admission second = new Admission(1, 2, Limits.ADMISSION_WINDOW);
+    TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 1, second);
+    UpdateRule rule = UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0)));
+    ParameterRecord table = new ParameterRecord(7, DType.F32, Codec.F32, 0, 256, rule, rows);
+    List<byte[]> log = List.of(EntryFormat.register(table), gradient(1), gradient(2));
+    ThreadMXBean thread = (ThreadMXBean) ManagementFactory.getThreadMXBean();
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks)) {
+      shard.replay(log, 0);
+      shard.flush();
+      StateChecksum checksum = new StateChecksum();
+      long before = thread.getCurrentThreadAllocatedBytes();
+      shard.replay(log, 1);
+      shard.flush();
+      shard.reopen();
+      try (StoreScan scan = shard.store.scan()) {
+        while (scan.step(checksum) >= 0) {}
+      }
+      assertThat(thread.getCurrentThreadAllocatedBytes() - before)
+          .isLessThan(4L * Limits.ADMISSION_WINDOW);
+      assertThat(checksum.value()).isEqualTo(shard.state.checksum());
+      shard.replay(log, 2);
+      try (RowScan scan = shard.state.rows().scan(table, 0)) {
+        assertThat(scan.next()).as("admitted rows").isOne();
+      }
+    }
+  }
+
+  private static byte[] gradient(long seq) {
+    MemorySegment values = MemorySegment.ofArray(new float[] {1});
+    return EntryFormat.rows(
+        null,
+        new RowPush(new Tag(1, seq, 0), Operation.GRADIENT, 7, Codec.F32, new long[] {5}, values));
+  }
+}
