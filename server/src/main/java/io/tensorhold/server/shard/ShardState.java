@@ -63,15 +63,22 @@ public final class ShardState implements ShardLock, AutoCloseable {
   private boolean applying;
   private boolean closed;
 
-  /** A state that fails when it reads damaged data; see the other constructor. */
+  /** A state that fails when it reads damaged data; see the last constructor. */
   public ShardState(int shard, ShardStore store, LongSupplier memory, Kernels kernels) {
     this(shard, store, memory, kernels, () -> false);
+  }
+
+  /** A state that caches any number of blocks. */
+  public ShardState(
+      int shard, ShardStore store, LongSupplier memory, Kernels kernels, BooleanSupplier alone) {
+    this(shard, store, memory, () -> Long.MAX_VALUE, kernels, alone);
   }
 
   /**
    * The state that a store contains.
    *
    * @param memory budget in bytes, which may change
+   * @param mostBlocks number of cached blocks that the heap has space for, which may change
    * @param alone whether there is no other replica. Then a block or row that is damaged on disk is
    *     lost, and the shard continues without it: an entry that updates it updates everything else
    *     as usual, so that a replay has the same result. Otherwise applying fails, and the replica
@@ -79,7 +86,12 @@ public final class ShardState implements ShardLock, AutoCloseable {
    */
   @SuppressWarnings("this-escape") // as a lock
   public ShardState(
-      int shard, ShardStore store, LongSupplier memory, Kernels kernels, BooleanSupplier alone) {
+      int shard,
+      ShardStore store,
+      LongSupplier memory,
+      LongSupplier mostBlocks,
+      Kernels kernels,
+      BooleanSupplier alone) {
     this.shard = shard;
     this.store = store;
     this.metadata = ShardMetadata.of(store);
@@ -92,6 +104,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
             store,
             metadata,
             () -> memory.getAsLong() - Math.min(half.getAsLong(), rows.bytes()),
+            mostBlocks,
             kernels,
             losesDamaged);
     this.blockOverlay = new BlockOverlay(blocks, half);

@@ -6,22 +6,27 @@ import com.sun.management.ThreadMXBean;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Initializer;
+import io.tensorhold.numerics.Kernels;
 import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.shard.command.Admission;
+import io.tensorhold.server.shard.command.BlockPush;
+import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.TableSettings;
+import io.tensorhold.server.shard.metadata.FlushPressure;
 import io.tensorhold.server.shard.row.RowScan;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.StoreScan;
 import java.lang.foreign.MemorySegment;
 import java.lang.management.ManagementFactory;
 import java.nio.file.Path;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
@@ -57,6 +62,31 @@ class ShardHeapTest {
       shard.replay(log, 2);
       try (RowScan scan = shard.state.rows().scan(table, 0)) {
         assertThat(scan.next()).as("admitted rows").isOne();
+      }
+    }
+  }
+
+  @Test
+  void smallBlocksAreFlushedAndEvictedByTheirNumber() {
+    int most = 16;
+    ParameterRecord tensor = new ParameterRecord(7, DType.F32, Codec.F32, 256 * 64, 256, null);
+    List<byte[]> log = new ArrayList<>(List.of(EntryFormat.register(tensor)));
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks)) {
+      shard.state.close();
+      shard.state =
+          new ShardState(0, shard.store, () -> 64 << 20, () -> most, Kernels.best(), () -> false);
+      for (int block = 0; block < tensor.blocks(); block++) {
+        List<Part> parts = List.of(new Part(7, block, Codec.F32, 1024, new int[0]));
+        MemorySegment values = MemorySegment.ofArray(new float[256]);
+        log.add(
+            EntryFormat.push(
+                new BlockPush(List.of(new Tag(1, block + 1, 0)), Operation.ASSIGN, parts, values)));
+        shard.replay(log, block + 1);
+        if (shard.state.pressure() == FlushPressure.NOW) {
+          shard.flush();
+        }
+        assertThat(shard.state.memoryBytes()).isBetween(1L, most * tensor.blockBytes(0));
       }
     }
   }

@@ -17,6 +17,9 @@ public final class MemoryBudget {
   /** Part of an equal share that a shard keeps in any case. */
   private static final int KEPT = 4;
 
+  /** Cached blocks of all shards: a quarter of the heap, at some 256 bytes for each. */
+  private static final long BLOCKS = Runtime.getRuntime().maxMemory() / 4 / 256;
+
   private final long bytes;
   private final Supplier<long[]> usage;
   private volatile long[] shares;
@@ -38,6 +41,11 @@ public final class MemoryBudget {
   /** Number of shards among which the budget was divided last; at least 1. */
   public int shards() {
     return held;
+  }
+
+  /** Number of blocks that a shard may cache, however small they are. */
+  long mostBlocks() {
+    return BLOCKS / held;
   }
 
   /**

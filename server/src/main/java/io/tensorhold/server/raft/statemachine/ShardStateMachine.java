@@ -127,7 +127,12 @@ public final class ShardStateMachine extends ReplicaStateMachine {
       opened = new ShardStore(files().database(), files().staging(), rocks, this::damageFound);
       state =
           new ShardState(
-              shard, opened, () -> memory.of(shard), Kernels.best(), this::isOnlyReplica);
+              shard,
+              opened,
+              () -> memory.of(shard),
+              memory::mostBlocks,
+              Kernels.best(),
+              this::isOnlyReplica);
       store = opened;
     } finally {
       if (store == null && opened != null) {

@@ -36,6 +36,7 @@ import org.jspecify.annotations.Nullable;
 public final class BlockCache {
   private final ShardStore store;
   private final LongSupplier budget;
+  private final LongSupplier mostBlocks;
   private final BooleanSupplier losesDamaged;
   private final LinkedHashMap<BlockKey, BlockBuffer> clean = new LinkedHashMap<>(16, 0.75f, true);
   private Map<BlockKey, BlockBuffer> dirty = new HashMap<>();
@@ -55,12 +56,18 @@ public final class BlockCache {
    * A cache over a store.
    *
    * @param budget in bytes, which may change; memory above it is freed when the next block is added
+   * @param mostBlocks limit of their number: each takes some heap, however small it is
    * @param losesDamaged whether a block that is damaged on disk counts as lost from now on;
    *     otherwise reading it fails
    */
-  BlockCache(ShardStore store, LongSupplier budget, BooleanSupplier losesDamaged) {
+  BlockCache(
+      ShardStore store,
+      LongSupplier budget,
+      LongSupplier mostBlocks,
+      BooleanSupplier losesDamaged) {
     this.store = store;
     this.budget = budget;
+    this.mostBlocks = mostBlocks;
     this.losesDamaged = losesDamaged;
   }
 
@@ -271,7 +278,8 @@ public final class BlockCache {
   private void evict(long neededBytes) {
     Iterator<BlockBuffer> eldest = clean.values().iterator();
     long allowed = budget.getAsLong();
-    while (bytes() + neededBytes > allowed && eldest.hasNext()) {
+    long most = mostBlocks.getAsLong();
+    while ((bytes() + neededBytes > allowed || size() >= most) && eldest.hasNext()) {
       BlockBuffer block = eldest.next();
       if (!block.shared()) {
         eldest.remove();
@@ -297,10 +305,15 @@ public final class BlockCache {
   /** How urgently the dirty blocks should be flushed. */
   public FlushPressure pressure() {
     long allowed = budget.getAsLong();
-    if (dirtyBytes > allowed / 2 || unflushedBytes() > allowed - allowed / 4) {
+    long most = mostBlocks.getAsLong();
+    if (dirtyBytes > allowed / 2
+        || unflushedBytes() > allowed - allowed / 4
+        || size() - clean.size() > most) {
       return FlushPressure.NOW;
     }
-    return dirtyBytes > allowed / 4 ? FlushPressure.SOON : FlushPressure.NONE;
+    return dirtyBytes > allowed / 4 || dirty.size() > most / 2
+        ? FlushPressure.SOON
+        : FlushPressure.NONE;
   }
 
   /** Frees all blocks; those that are being flushed after the flush. */

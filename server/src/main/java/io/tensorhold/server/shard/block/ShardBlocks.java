@@ -46,17 +46,19 @@ public final class ShardBlocks {
    * The blocks of a store.
    *
    * @param budget of the cache in bytes
+   * @param mostBlocks of the cache
    * @param losesDamaged see {@link BlockCache}
    */
   public ShardBlocks(
       ShardStore store,
       ShardMetadata metadata,
       LongSupplier budget,
+      LongSupplier mostBlocks,
       Kernels kernels,
       BooleanSupplier losesDamaged) {
     this.store = store;
     this.metadata = metadata;
-    this.cache = new BlockCache(store, budget, losesDamaged);
+    this.cache = new BlockCache(store, budget, mostBlocks, losesDamaged);
     this.versions = new VersionedBlocks(store, metadata, cache);
     this.update = new BlockUpdate(kernels);
   }
