@@ -252,6 +252,14 @@ public final class ShardStore implements AutoCloseable {
       }
       ingestion.run(
           writes, apart, before, e -> failure("can't flush to " + directory, e).damagedForGood());
+      writes
+          .blocks()
+          .forEach(
+              (key, block) -> {
+                if (block == null) {
+                  deleted.add(key);
+                }
+              });
     } catch (RocksDBException e) {
       throw failure("can't flush to " + directory, e);
     } finally {
@@ -271,6 +279,11 @@ public final class ShardStore implements AutoCloseable {
     } catch (RocksDBException | Refusal e) {
       // The files are as they were, and the next flush tries again. Damage is told to the database.
     }
+  }
+
+  /** Notes that the disk is full; returns whether {@link #mergeFlushes} may free space now. */
+  public boolean wantSpace() {
+    return deleted.wantSpace();
   }
 
   /** Whether flushes come faster than {@link #mergeFlushes} merges their files. */
@@ -305,6 +318,7 @@ public final class ShardStore implements AutoCloseable {
     flushing.lock();
     try {
       database.requireOpen();
+      deleted.forgetBlocks(parameters);
       List<KeyRange> stored = database.read(rocks -> KeyRange.stored(rocks, parameters));
       if (!stored.isEmpty()) {
         database.resume();

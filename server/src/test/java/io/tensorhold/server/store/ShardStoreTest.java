@@ -400,4 +400,22 @@ class ShardStoreTest {
       }
     }
   }
+
+  @Test
+  void spaceOfDeletedVersionsIsFreedOnceTheDiskIsFull() {
+    flush(7, 0, 2);
+    TreeMap<BlockKey, @Nullable MemorySegment> kept = new TreeMap<>();
+    for (int number = 0; number < BLOCKS; number++) {
+      kept.put(new BlockKey(7, number, 3), arena.allocate(BlockLayout.bytes(WEIGHT_BYTES, 0)));
+    }
+    store.flush(new FlushBatch(kept, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
+    kept.replaceAll((key, block) -> null);
+    store.flush(new FlushBatch(kept, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
+    store.mergeFlushes();
+    assertThat(store.bytes()).isGreaterThan(2 * BLOCKS * WEIGHT_BYTES);
+    assertThat(store.wantSpace()).isTrue();
+    store.mergeFlushes();
+    assertThat(store.bytes()).isLessThan(3 * BLOCKS * WEIGHT_BYTES / 2);
+    assertThat(value(7, 0)).isEqualTo(2);
+  }
 }

@@ -33,16 +33,24 @@ public final class MergeScheduler {
 
   /** Schedules a merge, and delays the caller if the database has far too many files. */
   void afterFlush(ShardStore store, BooleanSupplier isClosing) {
-    try {
-      if (queued.add(store)) {
-        merger.execute(() -> merge(store));
-      }
-    } catch (RejectedExecutionException stopping) {
+    if (!schedule(store)) {
       return;
     }
     long left = slowdown.toNanos();
     for (; left > 0 && store.outrunsMerges() && !isClosing.getAsBoolean(); left -= POLL_NANOS) {
       LockSupport.parkNanos(POLL_NANOS);
+    }
+  }
+
+  /** Schedules a merge; false if the server stops. */
+  boolean schedule(ShardStore store) {
+    try {
+      if (queued.add(store)) {
+        merger.execute(() -> merge(store));
+      }
+      return true;
+    } catch (RejectedExecutionException stopping) {
+      return false;
     }
   }
 

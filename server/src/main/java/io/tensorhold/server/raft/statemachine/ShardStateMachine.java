@@ -60,6 +60,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   private final LogRetention retention = new LogRetention();
   private final FlushPolicy policy;
   private final FlushScheduler flushes;
+  private final MergeScheduler merges;
   private volatile @Nullable ShardState state;
   private volatile @Nullable String damage;
   private volatile @Nullable ShardStore store;
@@ -88,6 +89,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     this.checksums = new ReplicaChecksums(shard, resources.background());
     this.payloads = resources.payloads().get();
     this.policy = resources.flushPolicy();
+    this.merges = resources.merges();
     this.flushes =
         new FlushScheduler(
             shard,
@@ -454,10 +456,14 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     }
   }
 
-  /** Frees the disk space that is kept for the log to come, soon. */
+  /** Frees the disk space that is kept for the log to come, and that of deleted data, soon. */
   public void deleteSpares() {
     retention.release();
     payloads.deleteSpares();
+    ShardStore open = store;
+    if (open != null && open.wantSpace()) {
+      var _ = merges.schedule(open);
+    }
   }
 
   /** Flushes the state as it is now within some seconds, in the background. */
