@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import copy
+import io
+import pickle
 import warnings
 
 import pytest
@@ -227,3 +229,18 @@ def test_a_push_that_is_not_strict_ignores_plain_values_that_the_model_lacks(cli
     push_state_dict(client, name, {"w": torch.zeros(1)})
     push_state_dict(client, name, {"w": torch.ones(1), "epoch": 3}, strict=False)
     assert client.pull(name)["w"].item() == 1
+
+
+def test_a_saved_module_lacks_the_token_of_the_environment(server, name, monkeypatch):
+    monkeypatch.setenv("TENSORHOLD_TOKEN", "of-the-trainer")
+    with tensorhold.connect(server.address) as client:
+        table = client.create_model(name, {"rows": TableSpec(1)}).table("rows")
+        words, file = RemoteEmbedding(client, table), io.BytesIO()
+        torch.save(words, file)
+        assert b"of-the-trainer" not in file.getvalue()
+        assert b"of-the-trainer" in pickle.dumps(client)
+        monkeypatch.setenv("TENSORHOLD_TOKEN", "of-the-reader")
+        with torch.load(io.BytesIO(file.getvalue()), weights_only=False).client as loaded:
+            assert loaded.core.cluster.token.source == "of-the-reader"
+        with pytest.warns(UserWarning, match="writes a client's token"):
+            torch.save(words, file)

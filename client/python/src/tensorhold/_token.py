@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import os
+import sys
+import traceback
+import warnings
 from pathlib import Path
 
 from tensorhold.errors import TensorholdError, error
@@ -43,6 +46,25 @@ class Token:
                 if not self._text:  # otherwise it is being replaced
                     raise
         return [("authorization", f"Bearer {self._text}")] if self._text else []
+
+    def for_pickle(self) -> str | os.PathLike[str] | None:
+        """The `token` with which a pickled client connects.
+
+        Workers on other hosts need the token itself. Files of `torch.save` are passed on to other
+        people, and only the stack tells that one is being written.
+        """
+        callers = {
+            one.f_globals.get("__name__") for one, _ in traceback.walk_stack(sys._getframe())
+        }
+        if self._file is None and self._text and "torch.serialization" in callers:
+            if self._text == os.environ.get("TENSORHOLD_TOKEN", "").strip():
+                return None
+            warnings.warn(
+                "torch.save writes a client's token, which anyone with the file can then use: give "
+                "the token in TENSORHOLD_TOKEN or as the path of a file, or save a state_dict()",
+                stacklevel=1,
+            )
+        return self.source
 
     def __repr__(self) -> str:
         return "<a token>" if self._text else "<no token>"

@@ -95,7 +95,7 @@ class Client(Closing):
             cluster.deadline,
             self.core.room,
             cluster.files,
-            cluster.token.source,
+            cluster.token.for_pickle(),
         )
 
     def __enter__(self) -> Client:
