@@ -244,3 +244,25 @@ def test_a_saved_module_lacks_the_token_of_the_environment(server, name, monkeyp
             assert loaded.core.cluster.token.source == "of-the-reader"
         with pytest.warns(UserWarning, match="writes a client's token"):
             torch.save(words, file)
+
+
+@pytest.mark.parametrize("values", [[0, 3], [True, False]])
+def test_a_buffer_of_floats_that_is_replaced_by_integers_is_stored(client, name, values):
+    net = nn.Linear(2, 1)
+    net.register_buffer("mean", torch.tensor([0.7, 3.5]))
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        RemoteOptimizer(net, worker)
+        net.mean = torch.tensor(values)
+    assert client.pull(name)["mean"].tolist() == values
+
+
+def test_a_parametrization_that_the_model_lacks_is_told(client, name):
+    net = nn.Linear(2, 1)
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    worker = client.join(name, 0, 1)
+    optimizer = RemoteOptimizer(net, worker)
+    nn.utils.parametrize.register_parametrization(net, "weight", nn.Tanh())
+    step(net, optimizer)
+    with pytest.warns(UserWarning, match="the parametrization of"):
+        worker.close()

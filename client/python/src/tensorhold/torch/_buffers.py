@@ -362,6 +362,8 @@ class Buffers:
             if name not in model:
                 if name not in self._first and id(tensor) not in trained:  # else it was renamed
                     reasons[name] = f"{shape} none"
+                elif replaced and name not in self._first and "parametrizations" in name.split("."):
+                    reasons[name] = f'the parametrization of {name} is newer than "{model.name}"'
             elif not _fits(model, name, tensor):
                 reasons[name] = f"{shape} {list(model[name].shape)}, with earlier values"
             elif replaced and _is_untied(tensor, state.get(model.aliases.get(name, name))):
@@ -388,7 +390,10 @@ def _merged(model: Model, name: str, stored: Array, tensor: torch.Tensor) -> Arr
     there, now = torch.from_numpy(stored), tensor.detach().cpu()
     if _is_float8(model[name]) and now.is_floating_point():
         there = there.view(torch_dtype(model[name])).float()
-    same = there.to(now.dtype) == now
+    if now.is_floating_point() or now.is_complex():
+        same = there.to(now.dtype) == now
+    else:  # `module.to` makes no integers: the program has set these, and its 0 is not 0.7
+        same = there == now.to(there.dtype)
     merged = torch.where(same, there, now.to(there.dtype))
     return None if same.all() else _to_stored(model[name], merged)
 
