@@ -22,6 +22,7 @@ from tensorhold.torch import (
     RemoteOptimizer,
     create_from_module,
     push_state_dict,
+    resume_schedule,
 )
 
 
@@ -266,3 +267,50 @@ def test_a_parametrization_that_the_model_lacks_is_told(client, name):
     step(net, optimizer)
     with pytest.warns(UserWarning, match="the parametrization of"):
         worker.close()
+
+
+def clear_in_a_hook(net, optimizer):
+    optimizer.register_state_dict_pre_hook(lambda one: one.state.clear())
+    optimizer.state_dict()
+
+
+def zero_in_inference_mode(net, optimizer):
+    with torch.inference_mode():
+        optimizer.zero_grad(set_to_none=False)
+    net(torch.ones(2)).sum().backward()
+
+
+def pause_momentum(net, optimizer):
+    optimizer.param_groups[0]["momentum"] = 0
+    step(net, optimizer)
+    optimizer.param_groups[0]["momentum"] = 0.9
+
+
+@pytest.mark.parametrize(
+    ("between", "of_bias"),
+    [(clear_in_a_hook, 0.9), (zero_in_inference_mode, 0.9), (pause_momentum, 0.9), (step, 0)],
+)
+def test_what_happens_between_steps_counts_as_with_torch_optim(client, name, between, of_bias):
+    def nesterov(net):
+        groups = [{"params": net.weight}, {"params": net.bias, "momentum": of_bias}]
+        return SGD(groups, 0.1, 0.9, nesterov=True)
+
+    ours = nn.Linear(2, 1)
+    theirs = copy.deepcopy(ours)
+    create_from_module(client, name, ours, optimizer=nesterov(ours), **BSP)
+    with client.join(name, 0, 1) as worker:
+        for net, optimizer in (ours, RemoteOptimizer(ours, worker)), (theirs, nesterov(theirs)):
+            for action in step, between, step:
+                action(net, optimizer)
+    torch.testing.assert_close(ours.state_dict(), theirs.state_dict())
+
+
+def test_a_schedule_that_accelerate_has_prepared_is_resumed():
+    from accelerate.scheduler import AcceleratedScheduler
+
+    former, new = (
+        torch.optim.lr_scheduler.StepLR(SGD([torch.zeros(1)], 1), 1, 0.5) for _ in range(2)
+    )
+    resume_schedule(former, 2)
+    resume_schedule(AcceleratedScheduler(new, new.optimizer), former.state_dict())
+    assert new.optimizer.param_groups[0]["lr"] == 0.25

@@ -66,7 +66,14 @@ def _hyper(options: Mapping[str, Any], kind: str) -> dict[str, float]:
                 raise error("OPTIMIZER_INVALID", f"{name}: value={value} allowed=False")
         else:
             hyper[_NAMES.get(name, name)] = float(value)
+    drop_idle_nesterov(hyper)
     return hyper
+
+
+def drop_idle_nesterov(hyper: dict[str, float]) -> None:
+    """Turns `nesterov` off without a momentum: torch.optim ignores it, and servers refuse it."""
+    if hyper.get("nesterov") and hyper.get("momentum") == 0:
+        hyper["nesterov"] = 0.0
 
 
 def optimizers(

@@ -17,7 +17,7 @@ from tensorhold._successor import ADDED
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
 from tensorhold.tables import Table, TableSpec
-from tensorhold.torch._creation import KINDS, LOCAL, parameters_of
+from tensorhold.torch._creation import KINDS, LOCAL, drop_idle_nesterov, parameters_of
 from tensorhold.torch._identity import Group, module_of
 from tensorhold.torch.embedding import _Rows
 
@@ -73,6 +73,7 @@ def changed(group: Group, hyper: Mapping[str, float]) -> dict[str, float]:
     values = {name: float(value) for name, value in now.items() if value is not None}
     if "lr" in values:
         values["lr"] = _rate(values["lr"])
+    drop_idle_nesterov(values)
     return {name: value for name, value in values.items() if value != hyper[name]}
 
 

@@ -479,7 +479,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         super().zero_grad(set_to_none)
         for one in () if set_to_none else self._freed:
             if one.grad is None:
-                one.grad = torch.zeros_like(one)
+                with torch.inference_mode(False):  # backward adds to it
+                    one.grad = torch.zeros_like(one)
         self._freed.clear()
 
     def state_dict(self) -> dict[str, Any]:
@@ -488,6 +489,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._stored_state.forget()  # an ASP model's steps are also those of others
         try:
             state = super().state_dict()
+            if self._optimizer_state_dict_pre_hooks:  # they may have changed `self.state`
+                self._exchange.edits.send_states()
         finally:
             self._stored_state.forget()
         self._loader.note_read(state)

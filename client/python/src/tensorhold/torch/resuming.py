@@ -32,9 +32,14 @@ def resume_schedule(schedule: lr_scheduler.LRScheduler, at: Mapping[str, Any] | 
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step|To get the last")
         if isinstance(at, Mapping):
-            _load(schedule, at)
+            _load(_unwrapped(schedule), at)
         else:
             _repeat(schedule, at)
+
+
+def _unwrapped(schedule: Any) -> Any:
+    """The schedule inside the wrapper that Accelerate's `prepare` returns; others as they are."""
+    return schedule if hasattr(schedule, "optimizer") else schedule.scheduler
 
 
 def _repeat(schedule: lr_scheduler.LRScheduler, steps: int) -> None:
