@@ -12,6 +12,7 @@ import torch
 from test_habits import BSP, assert_stored, momentum, network, train
 
 import tensorhold
+from tensorhold._loop import LoopThread
 from tensorhold.torch import (
     DiLoCo,
     RemoteOptimizer,
@@ -127,3 +128,14 @@ def test_an_exit_during_an_outer_step_makes_no_second_one(client, name, interrup
             train(net, outer)
     assert worker.last_step == 1
     assert_stored(client, name, net)
+
+
+def test_the_loop_serves_a_handler_that_has_interrupted_a_wait():
+    thread, go, called = LoopThread.shared(), asyncio.Event(), threading.Event()
+    awaited = thread.start(go.wait())
+    awaited.add_done_callback(lambda _: called.set())
+    with awaited._condition:  # as inside of `result`
+        thread.loop.call_soon_threadsafe(go.set)
+        thread.start(asyncio.sleep(0)).result(HANG_SECONDS)
+    assert awaited.result(HANG_SECONDS)
+    assert called.wait(HANG_SECONDS)

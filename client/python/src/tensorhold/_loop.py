@@ -19,6 +19,8 @@ T = TypeVar("T")
 
 EXIT_SECONDS = 1.0
 """Timeout for ending tasks when the interpreter exits."""
+LOCK_SECONDS = 0.01
+"""How long the loop waits for a future's lock, and then does other work before it tries again."""
 
 
 class Started(concurrent.futures.Future[T]):
@@ -41,6 +43,20 @@ class Started(concurrent.futures.Future[T]):
         self._task.add_done_callback(self._end)
 
     def _end(self, task: asyncio.Task[T]) -> None:
+        # A signal handler may have interrupted the lock's holder, and be waiting for this loop.
+        if not self._condition.acquire(timeout=LOCK_SECONDS):
+            self._thread.loop.call_later(LOCK_SECONDS, self._end, task)
+            return
+        try:
+            self._set_outcome(task)
+        finally:
+            self._condition.release()
+        super()._invoke_callbacks()  # type: ignore[misc]
+
+    def _invoke_callbacks(self) -> None:
+        """Left to `_end`, since callbacks must run without the lock."""
+
+    def _set_outcome(self, task: asyncio.Task[T]) -> None:
         if task.cancelled():
             super().cancel()
             self.set_running_or_notify_cancel()
