@@ -314,3 +314,8 @@ def test_a_schedule_that_accelerate_has_prepared_is_resumed():
     resume_schedule(former, 2)
     resume_schedule(AcceleratedScheduler(new, new.optimizer), former.state_dict())
     assert new.optimizer.param_groups[0]["lr"] == 0.25
+
+
+def test_a_tensor_that_is_taken_for_a_shape_is_told(client, name):
+    with pytest.warns(UserWarning, match="taken for the shape"):
+        client.create_model(name, {"counts": torch.tensor([2, 3])})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -319,7 +320,7 @@ def _parameter_spec(
     name: str, value: Tensor | TableSpec | Sequence[int] | NDArray[Any]
 ) -> types_pb2.ParameterSpec:
     try:
-        return spec_of(value).to_proto(name)
+        spec = spec_of(value).to_proto(name)
     except TypeError:
         if isinstance(value, (Tensor, TableSpec)):
             raise
@@ -328,6 +329,13 @@ def _parameter_spec(
             f"parameter {name}: value={type(value).__name__} allowed=a NumPy array, a shape such "
             "as (2, 3), a Tensor or a TableSpec of tensorhold",
         ) from None
+    if hasattr(value, "__array__") and not isinstance(value, np.ndarray):
+        warnings.warn(
+            f"parameter {name}: a {type(value).__name__} is taken for the shape of zeros: give "
+            f"values as a NumPy array, and a shape as a tuple",
+            stacklevel=1,
+        )
+    return spec
 
 
 def parameter_specs(
