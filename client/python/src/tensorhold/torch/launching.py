@@ -34,5 +34,6 @@ def launch(work: Callable[..., None], workers: int, *arguments: Any) -> None:
 def _process(
     rank: int, work: Callable[..., None], workers: int, arguments: tuple[Any, ...]
 ) -> None:
-    torch.set_num_threads(max(1, (os.cpu_count() or 1) // workers))
+    usable = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    torch.set_num_threads(max(1, (usable or 1) // workers))
     work(rank, workers, *arguments)

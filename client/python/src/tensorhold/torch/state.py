@@ -32,6 +32,7 @@ from tensorhold.torch._holders import place_of, send_before_restoring, tell_pull
 from tensorhold.torch._loading import load_copies, observer_buffers, state_of, warn_of_renamed
 from tensorhold.torch._progress import in_portions
 from tensorhold.torch._sources import remember
+from tensorhold.versions import Version
 
 Array = NDArray[Any]
 TIED = "tied"
@@ -373,7 +374,7 @@ def pull_state_dict(
     strict: bool = True,
     dtype: torch.dtype | None = None,
     codec: str | None = None,
-    version: str | None = None,
+    version: Version | str | None = None,
     progress: bool | None = None,
     rows: bool | None = None,
 ) -> dict[str, torch.Tensor]:
