@@ -319,3 +319,17 @@ def test_a_schedule_that_accelerate_has_prepared_is_resumed():
 def test_a_tensor_that_is_taken_for_a_shape_is_told(client, name):
     with pytest.warns(UserWarning, match="taken for the shape"):
         client.create_model(name, {"counts": torch.tensor([2, 3])})
+
+
+def test_closing_the_client_waits_for_the_last_backward_pass(client, server, name):
+    table = client.create_model(name, {"rows": TableSpec(64)}, optimizer=PLAIN).table("rows")
+    trainer, ids = tensorhold.connect(server.address, in_flight=1 << 20), torch.arange(20_000)
+    RemoteEmbedding(trainer, table)(ids).sum().backward()
+    trainer.close()
+    assert (client.pull_rows(table, ids) == -1).all()
+
+
+def test_an_embedding_tells_of_a_weight_that_it_does_not_use(client, name):
+    words = RemoteEmbedding(client, client.create_model(name, {"rows": TableSpec(1)}).table("rows"))
+    with pytest.warns(UserWarning, match="not the weight"):
+        words.weight = nn.Parameter(torch.ones(3, 1))

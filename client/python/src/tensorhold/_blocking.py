@@ -41,6 +41,8 @@ class Session(Closing):
         """In order, from the oldest that was pending when the latest began."""
         self._failed: list[Started[None]] = []
         """Failed pushes whose result was not retrieved."""
+        self._of_embedding = False
+        """Whether `Client.close` waits for its pushes, since the program has no futures of them."""
 
     @property
     def id(self) -> int:

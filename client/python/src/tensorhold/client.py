@@ -113,6 +113,7 @@ class Client(Closing):
                 for session in self._sessions:
                     session.close()
             else:
+                self._sessions = []  # `close` waits for none
                 self._loop.run(self.core._leave(finished=False))
         finally:
             super().__exit__(kind, value, trace)
@@ -121,9 +122,16 @@ class Client(Closing):
         """Ends its sessions and connections; workers leave their models.
 
         Pushes that are under way are given up. The end of a `with` block waits for them before, as
-        `Session.close` does, unless it ends by an exception.
+        `Session.close` does, unless it ends by an exception. Gradients of embeddings are waited for
+        here, too.
         """
-        self._loop.run(self.core.close())
+        loop, core = self._in_this_process()
+        try:
+            for session in self._sessions:
+                if session._of_embedding:
+                    session.close()
+        finally:
+            loop.run(core.close())
 
     def __repr__(self) -> str:
         return f"<tensorhold.Client of {', '.join(self.core.cluster.seeds)}>"

@@ -130,6 +130,16 @@ class _Rows(torch.nn.Module):
                 stacklevel=1,
             )
 
+    def __setattr__(self, name: str, value: Any) -> None:
+        # A subclass may use a weight of its own.
+        if name == "weight" and type(self) in (RemoteEmbedding, RemoteEmbeddingBag):
+            warnings.warn(
+                f"an embedding over {self.table.name} looks up the table's rows, and not the "
+                f"weight that it is given: store pretrained vectors with client.push_rows",
+                stacklevel=2,
+            )
+        super().__setattr__(name, value)
+
     @property
     def embedding_dim(self) -> int:
         return self.table.dim
@@ -358,6 +368,7 @@ class _Rows(torch.nn.Module):
         if self._session is None:
             label = f"embedding {self.table.model.name}/{self.table.name}"
             self._session = self.client.session(label)
+            self._session._of_embedding = True
         return self._session
 
     def _push(
