@@ -38,6 +38,8 @@ public final class ModelHyper {
   public static final ModelHyper NONE = of(ModelSpec.getDefaultInstance(), List.of());
 
   private static final int UNNAMED = -1;
+  private static final int UNUSED_BYTES = 1024;
+  private static final int SHOWN_RUNS = 32;
 
   private final ModelSpec spec;
 
@@ -133,6 +135,7 @@ public final class ModelHyper {
 
   private List<Map<String, Double>> changed(List<HyperGroup> groups) {
     int[] groupOf = groupOf(groups);
+    requireFewUnused(groups, groupOf);
     IdentityHashMap<UpdateRule, Map<List<Object>, Map<String, Double>>> made =
         new IdentityHashMap<>();
     List<Map<String, Double>> changed = new ArrayList<>(changes);
@@ -149,6 +152,27 @@ public final class ModelHyper {
       }
     }
     return changed;
+  }
+
+  /** Groups are kept, so the model has to bound their size: it does for those that it uses. */
+  private void requireFewUnused(List<HyperGroup> groups, int[] groupOf) {
+    int[] members = new int[groups.size()];
+    for (int i = 0; i < groupOf.length; i++) {
+      if (groupOf[i] != UNNAMED && created.get(i).isPresent()) {
+        members[groupOf[i]]++;
+      }
+    }
+    long unused = 0;
+    for (int i = 0; i < members.length; i++) {
+      HyperGroup group = groups.get(i);
+      int emptyRuns = Math.max(0, group.getParametersCount() - 2 * members[i]);
+      unused += members[i] == 0 ? group.getSerializedSize() : emptyRuns;
+    }
+    if (unused > UNUSED_BYTES) {
+      throw refusal(
+          "bytes of groups of hyper-parameters, and of runs, that name no parameter: value=%d limit=%d; leave them out"
+              .formatted(unused, UNUSED_BYTES));
+    }
   }
 
   /** The group of each parameter; UNNAMED: of none. */
@@ -179,7 +203,9 @@ public final class ModelHyper {
       if (end > groupOf.length || runs.size() % 2 != 0) {
         throw refusal(
             "a group of hyper-parameters names its parameters by gaps and lengths: value=%s of %d parameters"
-                .formatted(runs.stream().map(Integer::toUnsignedString).toList(), groupOf.length));
+                .formatted(
+                    runs.stream().limit(SHOWN_RUNS).map(Integer::toUnsignedString).toList(),
+                    groupOf.length));
       }
       for (int i = (int) at; run % 2 != 0 && i < end; i++) {
         if (created.get(i).isEmpty()) {
