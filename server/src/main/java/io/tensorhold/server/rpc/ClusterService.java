@@ -220,14 +220,17 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
           SteppedTask<MeasureModelResponse> task =
               report.measure(request.getModelId(), Call.current()::keep);
           CompletableFuture<MeasureModelResponse> done = new CompletableFuture<>();
-          new SerialTask(reportThreads, () -> !gone.get() && step(task, done)).wake();
+          new SerialTask(reportThreads, () -> step(task, done, gone.get())).wake();
           return done;
         });
   }
 
   /** Does a step of a task; false: it is finished. */
-  private static <T> boolean step(SteppedTask<T> task, CompletableFuture<T> done) {
+  private static <T> boolean step(SteppedTask<T> task, CompletableFuture<T> done, boolean gone) {
     try {
+      if (gone) { // the call counts until it has a result
+        throw new Refusal(Reason.UNAVAILABLE, "the call was cancelled");
+      }
       if (task.step()) {
         return true;
       }
