@@ -195,7 +195,7 @@ class Edits:
                 # Autograd refuses a graph whose tensors were written to, even with the same values.
                 if name not in kept:
                     new = values.to(tensor) if tensor.grad is None else values
-                    if tensor.grad is not None or not tensor.equal(new):
+                    if tensor.grad is not None or not same(tensor, new):
                         copy(new, tensor)
                 # A later optimizer may train another tensor of this name, which keeps its values.
                 own = self._counts and tensor is self.tensors[name]
