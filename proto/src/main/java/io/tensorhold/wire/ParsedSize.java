@@ -12,7 +12,9 @@ import org.jspecify.annotations.Nullable;
  * Two bytes can become an object of a hundred, so the length of a message does not bound it.
  *
  * <p>The estimate is at most about twice too high, for short numbers in lists. It reads the bytes
- * once and allocates nothing for them. At malformed bytes it stops: the parser rejects them.
+ * once and allocates nothing for them. At malformed bytes it stops: the parser rejects them. So it
+ * must read all that the parser reads, which is more than an encoder writes: groups, fields of a
+ * wrong wire type, and lengths of which only the low 32 bits count.
  */
 public final class ParsedSize {
   /** Object headers, memoized sizes and the reference to unknown fields. */
@@ -42,8 +44,9 @@ public final class ParsedSize {
    * @param bytes each
    * @param perByte for each byte on the wire, of length-delimited ones
    * @param message that it is
+   * @param wireTypes that it can have, a bit each
    */
-  private record Field(int bytes, int perByte, @Nullable ParsedSize message) {}
+  private record Field(int bytes, int perByte, @Nullable ParsedSize message, int wireTypes) {}
 
   private ParsedSize(Descriptor type) {
     int highest = 0;
@@ -77,14 +80,23 @@ public final class ParsedSize {
 
   private static Field field(FieldDescriptor field, Map<Descriptor, ParsedSize> known) {
     int slot = field.isRepeated() ? SLOT_BYTES : 0;
+    int packed = field.isPackable() ? 1 << WireFormat.WIRETYPE_LENGTH_DELIMITED : 0;
+    int types = (1 << field.getLiteType().getWireType()) | packed;
     return switch (field.getType()) {
-      case MESSAGE, GROUP -> new Field(slot, 0, of(field.getMessageType(), known));
-      case STRING, BYTES -> new Field(slot + ARRAY_BYTES, 1, null);
+      case MESSAGE, GROUP -> new Field(slot, 0, of(field.getMessageType(), known), types);
+      case STRING, BYTES -> new Field(slot + ARRAY_BYTES, 1, null, types);
       // Packed numbers have at least a byte each where their size varies.
-      case INT64, UINT64, SINT64 -> new Field(slot, 8, null);
-      case INT32, UINT32, SINT32, ENUM -> new Field(slot, 4, null);
-      default -> new Field(slot, 1, null);
+      case INT64, UINT64, SINT64 -> new Field(slot, 8, null, types);
+      case INT32, UINT32, SINT32, ENUM -> new Field(slot, 4, null, types);
+      default -> new Field(slot, 1, null, types);
     };
+  }
+
+  /** Null for what the parser takes for an unknown field. */
+  private @Nullable Field fieldOf(int tag) {
+    int number = tag >>> 3;
+    Field field = number < fields.length ? fields[number] : null;
+    return field != null && (field.wireTypes & (1 << (tag & 7))) != 0 ? field : null;
   }
 
   /** Heap of a message of these bytes. */
@@ -109,19 +121,18 @@ public final class ParsedSize {
 
     long message(ParsedSize type, int end, int depth) {
       long heap = type.ownBytes;
+      int groups = 0; // all fields in them are unknown
       while (at < end) {
         int tag = (int) varint(end);
-        int number = tag >>> 3;
-        Field field = number < type.fields.length ? type.fields[number] : null;
+        Field field = groups > 0 ? null : type.fieldOf(tag);
         heap += field == null ? UNKNOWN_BYTES : field.bytes;
         switch (tag & 7) {
           case WireFormat.WIRETYPE_VARINT -> varint(end);
           case WireFormat.WIRETYPE_FIXED64 -> skip(8, end);
           case WireFormat.WIRETYPE_FIXED32 -> skip(4, end);
           case WireFormat.WIRETYPE_LENGTH_DELIMITED -> heap += delimited(field, end, depth);
-          case WireFormat.WIRETYPE_START_GROUP, WireFormat.WIRETYPE_END_GROUP -> {
-            // An unknown field, whose own fields are counted where they stand.
-          }
+          case WireFormat.WIRETYPE_START_GROUP -> groups++;
+          case WireFormat.WIRETYPE_END_GROUP -> groups--;
           default -> at = end;
         }
       }
@@ -129,16 +140,16 @@ public final class ParsedSize {
     }
 
     private long delimited(@Nullable Field field, int end, int depth) {
-      long length = varint(end);
+      int length = (int) varint(end);
       if (length < 0 || length > end - at) {
         at = end;
         return 0;
       }
       if (field != null && field.message != null && depth < DEPTH) {
-        return message(field.message, at + (int) length, depth + 1);
+        return message(field.message, at + length, depth + 1);
       }
-      at += (int) length;
-      return field == null ? length : length * field.perByte;
+      at += length;
+      return field == null ? length : (long) length * field.perByte;
     }
 
     private void skip(int bytes, int end) {

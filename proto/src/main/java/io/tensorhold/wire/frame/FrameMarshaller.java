@@ -1,5 +1,6 @@
 package io.tensorhold.wire.frame;
 
+import com.google.protobuf.DiscardUnknownFieldsParser;
 import com.google.protobuf.InvalidProtocolBufferException;
 import com.google.protobuf.Message;
 import com.google.protobuf.Parser;
@@ -19,7 +20,7 @@ import org.jspecify.annotations.Nullable;
  * Reads and writes messages whose field 1 is a header message and whose field 15 is the payload:
  * the same bytes as the generated classes, without a copy of the payload in protobuf objects. A
  * payload that ends its message, as all that we write do, stays in the transport's buffers until it
- * is read.
+ * is read. Unknown fields are dropped.
  */
 final class FrameMarshaller<H extends Message> implements HeaderMarshaller<Frame<H>> {
   static final int HEADER_FIELD = 1;
@@ -31,7 +32,7 @@ final class FrameMarshaller<H extends Message> implements HeaderMarshaller<Frame
   @SuppressWarnings("unchecked")
   FrameMarshaller(H empty) {
     this.empty = empty;
-    this.parser = (Parser<H>) empty.getParserForType();
+    this.parser = DiscardUnknownFieldsParser.wrap((Parser<H>) empty.getParserForType());
   }
 
   static int tag(int field) {

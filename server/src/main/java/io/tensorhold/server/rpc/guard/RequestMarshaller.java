@@ -12,16 +12,13 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.wire.ParsedSize;
 import io.tensorhold.wire.WireLimits;
-import io.tensorhold.wire.frame.Frame;
 import io.tensorhold.wire.frame.HeaderMarshaller;
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.PushbackInputStream;
 import java.io.UncheckedIOException;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Supplier;
-import org.jspecify.annotations.Nullable;
 
 /**
  * Reads and parses requests after it has reserved heap for their bytes and objects. A request or
@@ -45,7 +42,6 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
   private static final int QUICK_HEAP_BYTES = 4 << 20;
 
   private final MethodDescriptor.Marshaller<Q> marshaller;
-  private final WireCheck wire;
   private final ParsedSize size;
   private final ParsedHeap heap;
   private final boolean quick;
@@ -69,10 +65,11 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
     this.forAnybody = forAnybody;
     this.heap = heap;
     this.quick = quick;
-    Descriptor parsed =
-        marshaller instanceof HeaderMarshaller ? type.findFieldByNumber(1).getMessageType() : type;
-    this.wire = new WireCheck(parsed);
-    this.size = ParsedSize.of(parsed);
+    this.size =
+        ParsedSize.of(
+            marshaller instanceof HeaderMarshaller
+                ? type.findFieldByNumber(1).getMessageType()
+                : type);
   }
 
   @Override
@@ -87,8 +84,7 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
         return small(in);
       }
       if (marshaller instanceof HeaderMarshaller<Q> frames) {
-        Taken taken = new Taken();
-        return taken.with(() -> frame(frames, in, taken));
+        return frame(frames, in);
       }
       int most = in instanceof KnownLength ? in.available() : WireLimits.MESSAGE_BYTES;
       byte[] head = in.readNBytes(SMALL_BYTES); // the length of a compressed one is unknown
@@ -138,8 +134,8 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
   }
 
   private ReceivedRequest<Q> small(InputStream in) throws IOException {
-    if (marshaller instanceof HeaderMarshaller<Q> frames) {
-      return ReceivedRequest.message(frame(frames, in, null), null, 0);
+    if (marshaller instanceof HeaderMarshaller<Q>) {
+      return ReceivedRequest.message(marshaller.parse(in), null, 0);
     }
     byte[] bytes = in.readNBytes(in.available());
     long kept = oneRequest || quick ? size.of(bytes) : 0;
@@ -149,14 +145,10 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
 
   @SuppressWarnings("unchecked") // the prototype's own type
   private Q message(byte[] bytes) {
-    var _ = wire.check(bytes);
-    Q prototype = ((MethodDescriptor.PrototypeMarshaller<Q>) marshaller).getMessagePrototype();
-    return (Q) knownFields((Message) prototype, bytes);
-  }
-
-  private static Message knownFields(Message type, byte[] bytes) {
+    var type =
+        (Message) ((MethodDescriptor.PrototypeMarshaller<Q>) marshaller).getMessagePrototype();
     try {
-      return DiscardUnknownFieldsParser.wrap(type.getParserForType()).parseFrom(bytes);
+      return (Q) DiscardUnknownFieldsParser.wrap(type.getParserForType()).parseFrom(bytes);
     } catch (IOException e) {
       throw new UncheckedIOException(e);
     }
@@ -170,37 +162,9 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
         });
   }
 
-  /** Parses a frame; a small one takes no heap of the large requests, and has null for that. */
-  private Q frame(HeaderMarshaller<Q> frames, InputStream in, @Nullable Taken taken) {
-    AtomicBoolean unknown = new AtomicBoolean();
-    Q frame =
-        frames.parse(
-            in,
-            taken == null ? _ -> {} : taken::copy,
-            part -> {
-              if (wire.check(part)) {
-                unknown.set(true);
-              }
-              if (taken != null) {
-                taken.header(part);
-              }
-            });
-    return unknown.get() ? withKnownHeader(frame, taken) : frame;
-  }
-
-  @SuppressWarnings("unchecked") // the header keeps its type
-  private Q withKnownHeader(Q request, @Nullable Taken taken) {
-    Frame<Message> frame = (Frame<Message>) request;
-    try {
-      byte[] header = frame.header().toByteArray();
-      if (taken != null) {
-        taken.header(header); // both are on the heap for a moment
-      }
-      return (Q) frame.with(knownFields(frame.header(), header));
-    } catch (RuntimeException e) {
-      frame.close();
-      throw e;
-    }
+  private ReceivedRequest<Q> frame(HeaderMarshaller<Q> frames, InputStream in) {
+    Taken taken = new Taken();
+    return taken.with(() -> frames.parse(in, taken::copy, taken::header));
   }
 
   private static <Q> ReceivedRequest<Q> unreadable(Exception e) {

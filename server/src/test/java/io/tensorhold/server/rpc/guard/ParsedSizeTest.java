@@ -1,7 +1,9 @@
 package io.tensorhold.server.rpc.guard;
 
+import static java.util.stream.Collectors.joining;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import com.google.protobuf.InvalidProtocolBufferException;
 import com.google.protobuf.UnknownFieldSet;
 import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.CreateModelRequest;
@@ -14,6 +16,8 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.wire.ParsedSize;
 import io.tensorhold.wire.WireLimits;
 import java.util.Arrays;
+import java.util.HexFormat;
+import java.util.List;
 import java.util.Random;
 import java.util.stream.LongStream;
 import org.junit.jupiter.api.Test;
@@ -65,6 +69,55 @@ class ParsedSizeTest {
     LongStream.range(0, WireLimits.MESSAGE_ROWS).forEach(pull::addKeys);
     assertThat(ParsedSize.of(PullRowsRequest.getDescriptor()).of(pull.build().toByteArray()))
         .isBetween(8L * WireLimits.MESSAGE_ROWS, 9L * WireLimits.MESSAGE_ROWS);
+  }
+
+  /** The parser is the reference: each object that it makes of odd encodings is counted. */
+  @Test
+  void allThatTheParserReadsIsCounted() {
+    List<String> pieces =
+        List.of(
+            "0801",
+            "0a0100",
+            "0b",
+            "0c",
+            "0b0c",
+            "0d00000000",
+            "3a00",
+            "3800",
+            "3b",
+            "3c",
+            "3a02",
+            "3a8080808010",
+            "a2068080808010",
+            "a00600",
+            "ba8080801000",
+            "3a020b0c");
+    long empty = PUSH.of(new byte[0]);
+    Random random = new Random(5);
+    int parsed = 0;
+    for (int i = 0; i < 20_000; i++) {
+      String hex =
+          random.ints(1 + i % 8, 0, pieces.size()).mapToObj(pieces::get).collect(joining());
+      byte[] wire = HexFormat.of().parseHex(hex);
+      try {
+        PushHeader push = PushHeader.parseFrom(wire);
+        long objects = objects(push.getUnknownFields());
+        for (BlockHeader block : push.getBlocksList()) {
+          objects += 1 + objects(block.getUnknownFields());
+        }
+        assertThat(PUSH.of(wire)).as(hex).isGreaterThanOrEqualTo(empty + 100 * objects);
+        parsed++;
+      } catch (InvalidProtocolBufferException malformed) {
+        // It leaves no objects to be counted.
+      }
+    }
+    assertThat(parsed).isGreaterThan(2000);
+  }
+
+  private static long objects(UnknownFieldSet unknown) {
+    return unknown.asMap().values().stream()
+        .mapToLong(one -> 1 + one.getGroupList().stream().mapToLong(ParsedSizeTest::objects).sum())
+        .sum();
   }
 
   @Test

@@ -79,15 +79,10 @@ class RequestMarshallerTest {
   }
 
   @Test
-  void aLengthBeyond32BitsIsRefused() {
-    assertInvalid("a2068080808010"); // protobuf reads 0
-  }
-
-  @Test
-  void groupsAndWrongWireTypesAreRefused() {
-    assertInvalid("0b08000c");
-    assertInvalid("a3060800a406");
-    assertInvalid("0a0100");
+  void malformedRequestsAreRefused() {
+    assertInvalid("a20605"); // a length beyond the message
+    assertInvalid("0b0800"); // a group without an end
+    assertInvalid("0c");
   }
 
   @Test
