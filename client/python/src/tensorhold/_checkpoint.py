@@ -13,7 +13,7 @@ from tensorhold.v1 import data_pb2
 logger = logging.getLogger("tensorhold")
 
 
-async def checkpoint(cluster: Cluster, model_id: int) -> int:
+async def checkpoint(cluster: Cluster, model_id: int, catalog_index: int) -> int:
     """Logs what changed of a model on all shards; gives the number of blocks.
 
     Raises:
@@ -23,7 +23,9 @@ async def checkpoint(cluster: Cluster, model_id: int) -> int:
 
     async def save(shard: int) -> int:
         pushes = cluster.unsaved.of(model_id, shard)
-        request = data_pb2.CheckpointRequest(model_id=model_id, shard=shard, expect_term=pushes[0])
+        request = data_pb2.CheckpointRequest(
+            model_id=model_id, shard=shard, expect_term=pushes[0], catalog_index=catalog_index
+        )
         method, answer = "Blocks/Checkpoint", data_pb2.CheckpointResponse
         try:
             saved = await cluster.shard_leader(shard, method, request, answer, cluster.deadline)

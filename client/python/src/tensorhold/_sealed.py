@@ -52,7 +52,7 @@ async def made_steps(cluster: Cluster, model: Model, version: int, step: int) ->
 
     async def sealed(shard: int) -> dict[int, int]:
         request = versions_pb2.GetSealedStepsRequest(
-            model_id=model.id, version=version, shard=shard
+            model_id=model.id, version=version, shard=shard, catalog_index=model.catalog_index
         )
         method, answer = "Versions/GetSealedSteps", versions_pb2.SealedSteps
         return clocks(

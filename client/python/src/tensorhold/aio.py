@@ -275,7 +275,8 @@ class AsyncClient:
             StaleError: OVERLAY_LOST, a leader was lost since this client's last pushes, which may
                 be missing. Workers join again, and go on after `last_step`.
         """
-        return await checkpoint(self.cluster, (await self._known(model)).id)
+        known = await self._known(model)
+        return await checkpoint(self.cluster, known.id, known.catalog_index)
 
     async def stored_bytes(self) -> int:
         """Bytes of all that is stored; see `tensorhold.Client.stored_bytes`."""

@@ -19,7 +19,7 @@ public record CheckpointTotals(int blocks, long bytes) {
     TensorholdException lost = null;
     for (int shard = 0; shard < cluster.map().getShardCount(); shard++) {
       try {
-        CheckpointResponse done = checkpoint(cluster, model.id(), shard);
+        CheckpointResponse done = checkpoint(cluster, model, shard);
         blocks += done.getBlocks();
         bytes += done.getBytes();
       } catch (TensorholdException e) {
@@ -37,11 +37,13 @@ public record CheckpointTotals(int blocks, long bytes) {
     return new CheckpointTotals(blocks, bytes);
   }
 
-  private static CheckpointResponse checkpoint(ClusterConnection cluster, long model, int shard) {
-    UnsavedPushes.@Nullable Pushes pushes = cluster.unsaved().of(model, shard);
+  private static CheckpointResponse checkpoint(
+      ClusterConnection cluster, ModelHandle model, int shard) {
+    UnsavedPushes.@Nullable Pushes pushes = cluster.unsaved().of(model.id(), shard);
     CheckpointRequest request =
         CheckpointRequest.newBuilder()
-            .setModelId(model)
+            .setModelId(model.id())
+            .setCatalogIndex(model.model().getCatalogIndex())
             .setShard(shard)
             .setExpectTerm(pushes == null ? 0 : pushes.term())
             .build();
@@ -52,7 +54,7 @@ public record CheckpointTotals(int blocks, long bytes) {
             cluster.options().deadline(),
             stub -> stub.checkpoint(request));
     if (pushes != null) {
-      cluster.unsaved().saved(model, shard, pushes);
+      cluster.unsaved().saved(model.id(), shard, pushes);
     }
     return done;
   }

@@ -66,6 +66,7 @@ final class SealedRanks {
               .setModelId(model.id())
               .setVersion(version.getId())
               .setShard(shard)
+              .setCatalogIndex(model.model().getCatalogIndex())
               .build();
       SealedSteps sealed =
           cluster.shardLeader(

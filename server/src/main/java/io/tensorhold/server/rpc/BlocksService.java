@@ -100,7 +100,11 @@ final class BlocksService implements BindableService {
             () -> {
               server.checkShard(request.getShard());
               server.requireDiskSpace(server.node().shard(request.getShard()).leadership());
-              CachedModel cached = server.node().catalogCache().model(request.getModelId(), true);
+              CachedModel cached =
+                  server
+                      .node()
+                      .catalogCache()
+                      .model(request.getModelId(), request.getCatalogIndex(), true);
               return server
                   .writePath()
                   .checkpoint(

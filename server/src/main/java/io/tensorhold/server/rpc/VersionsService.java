@@ -236,6 +236,7 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
         reply,
         () -> {
           server.checkShard(request.getShard());
+          var _ = node.catalogCache().caughtUp(request.getCatalogIndex()).join();
           long first = ParameterIds.of(model(request.getModelId())).first();
           ShardLog log = node.shard(request.getShard());
           var _ = log.leadership().requireLeads();
