@@ -79,21 +79,20 @@ public final class StoreScan implements AutoCloseable {
       return stepState(visitor);
     }
     byte[] value = at.value();
-    if (key[0] == StoreKeys.BLOCK) {
-      MemorySegment block = MemorySegment.ofArray(value);
-      String fault = BlockLayout.fault(block);
-      if (fault != null) {
-        throw store.damaged(StoreKeys.blockKey(key), fault);
+    switch (key[0]) {
+      case StoreKeys.BLOCK -> {
+        MemorySegment block = MemorySegment.ofArray(value);
+        String fault = BlockLayout.fault(block);
+        if (fault != null) {
+          throw store.damaged(StoreKeys.blockKey(key), fault);
+        }
+        visitor.block(StoreKeys.blockKey(key), block);
       }
-      visitor.block(StoreKeys.blockKey(key), block);
-    } else if (key[0] == StoreKeys.ROW) {
-      visitor.row(StoreKeys.rowKey(key), store.checkedRow(key, value));
-    } else if (key[0] == StoreKeys.KEPT_ROW) {
-      visitor.keptRow(StoreKeys.rowKey(key), StoreKeys.seal(key), store.checkedRow(key, value));
-    } else if (key[0] == StoreKeys.KEPT) {
-      visitor.kept(StoreKeys.blockKey(key), value[0] != 0);
-    } else {
-      visitor.parameter(value);
+      case StoreKeys.ROW -> visitor.row(StoreKeys.rowKey(key), store.checkedRow(key, value));
+      case StoreKeys.KEPT_ROW ->
+          visitor.keptRow(StoreKeys.rowKey(key), StoreKeys.seal(key), store.checkedRow(key, value));
+      case StoreKeys.KEPT -> visitor.kept(StoreKeys.blockKey(key), value[0] != 0);
+      default -> visitor.parameter(value);
     }
     at.next();
     return value.length;

@@ -67,7 +67,9 @@ class SharedBlocksTest {
   private void pushOnes(ParameterRecord tensor, Operation operation) {
     float[] ones = new float[ELEMENTS];
     Arrays.fill(ones, 1);
-    List<Part> parts = List.of(new Part(tensor.id(), 0, Codec.F32, 4 * ELEMENTS, new int[0]).at(0));
+    long computedAt = tensor.pastWeights() > 0 ? 0 : Part.NOT_SAID;
+    List<Part> parts =
+        List.of(new Part(tensor.id(), 0, Codec.F32, 4 * ELEMENTS, new int[0]).at(computedAt));
     List<Tag> tags = List.of(new Tag(1, index, 0));
     apply(EntryFormat.push(new BlockPush(tags, operation, parts, MemorySegment.ofArray(ones))));
   }
