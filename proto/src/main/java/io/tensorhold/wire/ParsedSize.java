@@ -14,7 +14,8 @@ import org.jspecify.annotations.Nullable;
  * <p>The estimate is at most about twice too high, for short numbers in lists. It reads the bytes
  * once and allocates nothing for them. At malformed bytes it stops: the parser rejects them. So it
  * must read all that the parser reads, which is more than an encoder writes: groups, fields of a
- * wrong wire type, and lengths of which only the low 32 bits count.
+ * wrong wire type, lengths of which only the low 32 bits count, and numbers that end with their
+ * tenth byte though it announces another.
  */
 public final class ParsedSize {
   /** Object headers, memoized sizes and the reference to unknown fields. */
@@ -28,6 +29,12 @@ public final class ParsedSize {
 
   /** An entry of a map with its boxed value. */
   private static final int ENTRY_BYTES = 96;
+
+  /** A list with its first array, which has ten elements. */
+  private static final int LIST_BYTES = 112;
+
+  /** A map with its wrappers and its first table. */
+  private static final int MAP_BYTES = 192;
 
   /** An unknown field: an entry of a sorted map, with lists of its own. */
   private static final int UNKNOWN_BYTES = 256;
@@ -45,8 +52,10 @@ public final class ParsedSize {
    * @param perByte for each byte on the wire, of length-delimited ones
    * @param message that it is
    * @param wireTypes that it can have, a bit each
+   * @param container bytes of its list or map, once in a message
    */
-  private record Field(int bytes, int perByte, @Nullable ParsedSize message, int wireTypes) {}
+  private record Field(
+      int bytes, int perByte, @Nullable ParsedSize message, int wireTypes, int container) {}
 
   private ParsedSize(Descriptor type) {
     int highest = 0;
@@ -60,12 +69,18 @@ public final class ParsedSize {
             : MESSAGE_BYTES + SLOT_BYTES * type.getFields().size();
   }
 
-  /** The estimate for messages of a type. */
+  /** The estimate for messages of a type. For many short lists it is up to 2.5 times too low. */
   public static ParsedSize of(Descriptor type) {
-    return of(type, new HashMap<>());
+    return of(type, false, new HashMap<>());
   }
 
-  private static ParsedSize of(Descriptor type, Map<Descriptor, ParsedSize> known) {
+  /** The same with the fixed cost of each list and map, for messages that others choose. */
+  public static ParsedSize withContainers(Descriptor type) {
+    return of(type, true, new HashMap<>());
+  }
+
+  private static ParsedSize of(
+      Descriptor type, boolean containers, Map<Descriptor, ParsedSize> known) {
     ParsedSize before = known.get(type);
     if (before != null) {
       return before;
@@ -73,22 +88,26 @@ public final class ParsedSize {
     ParsedSize size = new ParsedSize(type);
     known.put(type, size);
     for (FieldDescriptor field : type.getFields()) {
-      size.fields[field.getNumber()] = field(field, known);
+      size.fields[field.getNumber()] = field(field, containers, known);
     }
     return size;
   }
 
-  private static Field field(FieldDescriptor field, Map<Descriptor, ParsedSize> known) {
+  private static Field field(
+      FieldDescriptor field, boolean containers, Map<Descriptor, ParsedSize> known) {
     int slot = field.isRepeated() ? SLOT_BYTES : 0;
     int packed = field.isPackable() ? 1 << WireFormat.WIRETYPE_LENGTH_DELIMITED : 0;
     int types = (1 << field.getLiteType().getWireType()) | packed;
+    int container =
+        !containers || !field.isRepeated() ? 0 : field.isMapField() ? MAP_BYTES : LIST_BYTES;
     return switch (field.getType()) {
-      case MESSAGE, GROUP -> new Field(slot, 0, of(field.getMessageType(), known), types);
-      case STRING, BYTES -> new Field(slot + ARRAY_BYTES, 1, null, types);
+      case MESSAGE, GROUP ->
+          new Field(slot, 0, of(field.getMessageType(), containers, known), types, container);
+      case STRING, BYTES -> new Field(slot + ARRAY_BYTES, 1, null, types, container);
       // Packed numbers have at least a byte each where their size varies.
-      case INT64, UINT64, SINT64 -> new Field(slot, 8, null, types);
-      case INT32, UINT32, SINT32, ENUM -> new Field(slot, 4, null, types);
-      default -> new Field(slot, 1, null, types);
+      case INT64, UINT64, SINT64 -> new Field(slot, 8, null, types, container);
+      case INT32, UINT32, SINT32, ENUM -> new Field(slot, 4, null, types, container);
+      default -> new Field(slot, 1, null, types, container);
     };
   }
 
@@ -122,10 +141,16 @@ public final class ParsedSize {
     long message(ParsedSize type, int end, int depth) {
       long heap = type.ownBytes;
       int groups = 0; // all fields in them are unknown
+      long seen = 0; // fields with a container, a bit for each number modulo 64
       while (at < end) {
         int tag = (int) varint(end);
         Field field = groups > 0 ? null : type.fieldOf(tag);
         heap += field == null ? UNKNOWN_BYTES : field.bytes;
+        long bit = 1L << (tag >>> 3);
+        if (field != null && field.container > 0 && (seen & bit) == 0) {
+          seen |= bit;
+          heap += field.container;
+        }
         switch (tag & 7) {
           case WireFormat.WIRETYPE_VARINT -> varint(end);
           case WireFormat.WIRETYPE_FIXED64 -> skip(8, end);
@@ -158,7 +183,7 @@ public final class ParsedSize {
 
     private long varint(int end) {
       long value = 0;
-      for (int shift = 0; at < end; shift += 7) {
+      for (int shift = 0; at < end && shift < Long.SIZE; shift += 7) {
         byte next = wire[at++];
         value |= (next & 0x7fL) << shift;
         if (next >= 0) {

@@ -38,8 +38,8 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
   private final CallHeap heap = Call.current().heap();
 
   /**
-   * Heap of each pull of a stream that has no answer yet. Answers come in any order, so each
-   * releases the least: what is counted is never less than what is kept.
+   * Heap of each request of a stream, except pushes, that has no answer yet. Answers come in any
+   * order, so each releases the least: what is counted is never less than what is kept.
    */
   private final Queue<Long> unanswered = new PriorityBlockingQueue<>(1);
 
@@ -191,7 +191,8 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
       Message header = frame.header();
       return header.getSerializedSize() >= RequestMarshaller.SMALL_BYTES
           ? STACK_BYTES
-          : STACK_BYTES + ParsedSize.of(header.getDescriptorForType()).of(header.toByteArray());
+          : STACK_BYTES
+              + ParsedSize.withContainers(header.getDescriptorForType()).of(header.toByteArray());
     }
 
     private void refuseAll(Refusal why) {

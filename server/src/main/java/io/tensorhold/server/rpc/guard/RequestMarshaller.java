@@ -7,6 +7,7 @@ import io.grpc.KnownLength;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
+import io.grpc.reflection.v1.ServerReflectionGrpc;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.rpc.call.Connections.Call;
@@ -23,9 +24,9 @@ import java.util.function.Supplier;
 /**
  * Reads and parses requests after it has reserved heap for their bytes and objects. A request or
  * header of less than {@value #SMALL_BYTES} bytes becomes a megabyte at most, and is parsed at
- * once. Pulls, and small requests that live as long as their call, count among the open calls of
- * their client. Methods for anybody take no large ones: their callers could keep the heap that all
- * large requests share.
+ * once. Pulls, and small requests other than pushes, count among the open calls of their client.
+ * Methods for anybody take no large ones: their callers could keep the heap that all large requests
+ * share. Nor does reflection, which repeats requests in answers that reserve no memory.
  *
  * <p>Unknown fields are dropped. Parts of requests outlive their calls, in the catalog and in
  * pushes that wait, and the limits there count only the fields that they know.
@@ -46,7 +47,7 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
   private final ParsedHeap heap;
   private final boolean quick;
   private final boolean oneRequest;
-  private final boolean forAnybody;
+  private final boolean onlySmall;
 
   /**
    * A marshaller in front of another.
@@ -62,11 +63,12 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
       boolean forAnybody) {
     this.marshaller = method.getRequestMarshaller();
     this.oneRequest = method.getType().clientSendsOneMessage();
-    this.forAnybody = forAnybody;
+    this.onlySmall =
+        forAnybody || ServerReflectionGrpc.SERVICE_NAME.equals(method.getServiceName());
     this.heap = heap;
     this.quick = quick;
     this.size =
-        ParsedSize.of(
+        ParsedSize.withContainers(
             marshaller instanceof HeaderMarshaller
                 ? type.findFieldByNumber(1).getMessageType()
                 : type);
@@ -91,12 +93,12 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
       if (head.length < SMALL_BYTES) {
         return small(new ByteArrayInputStream(head));
       }
-      if (forAnybody) {
+      if (onlySmall) {
         throw Refusal.limit(
             "open-request-bytes",
             head.length,
             SMALL_BYTES - 1,
-            "bytes of a request that needs no token: value=%d or more, limit=%d");
+            "bytes of a request for reflection, or one that needs no token: value=%d or more, limit=%d");
       }
       PushbackInputStream all = new PushbackInputStream(in, head.length);
       all.unread(head);
@@ -138,7 +140,7 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
       return ReceivedRequest.message(marshaller.parse(in), null, 0);
     }
     byte[] bytes = in.readNBytes(in.available());
-    long kept = oneRequest || quick ? size.of(bytes) : 0;
+    long kept = size.of(bytes);
     Call.current().heap().keep(kept);
     return ReceivedRequest.message(message(bytes), null, kept);
   }

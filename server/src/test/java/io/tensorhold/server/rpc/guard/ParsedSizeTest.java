@@ -23,8 +23,9 @@ import java.util.stream.LongStream;
 import org.junit.jupiter.api.Test;
 
 class ParsedSizeTest {
-  private static final ParsedSize PUSH = ParsedSize.of(PushHeader.getDescriptor());
-  private static final ParsedSize CREATE = ParsedSize.of(CreateModelRequest.getDescriptor());
+  private static final ParsedSize PUSH = ParsedSize.withContainers(PushHeader.getDescriptor());
+  private static final ParsedSize CREATE =
+      ParsedSize.withContainers(CreateModelRequest.getDescriptor());
 
   @Test
   void emptyMessagesOfTwoBytesTakeFiftyTimesAsMuch() {
@@ -67,7 +68,9 @@ class ParsedSizeTest {
   void keysTakeWhatTheyTakeOnTheWire() {
     PullRowsRequest.Builder pull = PullRowsRequest.newBuilder();
     LongStream.range(0, WireLimits.MESSAGE_ROWS).forEach(pull::addKeys);
-    assertThat(ParsedSize.of(PullRowsRequest.getDescriptor()).of(pull.build().toByteArray()))
+    assertThat(
+            ParsedSize.withContainers(PullRowsRequest.getDescriptor())
+                .of(pull.build().toByteArray()))
         .isBetween(8L * WireLimits.MESSAGE_ROWS, 9L * WireLimits.MESSAGE_ROWS);
   }
 
@@ -136,5 +139,13 @@ class ParsedSizeTest {
       random.nextBytes(bytes);
       assertThat(PUSH.of(bytes)).isBetween(1L, 64L * 300);
     }
+  }
+
+  /** The parser accepts some tenth bytes that announce an eleventh, and reads on after them. */
+  @Test
+  void numberEndsWithItsTenthByte() {
+    String rest = "0807" + "3a00".repeat(100);
+    assertThat(PUSH.of(HexFormat.of().parseHex("08" + "81".repeat(10) + rest)))
+        .isEqualTo(PUSH.of(HexFormat.of().parseHex("0801" + rest)));
   }
 }

@@ -9,6 +9,8 @@ import com.google.protobuf.UnknownFieldSet;
 import io.grpc.KnownLength;
 import io.grpc.MethodDescriptor;
 import io.grpc.protobuf.ProtoMethodDescriptorSupplier;
+import io.grpc.reflection.v1.ServerReflectionGrpc;
+import io.tensorhold.proto.v1.CatalogGrpc;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.server.base.Limits;
@@ -142,5 +144,22 @@ class RequestMarshallerTest {
     heap.claim("eve").take(Limits.REQUEST_HEAP_BYTES);
     assertThatThrownBy(() -> heap.claim("eve").take(1)).hasMessageContaining("try again");
     heap.claim("bob").take(LARGE_BYTES);
+  }
+
+  @Test
+  void listsAndMapsOfOneElementCountWithTheirContainers() {
+    int groups = 10_000;
+    byte[] wire = HexFormat.of().parseHex("120408011200".repeat(groups));
+    var request = marshaller(CatalogGrpc.getSetOptimizerMethod(), false).parse(new Known(wire));
+    assertThat(request.message()).isNotNull();
+    assertThat(heap.taken()).isBetween(395L * groups, 600L * groups); // 395 were measured
+  }
+
+  @Test
+  void reflectionTakesSmallRequestsWhichCountUntilTheyAreAnswered() {
+    var reflection = marshaller(ServerReflectionGrpc.getServerReflectionInfoMethod(), false);
+    assertThat(reflection.parse(message(10_000)).kept()).isGreaterThan(10_000);
+    assertThat(requireNonNull(reflection.parse(message(LARGE_BYTES)).refusal()).reason())
+        .isEqualTo(Reason.LIMIT);
   }
 }
