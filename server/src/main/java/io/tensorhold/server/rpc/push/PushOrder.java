@@ -10,6 +10,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.training.ClientPush;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.function.LongConsumer;
 
 /**
  * Keeps the pushes of a stream in order when one of them is refused and will be retried.
@@ -24,11 +25,33 @@ final class PushOrder {
   /** Sources with a push to be retried; a stream of an SDK has one source. */
   private static final int MAX_SOURCES = 1024;
 
+  /** Sources whose heap is reserved at a time, and that heap. */
+  private static final int BATCH_SOURCES = 32;
+
+  private static final int BATCH_BYTES = 3 << 10;
+
+  private final LongConsumer heap;
+
+  /** Sources that there is heap for; the first few are a part of the call's own. */
+  private int capacity = 4;
+
+  /** Whether a refusal was not recorded: any unknown source may then have a push to be retried. */
+  private boolean overflowed;
+
   /** The lowest sequence number that is to be retried. */
   private final Map<Source, Long> retried = new HashMap<>();
 
   /** Pushes whose order matters: those of one session to one shard. */
   private record Source(long session, int shard) {}
+
+  /**
+   * The order of a new stream.
+   *
+   * @param heap reserves bytes until the stream ends, or throws a {@link Refusal}
+   */
+  PushOrder(LongConsumer heap) {
+    this.heap = heap;
+  }
 
   /**
    * Checks that no earlier push of the session to the shard waits for its retry.
@@ -38,7 +61,7 @@ final class PushOrder {
   synchronized void require(long session, int shard, long seq, long ackedBelow) {
     Source source = new Source(session, shard);
     Long first = retried.get(source);
-    if (first == null && retried.size() >= MAX_SOURCES) {
+    if (first == null && overflowed) {
       throw new Refusal(
           Reason.UNAVAILABLE, "pushes of many sessions on this stream were refused: open another");
     }
@@ -57,10 +80,29 @@ final class PushOrder {
   /** Records a refusal before its response is sent. */
   void refused(long session, int shard, long seq, Status error) {
     if (retryable(error)) {
-      synchronized (this) {
-        retried.merge(new Source(session, shard), seq, Math::min);
-      }
+      add(new Source(session, shard), seq);
     }
+  }
+
+  private synchronized void add(Source source, long seq) {
+    if (retried.containsKey(source) || (!overflowed && makeSpace())) {
+      retried.merge(source, seq, Math::min);
+    } else {
+      overflowed = true;
+    }
+  }
+
+  /** Reserves heap for another source if need be; false if there is no space for one. */
+  private boolean makeSpace() {
+    if (retried.size() == capacity && capacity < MAX_SOURCES) {
+      try {
+        heap.accept(BATCH_BYTES);
+      } catch (Refusal full) {
+        return false;
+      }
+      capacity = Math.min(MAX_SOURCES, capacity + BATCH_SOURCES);
+    }
+    return retried.size() < capacity;
   }
 
   private static boolean retryable(Status error) {

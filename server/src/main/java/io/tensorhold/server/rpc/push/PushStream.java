@@ -7,6 +7,7 @@ import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.SendWindow;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.RequestChecks;
@@ -37,7 +38,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   private final ServiceContext server;
   private final RequestChecks<H> checks;
   private final DurationHistogram durations;
-  private final PushOrder order = new PushOrder();
+  private final PushOrder order = new PushOrder(Call.current()::keep);
   private long bytesInFlight;
   private int pushesInFlight;
   private int pushesLimit = IN_FLIGHT_PUSHES;

@@ -19,7 +19,8 @@ class PushOrderTest {
   private static final int SHARD = 3;
 
   private final Errors errors = new Errors("", id -> null, new TrafficCounters());
-  private final PushOrder order = new PushOrder();
+  private long reserved;
+  private final PushOrder order = new PushOrder(bytes -> reserved += bytes);
 
   private void refuse(long seq, Reason reason) {
     order.refused(SESSION, SHARD, seq, errors.status(new Refusal(reason, "refused")));
@@ -78,5 +79,19 @@ class PushOrderTest {
     assertThatCode(() -> order.require(SESSION + 1, SHARD, 2, 1)).doesNotThrowAnyException();
     assertThatCode(() -> order.require(SESSION, SHARD + 1, 2, 1)).doesNotThrowAnyException();
     held(2);
+  }
+
+  @Test
+  void sourcesBeyondTheLimitAreNotKeptAndOvertakeNothing() {
+    var error = errors.status(new Refusal(Reason.UNAVAILABLE, "refused"));
+    for (int shard = 0; shard < 2000; shard++) {
+      order.refused(SESSION + 1, shard, 1, error);
+    }
+    assertThat(reserved).isEqualTo(96 << 10);
+    refuse(1, Reason.UNAVAILABLE);
+    order.require(SESSION + 1, 0, 1, 1); // frees a place
+    held(2);
+    assertThatThrownBy(() -> order.require(SESSION, SHARD, 1, 1))
+        .hasMessageContaining("open another");
   }
 }
