@@ -111,9 +111,18 @@ public final class BlockChecks extends RequestChecks<PushHeader> {
     }
   }
 
+  /** Drops the runs of absent blocks: no check bounds them, and a waiting push keeps its header. */
   @Override
   public PushHeader envelope(PushHeader header) {
-    return header;
+    PushHeader.Builder less = null;
+    for (int i = 0; i < header.getBlocksCount(); i++) {
+      BlockHeader block = header.getBlocks(i);
+      if (block.getAbsent() && block.getRunsCount() > 0) {
+        less = less == null ? header.toBuilder() : less;
+        less.setBlocks(i, block.toBuilder().clearRuns());
+      }
+    }
+    return less == null ? header : less.build();
   }
 
   @Override

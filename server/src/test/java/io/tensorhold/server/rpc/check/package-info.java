@@ -1,0 +1,4 @@
+@NullMarked
+package io.tensorhold.server.rpc.check;
+
+import org.jspecify.annotations.NullMarked;
