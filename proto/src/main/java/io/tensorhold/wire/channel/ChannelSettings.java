@@ -84,6 +84,10 @@ public final class ChannelSettings {
     static final StreamLimit STREAMS =
         new StreamLimit(Runtime.getRuntime().maxMemory() / 3 * 2 / (3 << 10));
 
+    /** Below the direct memory at which {@link InboundMemory} closes connections. */
+    static final UnsentLimit UNSENT =
+        new UnsentLimit(Math.min(Runtime.getRuntime().maxMemory() / 2, InboundMemory.SCARCE_BYTES));
+
     static final EventLoopGroup ACCEPT = new EventLoops.Loops(1, "accept");
     static final EventLoopGroup CONNECTIONS =
         new EventLoops.Loops(EventLoops.PROCESSORS, "server-io") {
@@ -104,6 +108,7 @@ public final class ChannelSettings {
     InboundMemory.watch(http2, context);
     LateHeaders.dropOn(http2);
     ServerLoops.STREAMS.watch(http2, context.channel());
+    ServerLoops.UNSENT.watch(context);
   }
 
   /** A channel to a server, without TLS. */

@@ -55,7 +55,7 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
   /** Bytes between two pauses: about as many as one read brings. */
   private static final int PORTION_BYTES = ReadBuffers.BYTES;
 
-  private static final long SCARCE_BYTES = MOST / 8 * 5;
+  static final long SCARCE_BYTES = MOST / 8 * 5;
   private static final long EXHAUSTED_BYTES = MOST / 4 * 3;
   private static final long CRITICAL_BYTES = MOST / 8 * 7;
 
