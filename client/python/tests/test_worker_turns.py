@@ -98,6 +98,43 @@ def test_a_second_gradient_of_a_tensor_is_not_in_the_norm(client, name):
     assert client.pull(model)["w"] == pytest.approx(-ONES / 2, rel=1e-5)
 
 
+@pytest.mark.filterwarnings("ignore:.*several gradients of w")
+@pytest.mark.parametrize("consistency", ["asp", "bsp"])
+@pytest.mark.parametrize(
+    ("buckets", "sent"),
+    [
+        ([["w", "tied"]], [(0, ONES)]),
+        ([["w"], ["tied"]], [(0, ONES), (1, -ONES)]),
+        ([["w"], ["tied"]], [(1, ONES)]),
+        ([["w"]], [(0, ONES), (0, ONES)]),
+        ([["w"]], [(-1, ONES)]),
+    ],
+)
+def test_a_tensor_is_in_a_step_once(client, name, consistency, buckets, sent):
+    model = client.create_model(
+        name,
+        {"w": 0 * ONES},
+        aliases={"tied": "w"},
+        optimizer=Optimizer("sgd", {"lr": 1}, clip_norm=1),
+        consistency=consistency,
+        workers=1,
+    )
+    with client.join(model) as worker:
+        step = worker.begin(worker.plan([[model[one] for one in some] for some in buckets]))
+        for bucket, gradient in sent:
+            worker.send(step, bucket, {"w": gradient})
+        worker.finish(step)
+    assert client.pull(model)["w"] == pytest.approx(-ONES / 2, rel=1e-5)
+
+
+def test_a_gradient_whose_bucket_was_sent_without_it_is_warned_of(client, model):
+    with client.join(model) as worker:
+        step = worker.begin(worker.plan([[model["w"], model["v"]]]))
+        worker.send(step, 0, {"w": ONES})
+        with pytest.warns(UserWarning, match="gradients of v in"):
+            worker.finish(step, {"v": ONES})
+
+
 def test_a_step_whose_number_another_has_taken_is_warned_of(client, model):
     with client.join(model) as worker:
         step = worker.begin(worker.plan([[model["w"]]]))

@@ -142,11 +142,14 @@ class StepCore:
         self._pushes: list[Push] = []
         self._buckets: list[list[Message]] = []
         """Messages with their payloads, by bucket."""
-        self._unsent = set(range(len(plan.buckets)))
+        self._unsent: dict[int, dict[int, NDArray[np.float32]]] = {
+            bucket: {} for bucket in range(len(plan.buckets))
+        }
+        """The buckets that are not encoded yet, with the gradients given for them so far."""
         self._given: set[str] = set()
         """Names under which it was given gradients, with whichever bucket."""
         self._encoded: Counter[int] = Counter()
-        """Number of gradients that it has sent, by parameter id."""
+        """By id of a parameter whose gradient it sends, the number that it was given."""
         self._rows: list[RowMessage] = []
         tables = len(model.stepped_tables)
         self._ranks = max(1, model.spec.workers) if tables else 0
@@ -266,15 +269,27 @@ class StepCore:
             await asyncio.sleep(0)  # it leaves while the next one is encoded
 
     async def _encode(self, bucket: int, flat: Gradients) -> None:
-        """Encodes a bucket and begins to push it."""
+        """Encodes a bucket and begins to push it, once. The first gradient of a tensor counts."""
+        bucket %= len(self._plan.buckets)  # it may count from the end
         async with self._encoding:
-            fill = partial(self._plan.fill, bucket, flat, self._encoder)
-            quick = _quick(self._encoder.codec)
-            self._buckets.append(await self._computed([bucket], quick, fill))
-            self._unsent.discard(bucket)
-            self._encoded.update(flat.keys())
-            if not self._clips:
-                self._start(self._pushes_of(self._buckets[-1]))
+            if bucket in self._unsent:
+                first = {**flat, **self._unsent[bucket]}
+                fill = partial(self._plan.fill, bucket, first, self._encoder)
+                quick = _quick(self._encoder.codec)
+                self._buckets.append(await self._computed([bucket], quick, fill))
+                if not self._clips:
+                    self._start(self._pushes_of(self._buckets[-1]))
+            self._note(flat)
+            self._unsent.pop(bucket, None)
+
+    def _note(self, flat: Gradients) -> None:
+        """Counts gradients, and keeps each for its bucket if that is still to be sent."""
+        for parameter, gradient in flat.items():
+            kept = self._unsent.get(self._plan._bucket_of[parameter])
+            if kept is not None:
+                kept.setdefault(parameter, gradient)
+            if kept is not None or parameter in self._encoded:
+                self._encoded[parameter] += 1
 
     async def _computed(self, buckets: Iterable[int], quick: int, work: Callable[[], T]) -> T:
         """The result of work on the gradients of buckets.
@@ -327,8 +342,7 @@ class StepCore:
         messages = [message for bucket in self._buckets for message in bucket]
         own = None
         if self._clips:
-            first = {(one.shard, one.part): one for one in reversed(messages)}  # those that count
-            blocks = (block for message in first.values() for block in message.blocks)
+            blocks = (block for message in messages for block in message.blocks)
             factors = partial(own_factors, self._model, blocks, self._rows)
             own = await self._computed(range(len(self._plan.buckets)), QUICK_ENCODED, factors)
             self._header.factors.CopyFrom(own)
@@ -432,7 +446,8 @@ class StepCore:
         if replaced and (given or encoded):
             what = "was replaced by another step, whose gradients count: finish it before the next"
         elif unsent:
-            what = f"had gradients of {', '.join(unsent)} in no bucket of theirs: they are dropped"
+            names = ", ".join(unsent)
+            what = f"had gradients of {names} in no unsent bucket of theirs: they are dropped"
         elif repeated:
             what = f"had several gradients of {', '.join(repeated)}: only the first counts"
         else:

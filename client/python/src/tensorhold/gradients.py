@@ -167,7 +167,8 @@ class StepPlan:
     """Which messages make a step: fixed before its first step, the same for all ranks.
 
     Args:
-        buckets: parameters whose gradients are sent together, in the order they become ready.
+        buckets: parameters whose gradients are sent together, in the order they become ready. One
+            that is listed several times, as a tied weight may be, is sent with its first bucket.
     """
 
     def __init__(self, model: Model, buckets: Sequence[Sequence[Parameter]], codec: Codec) -> None:
@@ -175,10 +176,13 @@ class StepPlan:
         self.buckets = [list(bucket) for bucket in buckets]
         self.elements = [sum(one.elements for one in bucket) for bucket in self.buckets]
         """By bucket."""
-        cut = [
-            messages(_sizes(bucket, codec), model.shard_count, by_turns=False)
-            for bucket in self.buckets
-        ]
+        self._bucket_of: dict[int, int] = {}
+        """By parameter id, the one bucket whose messages have its blocks."""
+        cut = []
+        for index, listed in enumerate(self.buckets):
+            new = {one.id: one for one in listed if one.id not in self._bucket_of}
+            self._bucket_of.update(dict.fromkeys(new, index))
+            cut.append(messages(_sizes(new.values(), codec), model.shard_count, by_turns=False))
         counts = Counter(message.shard for bucket in cut for message in bucket)
         if not model.stepped_tables:  # of a step with rows every shard gets messages anyway
             missing = [shard for shard in model.shards() if shard not in counts]
