@@ -62,4 +62,26 @@ class WorkerGradientsTest {
       assertThat(client.pullFloats(worker.model().parameter("w"))).containsExactly(0);
     }
   }
+
+  @Test
+  void tensorOfTwoHandlesMakesOneStep() {
+    TensorholdClient client = SharedServer.client();
+    NewModel model = new NewModel("two-handles").tensor("w", 1).optimizer("sgd", Map.of("lr", 1.0));
+    Parameter former = client.create(model).parameter("w");
+    try (Worker worker = client.joinModel("two-handles", 0, 0)) {
+      Parameter w = worker.model().parameter("w");
+      MemorySegment one = MemorySegment.ofArray(new float[] {1});
+      float[] updated = new float[2];
+      MemorySegment both = MemorySegment.ofArray(updated);
+      Map<Parameter, MemorySegment> targets =
+          Map.of(former, both.asSlice(0, 4), w, both.asSlice(4));
+      worker.stepAndPull(1, Map.of(former, one, w, one), targets).join();
+      assertThat(updated).containsExactly(-1, -1);
+
+      MemorySegment two = MemorySegment.ofArray(new float[] {2});
+      assertThatThrownBy(() -> worker.step(2, Map.of(former, one, w, two)).join())
+          .hasMessageContaining("two gradients");
+      assertThat(client.pullFloats(w)).containsExactly(-1);
+    }
+  }
 }

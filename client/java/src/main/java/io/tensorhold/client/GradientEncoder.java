@@ -54,15 +54,13 @@ final class GradientEncoder {
    */
   synchronized List<BlockPart> encode(
       Map<Parameter, @Nullable MemorySegment> gradients, CallerMemory memory) {
-    List<Map.Entry<Parameter, MemorySegment>> inOrder =
-        gradients.entrySet().stream()
-            .sorted((a, b) -> Long.compareUnsigned(a.getKey().id(), b.getKey().id()))
-            .toList();
-    for (Map.Entry<Parameter, MemorySegment> entry : inOrder) {
+    Map<Long, Map.Entry<Parameter, MemorySegment>> byId = new TreeMap<>(Long::compareUnsigned);
+    for (Map.Entry<Parameter, MemorySegment> entry : gradients.entrySet()) {
       check(entry.getKey(), entry.getValue());
+      byId.merge(entry.getKey().id(), entry, GradientEncoder::single);
     }
     List<BlockPart> parts = new ArrayList<>();
-    for (Map.Entry<Parameter, MemorySegment> entry : inOrder) {
+    for (Map.Entry<Parameter, MemorySegment> entry : byId.values()) {
       Parameter parameter = entry.getKey();
       if (entry.getValue() == null) {
         for (int block = 0; block < parameter.blocks(); block++) {
@@ -84,6 +82,21 @@ final class GradientEncoder {
       memory.beforeClose(() -> undo(own, parts));
     }
     return parts;
+  }
+
+  /** The one gradient of a tensor that is named by two handles of its model. */
+  private static Map.Entry<Parameter, MemorySegment> single(
+      Map.Entry<Parameter, MemorySegment> one, Map.Entry<Parameter, MemorySegment> other) {
+    if (one.getValue() == null) {
+      return other;
+    }
+    if (other.getValue() == null || other.getValue().equals(one.getValue())) {
+      return one;
+    }
+    throw new TensorholdException(
+        "REQUEST_INVALID",
+        "%s has two gradients in the step, under two handles of its model: give one; after joining again, clear the map before adding the new worker's parameters"
+            .formatted(one.getKey().name()));
   }
 
   /** Takes out of the residuals what a step has left there, whatever was encoded since. */

@@ -5,7 +5,9 @@ import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.wire.frame.Frame;
 import java.lang.foreign.MemorySegment;
+import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.Consumer;
@@ -14,7 +16,9 @@ import java.util.function.Consumer;
 final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
   private final ModelHandle model;
   private final LongAdder pulled;
-  private final Map<Long, MemorySegment> targets = new HashMap<>();
+
+  /** By tensor; several if the caller names it by several handles of the model. */
+  private final Map<Long, List<MemorySegment>> targets = new HashMap<>();
 
   /**
    * Values for the caller's memory.
@@ -31,7 +35,7 @@ final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
           if (parameter.trained() && target.byteSize() < bytes) {
             Parameter.requireBytes(parameter.name(), bytes, target);
           }
-          targets.put(parameter.id(), target);
+          targets.computeIfAbsent(parameter.id(), _ -> new ArrayList<>()).add(target);
         });
   }
 
@@ -40,8 +44,7 @@ final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
     pulled.add(frame.payloadBytes());
     long offset = 0;
     for (BlockHeader header : frame.header().getBlocksList()) {
-      MemorySegment target = targets.get(header.getParameterId());
-      if (target != null) {
+      for (MemorySegment target : targets.getOrDefault(header.getParameterId(), List.of())) {
         Parameter parameter = model.parameter(header.getParameterId());
         MemorySegment values = frame.payload().asSlice(offset, header.getPayloadBytes());
         BlockPull.requireUndamaged(parameter, header, values);
