@@ -277,6 +277,12 @@ final class BspStep {
    */
   @Nullable Arrival add(ClientPush push, BitSet applied, long now) {
     List<BlockKey> keys = keys(push);
+    if (spec.getWorkers() > 1 && Set.copyOf(keys).size() < keys.size()) {
+      throw new Refusal( // no other rank's gradient would ever meet the first of the two
+          Reason.REQUEST_INVALID,
+          "rank %d sent a block twice in a push of step %d: name each tensor once"
+              .formatted(push.rank(), key.number()));
+    }
     Rank rank = ranks.get(push.rank());
     boolean last = (rank != null && rank.sends(push)) ? rank.endsWith(push) : push.parts() == 1;
     Arrival arrival = new Arrival(push, now);

@@ -214,7 +214,12 @@ final class GradientBuffer {
       return _ -> false;
     }
     Held first = held.get(head);
-    BlockKey block = first.holder.awaited(first.payload);
+    BlockKey block;
+    try {
+      block = first.holder.awaited(first.payload);
+    } catch (Refusal unusableReplica) { // the caller may work for another shard, or for all
+      return _ -> false;
+    }
     return one -> block != null && isWith(head, one) && one.content().contains(block);
   }
 

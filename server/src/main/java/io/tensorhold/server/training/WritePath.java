@@ -100,7 +100,11 @@ public final class WritePath implements AutoCloseable {
         logger.error("the steps of shard {} could not be looked after", shards.indexOf(shard), e);
       }
     }
-    buffer.sendAgain();
+    try {
+      buffer.sendAgain();
+    } catch (RuntimeException | Error e) {
+      logger.error("dropped gradients could not be asked for", e);
+    }
     try {
       workers.sweep();
     } catch (RuntimeException | Error e) {

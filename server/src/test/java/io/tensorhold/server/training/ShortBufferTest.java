@@ -33,6 +33,7 @@ import java.util.function.IntPredicate;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -175,5 +176,32 @@ class ShortBufferTest {
       assertThat(shard.closedStep(1)).isEqualTo(step);
       assertThat(buffer.taken()).isZero();
     }
+  }
+
+  @Test
+  void bufferOfAllShardsOutlivesADamagedReplica() {
+    ClientPushes pushes = new ClientPushes(SPEC, TENSOR, new StepNeeds(false, false));
+    for (int part = 0; part < 2; part++) {
+      List<Integer> blocks = IntStream.range(4 * part, 4 * part + 4).boxed().toList();
+      for (int rank = 1; rank < RANKS; rank++) {
+        var _ = push(pushes, new Sent(1, new Message(rank, part, 2, part), blocks), false);
+      }
+    }
+    shard.damaged = true;
+    try {
+      var last = push(pushes, new Sent(1, new Message(0, 1, 2, 1), List.of(4, 5, 6, 7)), false);
+      buffer.sendAgain();
+      assertThat(last).as("waits for memory").isNotDone();
+    } finally {
+      shard.damaged = false;
+    }
+  }
+
+  @Test
+  void pushWithABlockTwiceIsRefused() {
+    ClientPushes pushes = new ClientPushes(SPEC, TENSOR, new StepNeeds(false, false));
+    assertThat(push(pushes, new Sent(1, new Message(0, 0, 1, 0), List.of(0, 1, 0)), false))
+        .isCompletedExceptionally();
+    assertThat(buffer.taken()).isZero();
   }
 }

@@ -43,6 +43,7 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
   final Set<Integer> gone = new HashSet<>();
   long term = 1;
   long nanos;
+  boolean damaged;
 
   /** Entries of steps that changed nothing. */
   int refused;
@@ -132,6 +133,9 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
 
   @Override
   public ShardState state() {
+    if (damaged) {
+      throw new Refusal(Reason.UNAVAILABLE, "the replica is damaged");
+    }
     return state;
   }
 
