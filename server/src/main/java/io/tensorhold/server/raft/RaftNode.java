@@ -6,6 +6,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.ratis.AtomicFiles;
 import io.tensorhold.server.raft.ratis.CloseDeadlockBreaker;
 import io.tensorhold.server.raft.ratis.LeaderFailureDetector;
+import io.tensorhold.server.raft.ratis.LogFormatting;
 import io.tensorhold.server.raft.ratis.LogPurger;
 import io.tensorhold.server.raft.ratis.LogTruncation;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor;
@@ -98,6 +99,7 @@ final class RaftNode implements AutoCloseable {
     this.machines = machines;
     AtomicFiles.correct();
     LogTruncation.correct();
+    LogFormatting.correct();
     recipients = new RecipientInterceptor(self, () -> server, ofCluster);
     detector = new LeaderFailureDetector(self, () -> server);
     List<GrpcServices.Customizer> parts =

@@ -1,6 +1,7 @@
 package io.tensorhold.server.raft.ratis;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.FileUtil;
@@ -32,6 +33,7 @@ import org.junit.jupiter.api.io.TempDir;
 class LogTruncationTest {
   @TempDir private Path directory;
   private GroupLog files;
+  private RaftStorage storage;
   private SegmentedRaftLog log;
 
   /** Completes when Ratis closes the group. */
@@ -42,6 +44,7 @@ class LogTruncationTest {
   void write() throws IOException {
     AtomicFiles.correct();
     LogTruncation.correct();
+    LogFormatting.correct();
     files = new GroupLog(directory);
     open(RaftStorage.StartupOption.FORMAT);
     for (int index = 0; index < 15; index++) {
@@ -50,7 +53,7 @@ class LogTruncationTest {
   }
 
   private void open(RaftStorage.StartupOption option) throws IOException {
-    RaftStorage storage =
+    storage =
         RaftStorage.newBuilder()
             .setDirectory(directory.toFile())
             .setOption(option)
@@ -155,5 +158,20 @@ class LogTruncationTest {
     log.close();
     open(RaftStorage.StartupOption.RECOVER);
     assertThat(log.getNextIndex()).isEqualTo(7);
+  }
+
+  /** Ratis asks for this if it has failed to list the groups, as without a free descriptor. */
+  @Test
+  void existingLogIsNotFormatted() throws IOException {
+    log.close();
+    storage.close();
+    List<Path> before = FileUtil.list(files.segments());
+
+    assertThatThrownBy(() -> open(RaftStorage.StartupOption.FORMAT))
+        .hasMessageContaining("is not formatted");
+
+    assertThat(FileUtil.list(files.segments())).isEqualTo(before);
+    open(RaftStorage.StartupOption.RECOVER);
+    assertThat(log.getNextIndex()).isEqualTo(15);
   }
 }
