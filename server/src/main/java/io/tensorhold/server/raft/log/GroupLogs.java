@@ -128,8 +128,28 @@ public record GroupLogs(DataFiles files) {
    * replaced ({@link VoteFile}).
    */
   public void recover() throws IOException {
-    for (Path group : FileUtil.list(files.logs())) {
-      recover(new GroupLog(group));
+    for (GroupLog log : all()) {
+      recover(log);
+    }
+  }
+
+  /** The logs, quarantined or not, without other files, such as a disk's {@code lost+found}. */
+  private List<GroupLog> all() throws IOException {
+    return list(files.logs()).stream()
+        .filter(log -> DataFiles.GROUP.matcher(String.valueOf(log.getFileName())).matches())
+        .map(GroupLog::new)
+        .toList();
+  }
+
+  /**
+   * The files in a directory of logs, by name; none only if it certainly does not exist. Logs are
+   * truncated and deleted for what they lack, so a failure of the disk must not look like that.
+   */
+  static List<Path> list(Path directory) throws IOException {
+    try (Stream<Path> files = Files.list(directory)) {
+      return files.sorted().toList();
+    } catch (NoSuchFileException none) {
+      return List.of();
     }
   }
 
@@ -158,7 +178,7 @@ public record GroupLogs(DataFiles files) {
     while (!done) {
       try {
         for (Path directory : List.of(log.segments(), log.payloads())) {
-          for (Path file : FileUtil.list(directory)) {
+          for (Path file : list(directory)) {
             if (GroupLog.isSegment(file)) {
               FileUtil.force(file);
             }
@@ -177,8 +197,7 @@ public record GroupLogs(DataFiles files) {
   /** Logs whose file with the members is empty, and that have no entry that names them. */
   public List<GroupLog> withLostMembers() throws IOException {
     List<GroupLog> lost = new ArrayList<>();
-    for (Path group : FileUtil.list(files.logs())) {
-      GroupLog log = new GroupLog(group);
+    for (GroupLog log : all()) {
       if (Files.exists(log.members())
           && Files.size(log.members()) == 0
           && MembershipFile.last(log) == null) {
@@ -269,7 +288,7 @@ public record GroupLogs(DataFiles files) {
   }
 
   private static void deleteWithoutMembers(GroupLog log) throws IOException {
-    if (Files.isDirectory(log.directory()) && !Files.exists(log.members()) && isEmpty(log)) {
+    if (Files.isDirectory(log.directory()) && Files.notExists(log.members()) && isEmpty(log)) {
       FileUtil.delete(log.directory());
     }
   }

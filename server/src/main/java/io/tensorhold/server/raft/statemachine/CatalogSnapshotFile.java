@@ -31,7 +31,7 @@ record CatalogSnapshotFile(Path path) {
   private static final int HEADER_BYTES = CHECKSUM_TAG.length + Integer.BYTES;
 
   boolean exists() {
-    return Files.exists(path);
+    return !Files.notExists(path); // if the disk can't tell, reading it says why
   }
 
   /** Replaces the file atomically. */

@@ -83,7 +83,7 @@ record DatabaseReplacement(DataFiles.Replica files, RocksDbResources rocks) {
 
   /** Log index that a database holds; −1 without one. */
   private long indexOf(Path database) {
-    if (!Files.exists(database.resolve("CURRENT"))) {
+    if (Files.notExists(database.resolve("CURRENT"))) {
       return -1;
     }
     try (ShardStore store = new ShardStore(database, files.staging(), rocks)) {

@@ -242,4 +242,14 @@ class PayloadRecoveryTest {
         .isInstanceOf(IOException.class);
     assertThat(closed.entries()).hasSize(3);
   }
+
+  @Test
+  void directoryThatCannotBeReadIsNotTakenForEmpty() throws IOException {
+    entries();
+    Files.createSymbolicLink(group().payloads(), group().payloads()); // a loop: each stat fails
+
+    assertThatThrownBy(() -> check(-1)).isInstanceOf(IOException.class);
+
+    assertThat(left()).containsExactly(5L, 6L, 7L, 8L, 9L);
+  }
 }
