@@ -36,6 +36,7 @@ final class MemberLog {
     this.conf = conf;
     this.writer = new Mailbox(member.host(), "log-" + member, null);
     this.files = new SegmentFiles(folder, 0);
+    findConf(); // Ratis reads it before the state machine starts
   }
 
   /** Opens it, for a state machine that has applied everything up to an index. */

@@ -9,6 +9,7 @@ import java.util.stream.Stream;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.proto.RaftProtos.RaftConfigurationProto;
 import org.apache.ratis.protocol.RaftPeer;
+import org.apache.ratis.thirdparty.com.google.protobuf.InvalidProtocolBufferException;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -72,6 +73,20 @@ public final class MembershipFile {
     return file.length == 0 ? null : new MembershipFile(file);
   }
 
+  /** Whether the file names members, and no entry of the log does. */
+  public static boolean isNeeded(GroupLog log) throws IOException {
+    for (RatisSegment segment : RatisSegment.list(log)) {
+      if (segment.members() != null) {
+        return false;
+      }
+    }
+    try {
+      return LogEntryProto.parseFrom(read(log)).hasConfigurationEntry();
+    } catch (InvalidProtocolBufferException damaged) {
+      return false; // a leader on another server can name them
+    }
+  }
+
   /** Ids of the voters, with the former ones while a change of members is under way. */
   public List<String> voters() throws IOException {
     RaftConfigurationProto members = LogEntryProto.parseFrom(bytes).getConfigurationEntry();
@@ -97,7 +112,7 @@ public final class MembershipFile {
   }
 
   private static byte[] read(GroupLog log) throws IOException {
-    return Files.exists(log.members()) ? Files.readAllBytes(log.members()) : new byte[0];
+    return Files.notExists(log.members()) ? new byte[0] : Files.readAllBytes(log.members());
   }
 
   private static long index(byte[] file) throws IOException {

@@ -1,11 +1,9 @@
 package io.tensorhold.server.raft.log;
 
 import io.tensorhold.server.base.OffHeap;
-import java.io.IOException;
 import java.lang.reflect.Field;
 import java.nio.ByteBuffer;
 import java.util.function.Supplier;
-import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.RaftServer;
 import org.apache.ratis.server.raftlog.RaftLog;
 import org.apache.ratis.thirdparty.io.netty.util.internal.PlatformDependent;
@@ -30,10 +28,10 @@ public final class WriteBuffer {
    * it has started, so nothing is written yet. One log at a time, so that the buffers that are
    * replaced never add up.
    */
-  public static void replace(RaftServer server, RaftGroupId group) {
+  public static void replace(RaftServer.Division member) {
     synchronized (WriteBuffer.class) {
       try {
-        Variable own = of(server, group);
+        Variable own = of(member);
         ByteBuffer allocated = (ByteBuffer) own.value();
         ByteBuffer lazy = OffHeap.lazyBuffer(allocated.capacity());
         own.set(lazy);
@@ -42,10 +40,21 @@ public final class WriteBuffer {
           field(field(segment, "out").value(), "writeBuffer").set(lazy);
         }
         PlatformDependent.freeDirectBuffer(allocated);
-      } catch (IOException | ReflectiveOperationException e) {
+      } catch (ReflectiveOperationException e) {
         logger.warn("the write buffer of a log takes 8 MiB: {}", e.toString());
+      } catch (RuntimeException unopened) {
+        abandon(member);
+        throw unopened;
       }
     }
+  }
+
+  /** Ends the thread that Ratis leaves of a log that it could not open: it keeps the buffer. */
+  private static void abandon(RaftServer.Division member) {
+    String name = member.getMemberId() + "-cacheEviction";
+    Thread.getAllStackTraces().keySet().stream()
+        .filter(thread -> thread.getName().startsWith(name))
+        .forEach(Thread::interrupt);
   }
 
   /**
@@ -53,17 +62,16 @@ public final class WriteBuffer {
    * would write it again as it closes the log. Where the disk had taken a part of a record, that
    * part would be there twice, and could not be told from damage of a record that was acknowledged.
    */
-  public static void discard(RaftServer server, RaftGroupId group) {
+  public static void discard(RaftServer.Division member) {
     try {
-      ((ByteBuffer) of(server, group).value()).clear();
-    } catch (IOException | ReflectiveOperationException e) {
+      ((ByteBuffer) of(member).value()).clear();
+    } catch (ReflectiveOperationException e) {
       logger.warn("a log may end in a part of a record that is there twice: {}", e.toString());
     }
   }
 
-  private static Variable of(RaftServer server, RaftGroupId group)
-      throws IOException, ReflectiveOperationException {
-    Object state = field(server.getDivision(group), "state").value();
+  private static Variable of(RaftServer.Division member) throws ReflectiveOperationException {
+    Object state = field(member, "state").value();
     RaftLog log = (RaftLog) ((Supplier<?>) field(state, "log").value()).get();
     return field(field(log, "fileLogWorker").value(), "writeBuffer");
   }

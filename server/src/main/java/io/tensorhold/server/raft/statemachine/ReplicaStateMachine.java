@@ -2,6 +2,7 @@ package io.tensorhold.server.raft.statemachine;
 
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
+import io.tensorhold.server.raft.log.MembershipFile;
 import io.tensorhold.server.raft.log.WriteBuffer;
 import io.tensorhold.server.raft.snapshot.ApiAddress;
 import io.tensorhold.server.raft.snapshot.LeasedSnapshots;
@@ -11,6 +12,7 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.proto.RaftProtos.RaftPeerProto;
@@ -59,6 +61,9 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
 
   private final CompletableFuture<Void> logFailure = new CompletableFuture<>();
 
+  /** Null before the start. Ratis no longer finds it by its group while it closes its log. */
+  private volatile RaftServer.@Nullable Division member;
+
   /** The last entry of the received snapshot until that is in use; null without one. */
   private volatile @Nullable TermIndex received;
 
@@ -101,12 +106,29 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
         FileUtil.force(log);
         FileUtil.force(log.toAbsolutePath().getParent());
       }
+      RaftServer.Division own = server.getDivision(group);
+      member = own;
+      requireMembers(own, new DataFiles.GroupLog(log));
       start(server, group, log);
+      WriteBuffer.replace(own);
     } catch (IOException | RuntimeException e) {
       storage.close();
       throw e;
     }
-    WriteBuffer.replace(server, group);
+  }
+
+  /** If Ratis fails to read the members, it starts without any, and never stands for election. */
+  private static void requireMembers(RaftServer.Division member, DataFiles.GroupLog log)
+      throws IOException {
+    if (member.getRaftConf().getLogEntryIndex() < 0 && MembershipFile.isNeeded(log)) {
+      throw new IOException(log.members() + " could not be read");
+    }
+  }
+
+  /** Whether the replica's group is being closed, or is closed. */
+  boolean isClosing() {
+    RaftServer.Division own = member;
+    return own != null && own.getInfo().getLifeCycleState().isClosingOrClosed();
   }
 
   /** Opens the replica of a group that starts, whose log is in a directory. */
@@ -118,21 +140,15 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
    */
   @Override
   public void notifyLogFailed(Throwable cause, @Nullable LogEntryProto entry) {
-    if ((entry == null || !isStored(entry.getIndex())) && logFailure.complete(null)) {
-      WriteBuffer.discard(getServer().join(), getGroupId());
+    RaftServer.Division own = Objects.requireNonNull(member);
+    boolean stored = entry != null && entry.getIndex() <= own.getRaftLog().getFlushIndex();
+    if (!stored && !logFailure.isDone()) {
+      WriteBuffer.discard(own); // first: the failure has the log closed
+      logFailure.complete(null);
       log.error(
           "the log of {} can't be written, and is opened again once the disk has space: {}",
           shard == ReplicaSnapshot.CATALOG ? "the catalog" : "shard " + shard,
           cause.toString());
-    }
-  }
-
-  private boolean isStored(long index) {
-    try {
-      RaftServer.Division member = getServer().join().getDivision(getGroupId());
-      return index <= member.getRaftLog().getFlushIndex();
-    } catch (IOException notHeld) {
-      return false;
     }
   }
 

@@ -64,7 +64,6 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   private volatile @Nullable ShardState state;
   private volatile @Nullable String damage;
   private volatile @Nullable ShardStore store;
-  private volatile RaftServer.@Nullable Division member;
   private volatile @Nullable HeldTransactions transactions;
 
   /**
@@ -103,7 +102,6 @@ public final class ShardStateMachine extends ReplicaStateMachine {
 
   @Override
   void start(RaftServer server, RaftGroupId group, Path log) throws IOException {
-    member = server.getDivision(group);
     transactions = new HeldTransactions(server.getDivision(group));
     retention.open(GroupLogs.bytes(new GroupLog(log)));
     payloads.open(server, group, log);
@@ -274,11 +272,6 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   @Override
   public DataApi data() {
     return payloads;
-  }
-
-  private boolean isClosing() {
-    RaftServer.Division own = member;
-    return own != null && own.getInfo().getLifeCycleState().isClosingOrClosed();
   }
 
   /**

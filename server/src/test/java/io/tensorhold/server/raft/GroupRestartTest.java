@@ -1,0 +1,107 @@
+package io.tensorhold.server.raft;
+
+import static io.tensorhold.server.raft.SingleServerNode.until;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.tensorhold.server.base.DataFiles.GroupLog;
+import java.io.IOException;
+import java.nio.ByteBuffer;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import org.apache.ratis.protocol.ClientId;
+import org.apache.ratis.protocol.GroupManagementRequest;
+import org.apache.ratis.protocol.RaftGroup;
+import org.apache.ratis.protocol.RaftGroupId;
+import org.apache.ratis.server.RaftServer;
+import org.assertj.core.api.InstanceOfAssertFactories;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
+
+/** The disk fails while the group of a shard stops, or starts again. */
+@Timeout(120)
+class GroupRestartTest {
+  private static final RaftGroupId GROUP = RaftGroups.shardId(SingleServerNode.CLUSTER, 0);
+
+  @TempDir private Path directory;
+  private SingleServerNode server;
+  private RaftServer.Division member;
+  private RaftServer raft;
+  private GroupLog log;
+
+  @BeforeEach
+  void stopGroup() throws IOException {
+    server = new SingleServerNode(directory, 1);
+    server.node().repair().close();
+    member = server.node().member(0);
+    raft = member.getRaftServer();
+    log = server.logs().of(GROUP);
+    var _ = server.append(0, 1).join();
+    RaftNode.check(
+        raft.groupManagement(
+            GroupManagementRequest.newRemove(
+                ClientId.randomId(), raft.getId(), 1, GROUP, false, false)));
+  }
+
+  @AfterEach
+  void close() throws IOException {
+    server.close();
+  }
+
+  private void startGroup() throws IOException {
+    RaftNode.check(
+        raft.groupManagement(
+            GroupManagementRequest.newAdd(
+                ClientId.randomId(), raft.getId(), 1, RaftGroup.valueOf(GROUP), false)));
+  }
+
+  private void startsOnlyOnceItCanRead(Path file) throws IOException {
+    Path aside = Files.move(file, directory.resolve("aside"));
+    Files.createDirectory(file);
+
+    assertThatThrownBy(this::startGroup).isInstanceOf(IOException.class);
+
+    Files.delete(file);
+    Files.move(aside, file);
+    startGroup();
+    until("a leader", () -> server.node().shard(0).leadership().leads());
+  }
+
+  private long cacheThreads() {
+    return Thread.getAllStackTraces().keySet().stream()
+        .filter(thread -> thread.getName().startsWith(member.getMemberId() + "-cacheEviction"))
+        .count();
+  }
+
+  @Test
+  void logThatFailsToOpenKeepsNeitherItsLockNorItsThread() throws IOException {
+    startsOnlyOnceItCanRead(log.openSegment(0));
+
+    until("the thread of the open log alone", () -> cacheThreads() == 1);
+  }
+
+  @Test
+  void groupDoesNotStartWithoutItsMembers() throws IOException {
+    Files.delete(log.openSegment(0)); // as after a purge, no entry names them
+
+    startsOnlyOnceItCanRead(log.members());
+  }
+
+  /** Ratis forgets a group first, and then closes its log, which writes what the buffer has. */
+  @Test
+  void failedWriteIsDiscardedAfterRatisHasForgottenTheGroup() {
+    ByteBuffer buffer =
+        assertThat(member.getRaftLog())
+            .extracting(
+                "fileLogWorker.writeBuffer", InstanceOfAssertFactories.type(ByteBuffer.class))
+            .actual();
+    buffer.position(1);
+
+    member.getStateMachine().event().notifyLogFailed(new IOException("no space"), null);
+
+    assertThat(buffer.position()).isZero();
+  }
+}
