@@ -81,7 +81,7 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
     try {
       return Math.min(
           server.getDivision(group).getRaftLog().getStartIndex(), GroupLogs.firstIndex(files));
-    } catch (IOException e) {
+    } catch (IOException | IllegalStateException notOpen) {
       return 0;
     }
   }

@@ -227,7 +227,7 @@ final class PayloadLog implements AutoCloseable {
         Files.delete(spare);
       }
       keptFor = "";
-    } catch (IOException e) {
+    } catch (IOException | RuntimeException e) {
       if (!e.toString().equals(keptFor)) { // each flush that fails asks for their space
         keptFor = e.toString();
         logger.warn("spare files in {} are kept: {}", files.payloads(), keptFor);

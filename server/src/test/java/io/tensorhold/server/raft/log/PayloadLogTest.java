@@ -19,6 +19,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.LongSupplier;
 import java.util.stream.Stream;
 import org.apache.ratis.thirdparty.com.google.protobuf.ByteString;
 import org.apache.ratis.thirdparty.com.google.protobuf.UnsafeByteOperations;
@@ -315,6 +316,25 @@ class PayloadLogTest {
     assertThat(write(log, 1, 10, payload)).isCompletedExceptionally();
     try (PayloadLog again = open()) {
       assertThat(read(again, 1, 9, payload)).isEqualTo(payload);
+    }
+  }
+
+  /** On a full disk, spare files are also deleted while Ratis is still opening its log. */
+  @Test
+  void writesGoOnAfterSpareFilesCouldNotBeDeleted() throws IOException {
+    AtomicInteger calls = new AtomicInteger();
+    LongSupplier start =
+        () -> {
+          if (calls.getAndIncrement() == 0) {
+            throw new IllegalStateException("log is uninitialized");
+          }
+          return 0;
+        };
+    try (PayloadLog log =
+        PayloadLog.open(new GroupLog(folder), FsyncPolicy.NEVER, LONG, Forcer.DISK, start)) {
+      log.deleteSpares();
+
+      assertThat(write(log, 1, 1, payload(1, 5000))).succeedsWithin(Duration.ofSeconds(20));
     }
   }
 }
