@@ -107,7 +107,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
             mostBlocks,
             kernels,
             losesDamaged);
-    this.blockOverlay = new BlockOverlay(blocks, half);
+    this.blockOverlay = new BlockOverlay(blocks, half, mostBlocks);
     this.overlay = new Overlay(this, metadata, blockOverlay, rows.overlay());
     flushed = new Flushed(metadata.term, metadata.index);
   }

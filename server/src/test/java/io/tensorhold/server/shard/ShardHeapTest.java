@@ -1,6 +1,7 @@
 package io.tensorhold.server.shard;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.sun.management.ThreadMXBean;
 import io.tensorhold.numerics.Codec;
@@ -10,9 +11,12 @@ import io.tensorhold.numerics.Kernels;
 import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.Admission;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
+import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push.Operation;
@@ -34,6 +38,8 @@ import org.junit.jupiter.api.io.TempDir;
 
 /** What a shard takes of the Java heap, which is far smaller than its memory budget. */
 class ShardHeapTest {
+  private static final ParameterRecord SMALL =
+      new ParameterRecord(7, DType.F32, Codec.F32, 512, 256, null);
   @TempDir private Path folder;
 
   @Test
@@ -89,6 +95,49 @@ class ShardHeapTest {
         assertThat(shard.state.memoryBytes()).isBetween(1L, most * tensor.blockBytes(0));
       }
     }
+  }
+
+  @Test
+  void overlayIsFullByTheNumberOfItsBlocks() {
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks)) {
+      shard.state.close();
+      shard.state =
+          new ShardState(0, shard.store, () -> 64 << 20, () -> 1, Kernels.best(), () -> false);
+      Overlay overlay = shard.state.overlay();
+      Map<Long, ParameterRecord> known = Map.of(7L, SMALL);
+      overlay.push(1, 7, add(1, 0), null, known);
+      overlay.push(1, 7, add(2, 0), null, known);
+
+      assertThatThrownBy(() -> overlay.push(1, 7, add(3, 1), null, known))
+          .isInstanceOfSatisfying(
+              Refusal.class, e -> assertThat(e.reason()).isEqualTo(Reason.LIMIT));
+    }
+  }
+
+  @Test
+  void blocksOfAVersionThatWasSealedLateAreEvicted() {
+    List<byte[]> log =
+        List.of(
+            EntryFormat.register(SMALL),
+            EntryFormat.push(add(1, 0)),
+            EntryFormat.version(VersionChange.seal(1, 7, 7)),
+            EntryFormat.version(VersionChange.seal(3, 7, 7)),
+            EntryFormat.push(add(2, 0)),
+            EntryFormat.version(VersionChange.seal(2, 7, 7)));
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 1, rocks)) {
+      shard.replay(log, log.size() - 1);
+      shard.flush();
+
+      assertThat(shard.state.memoryBytes()).isZero();
+    }
+  }
+
+  private static BlockPush add(long seq, int block) {
+    List<Part> parts = List.of(new Part(7, block, Codec.F32, 1024, new int[0]));
+    return new BlockPush(
+        List.of(new Tag(1, seq, 0)), Operation.ADD, parts, MemorySegment.ofArray(new float[256]));
   }
 
   private static byte[] gradient(long seq) {

@@ -22,6 +22,7 @@ import org.jspecify.annotations.Nullable;
 public final class BlockOverlay {
   private final ShardBlocks logged;
   private final LongSupplier limit;
+  private final LongSupplier mostBlocks;
   private final Map<BlockKey, BlockBuffer> blocks = new HashMap<>();
   private long bytes;
 
@@ -30,10 +31,12 @@ public final class BlockOverlay {
    *
    * @param logged the blocks as the log has them
    * @param limit of its size in bytes, which may change
+   * @param mostBlocks number at which it is full: each takes some heap, however small it is
    */
-  public BlockOverlay(ShardBlocks logged, LongSupplier limit) {
+  public BlockOverlay(ShardBlocks logged, LongSupplier limit, LongSupplier mostBlocks) {
     this.logged = logged;
     this.limit = limit;
+    this.mostBlocks = mostBlocks;
   }
 
   public @Nullable BlockBuffer get(BlockKey key) {
@@ -82,6 +85,14 @@ public final class BlockOverlay {
           needed,
           allowed,
           "the blocks changed since the last checkpoint take %d bytes, limit=%d: checkpoint the model, or give the server more memory");
+    }
+    long most = mostBlocks.getAsLong();
+    if (needed > bytes && blocks.size() >= most) { // an empty overlay takes any push
+      throw Refusal.limit(
+          "overlay",
+          blocks.size(),
+          most,
+          "%d blocks have changed since the last checkpoint, limit=%d: checkpoint the model, or give the server more heap");
     }
   }
 

@@ -207,10 +207,16 @@ public final class VersionedBlocks {
       }
       if (lower != null && higher.equals(serving(live, lower))) {
         boolean written = written(higher);
-        preserveAs(live.at(lower), written ? cache.load(higher, parameter) : null);
+        preserveAs(live.at(lower), written ? copy(higher, parameter) : null);
       }
-      preserveAs(live.at(version), cache.load(live, parameter));
+      preserveAs(live.at(version), copy(live, parameter));
     }
+  }
+
+  /** A buffer of its own: one that is cached under two keys looks in use, and is never evicted. */
+  private @Nullable BlockBuffer copy(BlockKey key, ParameterRecord parameter) {
+    BlockBuffer block = cache.load(key, parameter);
+    return block == null ? null : block.exclusive();
   }
 
   /** Changes that a flush has to write. */
