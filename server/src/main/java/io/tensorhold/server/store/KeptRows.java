@@ -140,6 +140,7 @@ public final class KeptRows {
     public boolean step() {
       List<byte[]> accepted = new ArrayList<>();
       boolean[] more = {false};
+      byte[][] next = {from};
       scan(
           table,
           at -> {
@@ -152,12 +153,13 @@ public final class KeptRows {
               }
               bytes += at.value().length;
               more[0] = ++rows == STEP_ROWS || bytes > STEP_BYTES;
-              from = Arrays.copyOf(key, key.length + 1);
+              next[0] = Arrays.copyOf(key, key.length + 1);
             }
           });
       if (!accepted.isEmpty()) {
         store.delete(accepted);
       }
+      from = next[0]; // only now: a step that fails can be repeated
       return more[0];
     }
   }

@@ -316,7 +316,7 @@ final class FlushScheduler {
         LockSupport.parkNanos(SWEEP_PAUSE_NANOS);
       }
     } catch (Refusal | StoreException e) {
-      log.info("rows of deleted versions of shard {} stay on disk: {}", shard, e.getMessage());
+      log.info("rows of deleted versions of shard {} are not freed yet: {}", shard, e.getMessage());
     }
   }
 

@@ -5,9 +5,11 @@ import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.KeptRows;
 import java.util.Map;
+import java.util.NavigableMap;
 import java.util.NavigableSet;
 import java.util.TreeMap;
 import java.util.TreeSet;
+import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.function.LongPredicate;
 import org.jspecify.annotations.Nullable;
 
@@ -26,6 +28,9 @@ final class VersionSweeps {
   private Map<Long, VersionSweep> prepared = new TreeMap<>();
 
   private final TreeMap<Long, VersionSweep> ready = new TreeMap<>();
+
+  /** Sweeps that go on after the next flush; they add themselves without the lock. */
+  private final NavigableMap<Long, VersionSweep> failed = new ConcurrentSkipListMap<>();
 
   VersionSweeps(ShardMetadata metadata, KeptRows stored) {
     this.metadata = metadata;
@@ -60,13 +65,19 @@ final class VersionSweeps {
     prepared = new TreeMap<>();
     for (long table : unswept) {
       NavigableSet<Long> seals = metadata.versions.seals(table);
-      prepared.put(table, new VersionSweep(stored, table, seals, metadata.index));
+      prepared.put(
+          table,
+          new VersionSweep(
+              stored, table, seals, metadata.index, sweep -> failed.put(table, sweep)));
     }
     unswept.clear();
   }
 
   void endFlush(boolean written) {
     if (written) {
+      for (var one = failed.pollFirstEntry(); one != null; one = failed.pollFirstEntry()) {
+        ready.putIfAbsent(one.getKey(), one.getValue());
+      }
       ready.putAll(prepared);
     } else {
       unswept.addAll(prepared.keySet());
