@@ -154,6 +154,7 @@ final class ClusterMembers {
     return Plan.of(
         reply -> {
           servers.remove(former);
+          draining.remove(former);
           servers.put(server.getId(), server);
           voters.replaceAll(successor);
           shards.forEach(holders -> holders.replaceAll(successor));
