@@ -6,11 +6,12 @@ it has something under way, and while the server is down.
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest import TestCase
@@ -382,7 +383,34 @@ def rank_whose_checkpoint_is_refused(address: str, name: str) -> Iterator[None]:
             again.step(ones)
 
 
+def change_whose_values_are_lost(address: str, name: str) -> Iterator[None]:
+    copied, restarted = threading.Event(), Future()
+    with tensorhold.connect(address, deadline=60) as client:
+        model = client.create_model(name, {"t": TableSpec(1)}, durability="checkpointed")
+        client.push_rows(model.table("t"), [7], np.ones((1, 1), np.float32))
+        client.versions(name).seal("v")
+        session = client._loop.run(client.core.own_session())
+        push_rows = session.push_rows
+
+        async def push_and_wait(*args) -> None:
+            await push_rows(*args)
+            copied.set()
+            await asyncio.wrap_future(restarted)
+
+        session.push_rows = push_and_wait
+        change = name, "v", f"{name}-before", {"t": TableSpec(2)}
+        first = client._loop.start(client.core.change_model(*change))
+        assert copied.wait(60)
+        yield from (None, None, None)
+        restarted.set_result(None)
+        with pytest.raises(tensorhold.StaleError):
+            first.result()
+        assert [one.id for one in client.list_models(name)] == [model.id]
+        assert client.pull_rows(client.change_model(*change).table("t"), [7]).tolist() == [[1, 0]]
+
+
 ALL = (
+    change_whose_values_are_lost,
     rank_whose_checkpoint_is_refused,
     steps_that_one_shard_has_kept,
     finished_ranks,

@@ -17,6 +17,7 @@ from typing import Any
 import numpy as np
 
 from tensorhold._catalog import Catalog
+from tensorhold._checkpoint import checkpoint
 from tensorhold._loop import uninterrupted
 from tensorhold._model import Model, Parameter, Table
 from tensorhold._rates import at_base_rate, base_rate, stored_layout
@@ -121,6 +122,8 @@ class Successor:
             await self._session.push(fork, "assign", self._session.parts(fork, values, {}, None))
         for table in resized:
             await self._copy_rows(table, base, fork.table(table.name))
+        if fork.checkpointed and (values or resized):
+            await checkpoint(self._cluster, fork.id)  # unlike a seal, it fails if any were lost
         return fork
 
     async def _without(
