@@ -115,6 +115,9 @@ class Table:
         self._stored_texts: set[str] = set()
         """Texts of keys that this process has stored, so that it does so once."""
 
+    def __getstate__(self) -> dict[str, Any]:
+        return self.__dict__ | {"_stored_texts": set()}  # ids of users don't belong in a file
+
     @property
     def texts(self) -> Table | None:
         """The table with the texts of its keys; None: it keeps none."""
