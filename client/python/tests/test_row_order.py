@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 import threading
 
 import numpy as np
 import pytest
 
+import tensorhold
 from tensorhold import Optimizer, TableSpec
+from tensorhold._session import SessionCore
 from tensorhold.torch import RemoteEmbedding
 
 SGD = Optimizer("sgd", {"lr": 1})
@@ -59,3 +62,60 @@ def test_pushes_of_texts_do_not_pile_up_while_rows_are_prefetched(client, name):
         words([text])
         assert client.pull_texts(words.table, [text]) == [text]
     assert len(words._pushes) == 1
+
+
+@pytest.fixture
+def table(client, name):
+    return client.create_model(name, {"t": TableSpec(64, texts=True)}, optimizer=SGD).table("t")
+
+
+def test_closing_waits_for_all_embeddings_though_one_has_failed(client, server, table):
+    trainer, ids = tensorhold.connect(server.address, in_flight=1 << 20), np.arange(20_000)
+    (RemoteEmbedding(trainer, table)([1]) * np.nan).sum().backward()
+    RemoteEmbedding(trainer, table)(ids).sum().backward()
+    with pytest.raises(tensorhold.InvalidError, match="NONFINITE"):
+        trainer.close()
+    assert (client.pull_rows(table, ids) == -1).all()
+
+
+def test_a_later_backward_pass_does_not_hide_a_failure(server, table):
+    trainer = tensorhold.connect(server.address)
+    words = RemoteEmbedding(trainer, table)
+    first, second = words([1]), words([2])
+    (first * np.nan).sum().backward()
+    assert trainer.count_rows(table).rows == 0
+    second.sum().backward()
+    with pytest.raises(tensorhold.InvalidError, match="NONFINITE"):
+        trainer.close()
+
+
+def test_a_failure_of_the_last_backward_pass_is_logged(client, table, caplog):
+    words = RemoteEmbedding(client, table)
+    (words([1]) * np.nan).sum().backward()
+    client.versions(table.model).seal("last")
+    with pytest.raises(tensorhold.InvalidError):
+        words.close()
+    assert "NONFINITE" in caplog.text
+
+
+def test_an_embedding_replaces_a_session_that_shards_have_forgotten(client, table):
+    words = RemoteEmbedding(client, table)
+    words([1]).sum().backward()
+    words.flush()
+
+    async def end(session: SessionCore) -> None:
+        async with SessionCore(session.cluster, session.id, 1 << 20) as same:
+            same.numbers = session.numbers  # its end is told to the same shards
+
+    client._loop.run(end(words._own_session().core))
+    words([1]).sum().backward()
+    with pytest.raises(tensorhold.SessionExpiredError):
+        words.flush()
+    words([1]).sum().backward()
+    assert (words([1]) == -2).all()
+
+
+def test_a_pickled_embedding_has_no_ids(client, table):
+    words = RemoteEmbedding(client, table)
+    words(["ann@example.org"])
+    assert b"ann@" not in pickle.dumps(words)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import concurrent.futures
 import threading
-from collections.abc import Coroutine, Mapping
+from collections.abc import Coroutine, Iterable, Mapping
 from typing import Any
 
 import numpy as np
@@ -13,6 +13,7 @@ import numpy as np
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, Started
 from tensorhold._session import SessionCore
+from tensorhold.errors import TensorholdError
 from tensorhold.model import Model, codec_of
 from tensorhold.tables import Table
 from tensorhold.worker import Closing
@@ -128,3 +129,15 @@ class Session(Closing):
     def _keep_texts(self, table: Table, keys: Any) -> concurrent.futures.Future[None]:
         """Begins to store the texts among keys, which `push_rows` does with the rows."""
         return self._begin(self.core._keep_texts(table, keys))
+
+
+def close_all(sessions: Iterable[Session]) -> None:
+    """Waits for the pushes of all sessions and ends them; then raises the first failure."""
+    failures = []
+    for session in sessions:
+        try:
+            session.close()
+        except TensorholdError as failure:
+            failures.append(failure)
+    if failures:
+        raise failures[0]

@@ -10,7 +10,7 @@ from typing import Any
 
 from tensorhold import aio
 from tensorhold._arrays import Array
-from tensorhold._blocking import Session
+from tensorhold._blocking import Session, close_all
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread
 from tensorhold.gradients import GradientCodec
@@ -110,8 +110,7 @@ class Client(Closing):
         self._in_this_process()
         try:
             if value is None:
-                for session in self._sessions:
-                    session.close()
+                close_all(self._sessions)
             else:
                 self._sessions = []  # `close` waits for none
                 self._loop.run(self.core._leave(finished=False))
@@ -127,9 +126,7 @@ class Client(Closing):
         """
         loop, core = self._in_this_process()
         try:
-            for session in self._sessions:
-                if session._of_embedding:
-                    session.close()
+            close_all(one for one in self._sessions if one._of_embedding)
         finally:
             loop.run(core.close())
 

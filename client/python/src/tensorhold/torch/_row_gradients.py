@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import logging
 import threading
 import warnings
 import weakref
@@ -14,33 +15,51 @@ import torch
 
 from tensorhold._rows import Keys, Values, pending_key
 from tensorhold.client import Client
+from tensorhold.errors import ClosedError
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import in_compiled_autograd, not_compiled
 
 if TYPE_CHECKING:
     from tensorhold.torch.embedding import _Rows
 
+logger = logging.getLogger("tensorhold")
+
+
+def failure_of(push: concurrent.futures.Future[None]) -> BaseException | None:
+    """Why a push has failed, if it has.
+
+    `exception()` would count that as reported, and takes a lock that the loop must not wait for.
+    """
+    return push._exception
+
 
 class Pending:
     """Pushes of a client's embeddings over a table that are under way.
 
     Whoever reads through the same client waits for them: an embedding, a seal, a checkpoint, a
-    state dict, any call on the table. A failure is for the embedding that pushed to report.
+    state dict, any call on the table. A failure is for the embedding that pushed to raise. It is
+    logged, too: after its last batch, a program may not call the embedding again.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, table: Table) -> None:
+        self._name = f"{table.model.name}/{table.name}"
         self._pushes: set[concurrent.futures.Future[None]] = set()
 
     @classmethod
     def of(cls, client: Client, table: Table) -> Pending:
         known = client.core.cluster.local_state
-        _, found = known.setdefault(pending_key(table), (table.model.id, cls()))
+        _, found = known.setdefault(pending_key(table), (table.model.id, cls(table)))
         assert isinstance(found, cls)
         return found
 
     def add(self, push: concurrent.futures.Future[None]) -> None:
         self._pushes.add(push)
-        push.add_done_callback(self._pushes.discard)
+        push.add_done_callback(self._end)
+
+    def _end(self, push: concurrent.futures.Future[None]) -> None:
+        self._pushes.discard(push)
+        if (why := failure_of(push)) and not isinstance(why, ClosedError):
+            logger.warning("a push of an embedding over %s has failed: %s", self._name, why)
 
     def wait(self) -> None:
         concurrent.futures.wait(self._pushes.copy())

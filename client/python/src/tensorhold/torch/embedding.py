@@ -22,7 +22,7 @@ from tensorhold.client import Client, Session
 from tensorhold.errors import error
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
-from tensorhold.torch._row_gradients import Backward, Pending
+from tensorhold.torch._row_gradients import Backward, Pending, failure_of
 from tensorhold.torch._scaling import note_divisor, report_rows
 from tensorhold.torch._schedules import present
 from tensorhold.versions import Version
@@ -33,10 +33,6 @@ Values = NDArray[np.float32]
 Ids = NDArray[Any] | Sequence[Any]
 """Integers or texts of any shape."""
 E = TypeVar("E", bound="_Rows")
-
-
-def _has_failed(push: concurrent.futures.Future[None]) -> bool:
-    return push.done() and push.exception() is not None
 
 
 class _Rows(torch.nn.Module):
@@ -273,7 +269,7 @@ class _Rows(torch.nn.Module):
         if texts and not self.table._admits:
             self._note_push(self._own_session()._keep_texts(self.table, texts), {self})
         fetched = self._fetched.pop(self._name_of(keys), None)
-        if fetched is not None and (self._noted or any(map(_has_failed, self._pushes))):
+        if fetched is not None and (self._noted or any(map(failure_of, self._pushes))):
             self.flush()  # as a pull of its own would
         values = self._latest(keys) if fetched is None else torch.from_numpy(fetched.result())
         if self.max_norm is not None:
@@ -361,14 +357,16 @@ class _Rows(torch.nn.Module):
         """Has the client's readers wait for a push, and some embeddings report its failure."""
         Pending.of(self.client, self.table).add(push)
         for one in embeddings:
-            one._pushes = [old for old in one._pushes if not old.done() or _has_failed(old)]
+            one._pushes = [old for old in one._pushes if not old.done() or failure_of(old)]
             one._pushes.append(push)
 
     def _own_session(self) -> Session:
+        label = f"embedding {self.table.model.name}/{self.table.name}"
         if self._session is None:
-            label = f"embedding {self.table.model.name}/{self.table.name}"
             self._session = self.client.session(label)
             self._session._of_embedding = True
+        elif self._session.core._expired:
+            self.client._loop.run(self._session.core._renew(label))
         return self._session
 
     def _push(
