@@ -123,7 +123,8 @@ class Successor:
         for table in resized:
             await self._copy_rows(table, base, fork.table(table.name))
         if fork.checkpointed and (values or resized):
-            await checkpoint(self._cluster, fork.id)  # unlike a seal, it fails if any were lost
+            # Unlike a seal, it fails if any were lost.
+            await checkpoint(self._cluster, fork.id, fork.catalog_index)
         return fork
 
     async def _without(
