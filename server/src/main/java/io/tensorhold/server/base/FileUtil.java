@@ -4,9 +4,11 @@ import java.io.IOException;
 import java.io.OutputStream;
 import java.nio.channels.FileChannel;
 import java.nio.file.Files;
+import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
 import java.nio.file.StandardOpenOption;
+import java.nio.file.attribute.BasicFileAttributes;
 import java.util.Comparator;
 import java.util.List;
 import java.util.stream.Stream;
@@ -20,9 +22,16 @@ public final class FileUtil {
     void writeTo(OutputStream out) throws IOException;
   }
 
-  /** The files in a directory, by name; none if it does not exist. */
+  /**
+   * The files in a directory, by name; none only if there certainly is no such directory. Logs are
+   * truncated and deleted for what they lack, so a failure of the disk must not look like that.
+   */
   public static List<Path> list(Path directory) throws IOException {
-    if (!Files.isDirectory(directory)) {
+    try {
+      if (!Files.readAttributes(directory, BasicFileAttributes.class).isDirectory()) {
+        return List.of();
+      }
+    } catch (NoSuchFileException none) {
       return List.of();
     }
     try (Stream<Path> files = Files.list(directory)) {

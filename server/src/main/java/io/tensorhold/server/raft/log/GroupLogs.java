@@ -135,22 +135,10 @@ public record GroupLogs(DataFiles files) {
 
   /** The logs, quarantined or not, without other files, such as a disk's {@code lost+found}. */
   private List<GroupLog> all() throws IOException {
-    return list(files.logs()).stream()
+    return FileUtil.list(files.logs()).stream()
         .filter(log -> DataFiles.GROUP.matcher(String.valueOf(log.getFileName())).matches())
         .map(GroupLog::new)
         .toList();
-  }
-
-  /**
-   * The files in a directory of logs, by name; none only if it certainly does not exist. Logs are
-   * truncated and deleted for what they lack, so a failure of the disk must not look like that.
-   */
-  static List<Path> list(Path directory) throws IOException {
-    try (Stream<Path> files = Files.list(directory)) {
-      return files.sorted().toList();
-    } catch (NoSuchFileException none) {
-      return List.of();
-    }
   }
 
   /** Prepares the log of a group that is not running for its next start, in the same way. */
@@ -178,7 +166,7 @@ public record GroupLogs(DataFiles files) {
     while (!done) {
       try {
         for (Path directory : List.of(log.segments(), log.payloads())) {
-          for (Path file : list(directory)) {
+          for (Path file : FileUtil.list(directory)) {
             if (GroupLog.isSegment(file)) {
               FileUtil.force(file);
             }

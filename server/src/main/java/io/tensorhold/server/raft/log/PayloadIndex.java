@@ -73,7 +73,7 @@ final class PayloadIndex {
    */
   static PayloadIndex scan(GroupLog log) throws IOException {
     PayloadIndex index = new PayloadIndex(log);
-    for (Path file : GroupLogs.list(log.payloads())) {
+    for (Path file : FileUtil.list(log.payloads())) {
       Matcher name = GroupLog.PAYLOAD_SEGMENT.matcher(String.valueOf(file.getFileName()));
       if (name.matches()) {
         index.begin(Long.parseUnsignedLong(name.group(1), 16));

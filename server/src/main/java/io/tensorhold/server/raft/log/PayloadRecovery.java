@@ -61,7 +61,7 @@ public final class PayloadRecovery {
       }
       logger.warn(
           "{}: truncated from index {} to {}, which were not acknowledged, or not yet fsynced under"
-              + " raft.fsync ({})",
+              + " raft.fsync, unless the disk has damaged the last payload since ({})",
           log.directory(),
           missing.index(),
           lastIndex,

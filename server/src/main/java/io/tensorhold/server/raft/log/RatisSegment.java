@@ -67,7 +67,7 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
   /** The segments of a log, in order. */
   static List<RatisSegment> list(GroupLog group) throws IOException {
     List<RatisSegment> segments = new ArrayList<>();
-    for (Path file : GroupLogs.list(group.segments())) {
+    for (Path file : FileUtil.list(group.segments())) {
       Matcher name = GroupLog.SEGMENT.matcher(String.valueOf(file.getFileName()));
       if (name.matches()) {
         String last = name.group(2);
