@@ -85,7 +85,8 @@ final class Membership {
     }
     boolean logs = data.hasLogs();
     ClusterMap map = joins ? sameCluster(known) : null;
-    if (joins && map == null && !logs && data.hasShards()) { // only the others can replace it
+    boolean lostLogs = !logs && (known.founded() || data.hasShards());
+    if (joins && map == null && lostLogs) { // only the others can replace it
       map = retrying(() -> far.rejoin(serverOf.apply(known.serverId()), known.clusterId()));
     }
     if (map != null && !logs && holdsReplicas(map, known.serverId())) {

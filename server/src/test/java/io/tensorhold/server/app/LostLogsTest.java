@@ -7,11 +7,15 @@ import io.tensorhold.server.FreePort;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
 import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -30,6 +34,29 @@ class LostLogsTest {
     flags.add("--listen=127.0.0.1:" + FreePort.find());
     flags.add("--raft.listen=127.0.0.1:" + FreePort.find());
     return ConfigSource.read(flags.toArray(String[]::new), Map.of());
+  }
+
+  @Test
+  void founderWithoutItsDataAsksAgainIfTheFirstCallFails() throws Exception {
+    TensorholdServer.start(config("founder", "--shards=1")).close();
+    DataFiles files = new DataFiles(folder.resolve("founder"));
+    FileUtil.delete(files.logs());
+    FileUtil.delete(files.shards());
+    ServerConfig stranger = config("stranger", "--shards=1");
+    ServerConfig again = config("founder", "--join=" + stranger.listen());
+    int port = URI.create("//" + stranger.listen()).getPort();
+
+    CompletableFuture<Void> start;
+    try (ServerSocket notYet = new ServerSocket(port, 1, InetAddress.getLoopbackAddress())) {
+      start = CompletableFuture.runAsync(() -> TensorholdServer.start(again).close());
+      notYet.accept().close();
+    }
+
+    try (var _ = TensorholdServer.start(stranger)) { // its refusal shows that it was asked
+      assertThatThrownBy(start::join)
+          .hasMessageContaining("can't join")
+          .hasMessageNotContaining("no server of the cluster answers");
+    }
   }
 
   @Test
