@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator
 import hpack
 import numpy as np
 import pytest
-from conftest import Server
 
 import tensorhold
 from tensorhold import _http2
@@ -22,6 +21,7 @@ from tensorhold._layout import shards_of
 from tensorhold._local import use_socket
 from tensorhold._pool import Pool
 from tensorhold._token import Token
+from tensorhold.errors import error
 from tensorhold.v1 import cluster_pb2, data_pb2
 
 pytestmark = pytest.mark.long
@@ -359,12 +359,14 @@ def test_a_large_request_does_not_wait_for_the_end_of_its_call(server, name):
         assert len(client.create_model(name, tensors)) == 4000
 
 
-def test_a_leader_that_is_too_slow_for_an_attempt_gets_more_time(server: Server) -> None:
-    async def ask() -> cluster_pb2.ClusterMap:
-        async with await tensorhold.aio.connect(server.address, deadline=20) as client:
-            request = cluster_pb2.GetClusterMapRequest()
-            return await client.cluster.catalog(
-                "Cluster/GetClusterMap", request, cluster_pb2.ClusterMap, seconds=1e-5
-            )
+def test_a_leader_that_is_too_slow_for_an_attempt_gets_more_time(client, name, monkeypatch):
+    transport = client.core.cluster.transport
+    unary = transport.unary
 
-    assert asyncio.run(ask()).shard_count == 4
+    async def slow(address, method, request, answer, seconds):
+        if method == "Catalog/CreateModel" and seconds < 6:
+            raise error("DEADLINE_EXCEEDED", "it takes 6 s")
+        return await unary(address, method, request, answer, seconds)
+
+    monkeypatch.setattr(transport, "unary", slow)
+    assert client.create_model(name, {"w": (1,)}).name == name

@@ -94,6 +94,7 @@ class ParsedSizeTest {
             "a2068080808010",
             "a00600",
             "ba8080801000",
+            "0b080110011801200128013001400148010c",
             "3a020b0c");
     long empty = PUSH.of(new byte[0]);
     Random random = new Random(5);
