@@ -101,8 +101,9 @@
     <!-- A test's code runs for seconds, in which the JVM's second compiler takes more time than it gives back. Kernels are
          the scalar ones then: modules that compute empty this, and Python's tests have a server with SIMD kernels. -->
     <surefire.jit>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</surefire.jit>
-    <!-- Most of the compiler's time. ./build replaces it, and ./build test then compiles everything again. -->
-    <errorprone.flag>-Xplugin:ErrorProne -XepExcludedPaths:.*/target/generated.* -XepDisableWarningsInGeneratedCode</errorprone.flag>
+    <!-- Most of the compiler's time. ./build replaces it, and ./build test excludes what has passed. -->
+    <errorprone.excluded>.*/target/generated.*</errorprone.excluded>
+    <errorprone.flag>-Xplugin:ErrorProne -XepExcludedPaths:${errorprone.excluded} -XepDisableWarningsInGeneratedCode</errorprone.flag>
     <lint.flags>-Xlint:all,-incubating,-processing,-classfile,-serial,-exports,-requires-automatic</lint.flags>
   </properties>
 

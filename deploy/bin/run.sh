@@ -75,31 +75,41 @@ tensorhold_rocksdb() {
   esac
 }
 
-# tensorhold_prepare LIB makes starts quick. It unpacks RocksDB's native library, which each start would do otherwise,
-# and writes two archives of classes for the JVM, loaded and linked, with what it has learnt of their methods:
-# LIB-server.aot for a server and what else computes, LIB-commands.aot for the other commands, which is smaller and has
-# its classes linked ahead. With them a command takes half the time, and a server starts in two thirds of the processor
-# time. Without them, or with those of another JDK, all works too.
-tensorhold_prepare() {
-  local folder library jars
-  local server=("${tensorhold_flags[@]}" -Xmx336m)
-  local commands=("${tensorhold_flags[@]}" -Xmx192m -XX:TieredStopAtLevel=1)
-  # No machine code: it would be for this processor, and the JVM does not look which one it runs on.
-  local create=(-XX:AOTMode=create -XX:+IgnoreUnrecognizedVMOptions -XX:+UnlockDiagnosticVMOptions -XX:-AOTAdapterCaching -XX:-AOTStubCaching)
+# tensorhold_rehearse LIB unpacks RocksDB's native library, which each start would do otherwise. Then it runs a server and
+# some commands, and lists the classes that they load in LIB-server.classes and LIB-commands.classes. Without the second
+# compiler they use scalar kernels: an archive can't hold the others, as their module is no part of a JVM that starts.
+tensorhold_rehearse() {
+  local folder library jars java=("$JAVA" "${tensorhold_flags[@]}" -Xmx336m -XX:TieredStopAtLevel=1)
   folder=$(mktemp -d)
-  rm -f "$1.sizes" # archives of earlier jars are not used any more, also if there will be no new ones
   jars=$(tensorhold_jars "$1")
-  local -x CLASSPATH=${jars%:}
   library=$(tensorhold_rocksdb)
   # Servers that run from this folder have the files mapped: they get new ones, and those stay as they are.
   [ -z "$library" ] || (cd "$folder" && "$JAVA_HOME/bin/jar" -xf "$1"/rocksdbjni-*.jar "$library" && mv -f "$library" "$1/")
-  "$JAVA" "${server[@]}" -XX:AOTMode=record -XX:AOTConfiguration="$folder/server" io.tensorhold.cli.Rehearsal "$folder" \
-    "$JAVA" "${commands[@]}" -XX:AOTMode=record -XX:AOTConfiguration="$folder/commands" >"$folder/log" 2>&1 || true
-  "$JAVA" "${commands[@]}" "${create[@]}" -XX:AOTConfiguration="$folder/commands" -XX:AOTCache="$1-commands.aot.new" >>"$folder/log" 2>&1 &
-  # Classes that are linked ahead are loaded before the server replaces one of theirs (AtomicFiles).
-  "$JAVA" "${server[@]}" "${create[@]}" -XX:-AOTClassLinking -XX:AOTConfiguration="$folder/server" -XX:AOTCache="$1-server.aot.new" >>"$folder/log" 2>&1 || true
-  wait $! || true
-  mv -f "$1-commands.aot.new" "$1-commands.aot" && mv -f "$1-server.aot.new" "$1-server.aot" && tensorhold_sizes "$1" >"$1.sizes" ||
-    echo "tensorhold: no archive of classes, starts take longer: $(tail -n 1 "$folder/log")" >&2
+  CLASSPATH=${jars%:} "${java[@]}" -XX:DumpLoadedClassList="$1-server.classes" io.tensorhold.cli.Rehearsal "$folder" \
+    "${java[@]}" -XX:DumpLoadedClassList="$1-commands.classes" >"$folder/log" 2>&1 ||
+    echo "tensorhold: not all classes are listed, starts may take longer: $(tail -n 1 "$folder/log")" >&2
   rm -rf "$folder"
 }
+
+# tensorhold_prepare LIB makes starts quick: of these lists it makes two archives of classes, which the JVM maps.
+# LIB-server.aot is for a server and what else computes, LIB-commands.aot for the other commands. Without them, or with
+# those of another JDK, all works too. Installers call it as root, so it starts no server.
+tensorhold_prepare() (
+  lib=$1 status=0
+  jars=$(tensorhold_jars "$lib")
+  umask 022
+  dump() {
+    local said archive=$lib-$1.aot
+    said=$(CLASSPATH=${jars%:} "$JAVA" "${tensorhold_flags[@]}" "${@:2}" -Xshare:dump -Xlog:all=error \
+      -XX:SharedClassListFile="$lib-$1.classes" -XX:SharedArchiveFile="$archive.$$" 2>&1) &&
+      mv -f "$archive.$$" "$archive" && return
+    rm -f "$archive.$$"
+    echo "tensorhold: $archive can't be made, so starts take longer: $(tail -n 3 <<<"$said")" >&2
+    return 1
+  }
+  rm -f "$lib.sizes" # archives of earlier jars are not used any more, also if there will be no new ones
+  dump commands -Xmx192m -XX:+AOTClassLinking &
+  # Classes that are linked ahead would be loaded before the server replaces one of theirs (AtomicFiles).
+  dump server -Xmx336m || status=1
+  wait $! && [ $status = 0 ] && tensorhold_sizes "$lib" >"$lib.sizes"
+)

@@ -5,6 +5,7 @@ RUN useradd --uid 7070 --home-dir /var/lib/tensorhold --create-home --shell /usr
 RUN --mount=from=packages,target=/packages \
     mkdir /opt/tensorhold && \
     tar -xzf /packages/tensorhold-*-linux-"$(uname -m)".tar.gz -C /opt/tensorhold --strip-components 1 && \
+    /opt/tensorhold/bin/prepare && \
     ln -s /opt/tensorhold/tensorhold /usr/local/bin/
 COPY entrypoint /usr/local/bin/
 USER 7070:7070

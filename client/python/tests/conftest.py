@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import importlib
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -39,6 +40,14 @@ tensorhold_run "$here/client/cli/target/lib" "$@"
 
 # In the life of most, the JVM's second compiler would take half the processor for nothing.
 BRIEF = {"TENSORHOLD_JVM": "-XX:TieredStopAtLevel=1"}
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """The quick tests skip modules that are long as a whole: their imports are slow."""
+    if config.option.markexpr != "not long" or collection_path.suffix != ".py":
+        return None
+    marked = re.search(rb"\npytestmark = \[?pytest\.mark\.long\b", collection_path.read_bytes())
+    return True if marked else None  # False would overrule --ignore
 
 
 class Server:

@@ -37,7 +37,7 @@ final class KernelChoice {
       return Kernels.scalar();
     }
     if (VectorKernels.lanes() < VectorKernels.FEWEST_LANES) {
-      log.warn(
+      log.info(
           "Scalar kernels: this processor's vectors are too short: value={} f32 lanes limit>={}",
           VectorKernels.lanes(),
           VectorKernels.FEWEST_LANES);

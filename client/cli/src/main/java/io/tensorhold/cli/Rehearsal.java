@@ -13,7 +13,7 @@ import java.util.Arrays;
 import java.util.List;
 
 /**
- * What a server and the usual commands do first, so that the JVM can write their classes into the
+ * What a server and the usual commands do first, so that the JVM can list their classes for the
  * archives from which every later process starts (see deploy/bin/run.sh). Not a subcommand: it has
  * nothing to offer to a user.
  */
@@ -27,9 +27,6 @@ final class Rehearsal {
    * server in this process, and in one of that command line that of commands.
    */
   public static void main(String[] args) throws IOException, InterruptedException {
-    // Scalar kernels: an archive can't hold the others, as their module is no part of a JVM that
-    // starts.
-    System.setProperty("java.vm.info", "interpreted mode");
     System.exit(Math.min(1, args[0].equals(COMMANDS) ? commands(args[1]) : server(args)));
   }
 

@@ -101,6 +101,34 @@ class LauncherTest {
     assertThat(Files.readAllLines(folder.resolve("log"))).hasSize(1);
   }
 
+  @Test
+  void helpNeedsNoBuild() throws Exception {
+    String help =
+        run(
+            "cd ../.. && tar -c tensorhold deploy/bin | tar -xC \"$0\" && \"$0/tensorhold\" --help",
+            folder);
+    assertThat(help)
+        .as("after a build: ./tensorhold --help >deploy/bin/help.txt")
+        .isEqualTo(RanCommand.of("--help").out().strip());
+  }
+
+  /** A JVM ignores an archive that does not fit, and says nothing. */
+  @ParameterizedTest
+  @CsvSource({"server,--help", "commands,--version"})
+  void archivesOfTheBuildFitTheFlagsOfTheLauncher(String archive, String flag) throws Exception {
+    Path lib = Path.of("target/lib").toAbsolutePath();
+    assumeTrue(Files.exists(lib.resolve(".built")), "./build has not run");
+    String loaded =
+        run(
+            ". ../../deploy/bin/jdk.sh; TENSORHOLD_JVM=-Xlog:class+load tensorhold_run \"$0\" %s %s"
+                .formatted(archive.equals("server") ? archive : "", flag),
+            lib);
+    assertThat(loaded.lines().filter(line -> line.contains(Main.class.getName() + " source")))
+        .singleElement()
+        .asString()
+        .endsWith("shared objects file");
+  }
+
   /** Says how it computes. */
   static final class Computing {
     public static void main(String[] args) {

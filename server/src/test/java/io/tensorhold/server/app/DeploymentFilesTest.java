@@ -190,6 +190,7 @@ class DeploymentFilesTest {
     Files.writeString(root.resolve("server.yaml"), configuration);
     String script =
         Files.readString(DEPLOY.resolve("debian/postinst"))
+            .replace("/opt/tensorhold/bin/prepare", "false")
             .replace("/etc/tensorhold/", root + "/")
             .replace("/var/lib/tensorhold", root + "/data")
             .replace("/run/systemd", root + "/none");
@@ -252,6 +253,7 @@ class DeploymentFilesTest {
       String text =
           Files.readString(DEPLOY.resolve("debian").resolve(script.getFirst()))
               .replace("/etc/tensorhold/", DEPLOY.resolve("debian") + "/")
+              .replace("/opt/tensorhold/bin/prepare", "false")
               .replace("/usr/sbin/", root + "/")
               .replace("/run/", root + "/run/");
       List<String> command = new ArrayList<>(List.of("sh", "-c", commands + text));
