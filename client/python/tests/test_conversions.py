@@ -24,6 +24,7 @@ def test_a_pushed_state_dict_is_converted(client, name):
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
+@pytest.mark.long
 def test_tensors_without_an_address_are_not_tied(client, name, dtype):
     push_state_dict(client, name, {"a": torch.tensor(1.0), "b": torch.tensor(2.0)})
     into = {key: TwoTensor(torch.zeros(()), torch.zeros(())).to(dtype) for key in "ab"}

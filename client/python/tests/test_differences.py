@@ -25,6 +25,8 @@ from tensorhold.torch import (
     resume_schedule,
 )
 
+pytestmark = pytest.mark.long
+
 
 def step(net: nn.Module, optimizer) -> None:
     optimizer.zero_grad()

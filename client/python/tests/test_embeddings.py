@@ -74,6 +74,7 @@ def test_a_row_makes_one_step_however_often_it_is_looked_up(client, name, kind):
 
 
 @pytest.mark.parametrize("consistency", ["bsp", "ssp"])
+@pytest.mark.long
 def test_sparse_adam_is_pytorchs_also_for_rows_that_come_late_or_rarely(client, name, consistency):
     hyper = {"lr": 0.01, "eps": 1e-3}
     adam, ssp = Optimizer("sparse_adam", hyper), int(consistency == "ssp")

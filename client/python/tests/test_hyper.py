@@ -35,6 +35,7 @@ def state(client: tensorhold.Client, name: str) -> list[bytes]:
 
 
 @pytest.mark.parametrize("consistency", ["asp", "ssp", "bsp"])
+@pytest.mark.long
 def test_a_step_has_the_bits_of_a_model_that_was_created_so(
     spare_server, name, consistency
 ) -> None:
@@ -56,6 +57,7 @@ def test_a_step_has_the_bits_of_a_model_that_was_created_so(
             assert state(client, name) == made
 
 
+@pytest.mark.long
 def test_ranks_that_disagree_are_refused_and_may_try_again(server, client, name) -> None:
     client.create_model(
         name, {"w": (600,), "bias": (4,)}, optimizer="sgd", consistency="bsp", workers=2

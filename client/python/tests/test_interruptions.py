@@ -22,6 +22,8 @@ from tensorhold.torch import (
     pull_state_dict,
 )
 
+pytestmark = pytest.mark.long
+
 HANG_SECONDS = 20
 
 

@@ -12,6 +12,8 @@ import tensorhold
 from tensorhold import Optimizer
 from tensorhold._waits import training_status
 
+pytestmark = pytest.mark.long
+
 
 def test_rank_that_waits_on_another_shard_learns_of_the_loss(client, name, monkeypatch):
     gradients = {f"w{i}": np.ones(3, np.float32) for i in range(16)}

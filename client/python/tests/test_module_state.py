@@ -157,6 +157,7 @@ RULES = {
 
 
 @pytest.mark.parametrize("kind", RULES)
+@pytest.mark.long
 def test_a_job_moves_into_the_store_and_out_of_it(client, name, kind):
     rule, hyper = RULES[kind]
     whole, moved = Net(), Net()

@@ -290,6 +290,7 @@ def test_a_tied_layer_does_not_hide_the_place_of_its_tower(client, name):
         assert remote._stored[towers["item"][1].weight] == "item.1.weight"
 
 
+@pytest.mark.long
 def test_names_that_are_given_count_in_a_process_that_has_only_a_part(client, name):
     """Which tower it has, or which layers, nothing else can say."""
     layers = [nn.Linear(4, 4) for _ in range(4)]

@@ -9,6 +9,8 @@ from test_training import together
 import tensorhold
 from tensorhold import Optimizer, Quorum
 
+pytestmark = pytest.mark.long
+
 SGD = Optimizer("sgd", {"lr": 1})
 ONES = np.ones(4, np.float32)
 

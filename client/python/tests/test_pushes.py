@@ -55,6 +55,7 @@ def test_programs_with_the_same_seed_have_sessions_of_their_own(client, name):
         assert len(sessions) == 2
 
 
+@pytest.mark.long
 def test_an_array_is_the_callers_again_when_its_push_has_failed(spare_server, name):
     with tensorhold.connect(spare_server.address, deadline=60) as client:
         model = client.create_model(name, {"w": (16 * MIB,)})
@@ -71,6 +72,7 @@ def test_an_array_is_the_callers_again_when_its_push_has_failed(spare_server, na
         assert set(np.unique(client.pull(model)["w"])) <= {0, 1}
 
 
+@pytest.mark.long
 def test_a_push_that_is_cancelled_gives_everything_back(spare_server, name):
     with tensorhold.connect(spare_server.address, deadline=60, in_flight=1 << 20) as client:
         model = client.create_model(name, {"w": (4 * MIB,)})
@@ -291,6 +293,7 @@ def test_a_session_that_was_closed_is_over(client, name):
 
 
 @pytest.mark.parametrize(("window", "largest"), [(1 << 20, 1 << 20), (64 << 20, 4 << 20)])
+@pytest.mark.long
 def test_messages_fit_the_window(server, name, monkeypatch, window, largest):
     sent, push = [], PushStream.push
 

@@ -17,6 +17,7 @@ SGD = Optimizer("sgd", {"lr": 1.0})
 
 
 @pytest.mark.parametrize("clip_norm", [0, 1e9])
+@pytest.mark.long
 def test_a_large_batch_is_one_step_with_a_small_one(client, name, clip_norm):
     tables = {"rows": TableSpec(2, shards=1), "more": TableSpec(2)}
     optimizer = Optimizer("sgd", {"lr": 2.0}, clip_norm=clip_norm)
@@ -89,6 +90,7 @@ def test_exact_prefetching_pulls_all_tables_at_once_and_lacks_no_step(client, na
         one.close()
 
 
+@pytest.mark.long
 def test_prefetched_rows_of_an_asp_model_lack_one_step_at_most(client, name):
     model = client.create_model(name, {"rows": TableSpec(1)}, optimizer=SGD)
     rows = RemoteEmbedding(client, model.table("rows"))

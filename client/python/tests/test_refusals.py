@@ -418,6 +418,7 @@ def load_again(client, name):
                 raise
 
 
+@pytest.mark.long
 def test_a_load_whose_client_has_ended_can_be_run_again(client, server, name):
     with tensorhold.connect(server.address) as ended:
         left = ended.create_model(name, {"w": Tensor((8,))}, loading=True)

@@ -14,6 +14,8 @@ from tensorhold import Optimizer, TableSpec, Tensor
 from tensorhold._waits import training_status, waits
 from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
+pytestmark = pytest.mark.long
+
 FAILING = {"consistency": "bsp", "workers": 2, "on_straggler": "fail", "straggler_timeout": 3}
 PLAIN = {
     "optimizer": Optimizer("sgd", {"lr": 1}),

@@ -31,6 +31,7 @@ def train(net, words, optimizer, schedule):
 @pytest.mark.parametrize("rows_first", [False, True])
 @pytest.mark.parametrize("schedule", SCHEDULES)
 @pytest.mark.parametrize("consistency", ["asp", "bsp"])
+@pytest.mark.long
 def test_rows_step_with_the_options_of_their_group(client, name, consistency, schedule, rows_first):
     torch.manual_seed(0)
     net, local = torch.nn.Linear(2, 1), torch.nn.Embedding.from_pretrained(torch.ones(2, 2), False)

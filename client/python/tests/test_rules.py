@@ -154,10 +154,12 @@ def test_gradients_are_clipped_by_their_norm(client, name, kind, consistency):
     assert far < 1e-6
 
 
+@pytest.mark.long
 def test_lamb_with_clipping(client, name):
     assert trained(client, name, Lamb, {"lr": 3e-3}, "lamb", clip=0.05, consistency="bsp") < 1e-5
 
 
+@pytest.mark.long
 def test_two_ranks_clip_the_mean_of_their_gradients(client, name):
     """A tensor on several shards, so that sums of all of them meet."""
     shape = (700, 1024)
@@ -260,6 +262,7 @@ def test_each_row_is_a_layer_of_lamb(client, name):
         np.testing.assert_allclose(one, other.detach().numpy(), atol=1e-6)
 
 
+@pytest.mark.long
 def test_steps_kept_in_memory_are_those_of_the_log(client, name):
     lamb = Optimizer("lamb", {"lr": 1e-2}, clip_norm=0.5)
     random = np.random.default_rng(4)

@@ -12,6 +12,8 @@ from test_habits import PLAIN
 from tensorhold import InvalidError, Optimizer, TableSpec
 from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("kind", ["bsp", "asp", "diloco"])
 def test_a_scaler_that_steps_tells_of_rows_that_were_not_unscaled(client, name, kind):

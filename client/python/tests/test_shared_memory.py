@@ -87,6 +87,7 @@ def test_tensors_and_rows_come_as_they_were_pushed(server, name, moved):
 
 
 @pytest.mark.parametrize("codec", ["f32", "q4_0"])
+@pytest.mark.long
 def test_tensors_with_short_last_blocks_come_each_time(server, name, moved, codec):
     value = (np.arange(300_000) % 16 - 8).astype(np.float32)  # q4_0 has them exactly
     pushed = {f"w{i}": value for i in range(16)}
@@ -194,6 +195,7 @@ with tensorhold.connect(sys.argv[1]) as client:
 """
 
 
+@pytest.mark.long
 def test_processes_and_forks_have_memory_of_their_own(server, name):
     with tensorhold.connect(server.address) as client:
         ones = {"w": np.ones(ELEMENTS, np.float32)}

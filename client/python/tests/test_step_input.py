@@ -14,6 +14,8 @@ from tensorhold import Optimizer, TableSpec, Tensor
 from tensorhold._push import PushStream
 from tensorhold.errors import error
 
+pytestmark = pytest.mark.long
+
 SGD = Optimizer("sgd", {"lr": 1})
 FROZEN = Optimizer("none")
 ONES = np.ones(8192, np.float32)

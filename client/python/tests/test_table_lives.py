@@ -183,6 +183,7 @@ def rates_at_half(client, name: str, given=lambda net: net, **added) -> list[flo
         ({"b": {"weight_decay": 0.5}}, [1, 1, 1, 0.25]),
     ],
 )
+@pytest.mark.long
 def test_a_new_schedule_begins_with_the_rates_that_were_set(
     client, name, hyper, right, start, given
 ):
@@ -192,6 +193,7 @@ def test_a_new_schedule_begins_with_the_rates_that_were_set(
 
 
 @pytest.mark.parametrize("start", [0.0, 0.25])
+@pytest.mark.long
 def test_what_is_added_with_other_options_has_the_base_rate(client, name, start):
     warmed_up(client, name, start)
     client.versions(name).seal("before")

@@ -147,6 +147,7 @@ def test_a_copy_looks_up_a_single_text(client, name):
     assert snapshot.lookup("t", "bob", default=7).tolist() == [7]
 
 
+@pytest.mark.long
 def test_a_table_of_a_model_with_tied_weights_is_exported_alone(server, client, name, tmp_path):
     model = client.create_model(name, {"t": TableSpec(1), "w": ones(1)}, aliases={"tied": "w"})
     client.push_rows(model.table("t"), [7], ones(1))

@@ -191,6 +191,7 @@ def test_a_scan_gives_every_row_once(client, name):
     assert client.count_rows(empty).rows == 0
 
 
+@pytest.mark.long
 def test_an_exported_table_is_read_by_safetensors_and_imported_by_the_command(
     server, client, name, tmp_path
 ):
@@ -318,6 +319,7 @@ def test_a_step_has_more_distinct_rows_than_a_message_may_have(client, name):
     assert (client.pull_rows(model.table("rows"), range(80_000)) == -0.5 / 4).all()
 
 
+@pytest.mark.long
 def test_embeddings_of_two_ranks_make_the_steps_of_their_mean(client, name):
     """A row that one rank has and the other not is averaged with zeros, as under DDP."""
     model = create_from_module(

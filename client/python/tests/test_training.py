@@ -113,6 +113,7 @@ def test_two_workers_make_the_steps_of_their_mean(client, name):
 
 
 @pytest.mark.parametrize("codec", ["f32", "q8_linear"])
+@pytest.mark.long
 def test_gradients_make_the_same_steps_whenever_they_are_sent(client, name, codec):
     nets = {}
     for overlap in (False, True):
@@ -141,6 +142,7 @@ def test_gradients_make_the_same_steps_whenever_they_are_sent(client, name, code
     ],
     ids=lambda codec: codec.codec,
 )
+@pytest.mark.long
 def test_encoded_gradients_train(client, name, codec):
     net = network()
     create_from_module(
@@ -159,6 +161,7 @@ def test_encoded_gradients_train(client, name, codec):
 
 
 @pytest.mark.parametrize("consistency", ["asp", "ssp"])
+@pytest.mark.long
 def test_asynchronous_workers_train(client, name, consistency):
     create_from_module(
         client, name, network(), optimizer=Optimizer("sgd", {"lr": 0.05}), consistency=consistency,

@@ -49,6 +49,7 @@ def test_names_select_and_out_is_filled_in_place(client, name):
     assert np.count_nonzero(out) > 299_000
 
 
+@pytest.mark.long
 def test_thousands_of_tensors_are_pulled_at_once(client, name):
     model = client.create_model(name, {f"p{i}": (3,) for i in range(5000)})
     client.push(model, {"p4999": np.ones(3, np.float32)})
@@ -85,6 +86,7 @@ def test_a_column_is_sent_as_fast_as_its_bytes(client, name):
 
 
 @pytest.mark.parametrize("dtype", ["f32", "f16", "i64"])
+@pytest.mark.long
 def test_a_column_of_a_narrow_tensor_is_pushed(client, name, dtype):
     """Its runs are more than servers take of a block in one message."""
     rows = 150_000  # a block has 131,072 of them

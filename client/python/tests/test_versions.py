@@ -139,6 +139,7 @@ def test_a_job_that_was_killed_in_the_middle_of_a_step_can_be_sealed(client, nam
     assert {weights[each][0] for each in names} == {-2}
 
 
+@pytest.mark.long
 def test_a_killed_job_does_not_keep_the_next_version_out(server, client, name, tmp_path):
     names = kill_within_step(client, name)
     file = str(tmp_path / "next.safetensors")
@@ -322,6 +323,7 @@ def test_a_copy_goes_on_with_the_model_that_takes_the_name(client, name):
         assert served.lookup([7]) == 2
 
 
+@pytest.mark.long
 def test_a_file_becomes_the_next_version(server, client, name, tmp_path):
     def load(run, version, **tensors):
         path = tmp_path / f"{version}.safetensors"

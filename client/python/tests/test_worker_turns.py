@@ -10,6 +10,8 @@ import pytest
 
 from tensorhold import Optimizer, _steps, aio
 
+pytestmark = pytest.mark.long
+
 ONES = np.ones(4, np.float32)
 SGD = Optimizer("sgd", {"lr": 1})
 

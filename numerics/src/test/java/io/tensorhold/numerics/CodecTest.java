@@ -8,6 +8,7 @@ import java.lang.foreign.MemorySegment;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Random;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -189,6 +190,7 @@ class CodecTest {
     "Q4_0, .0860, .0004",
     "NF4, .0920, .0004"
   })
+  @Tag("long")
   void relativeErrorIsWhatTheFormatPromises(Codec codec, double expected, double tolerance) {
     int n = 1 << 20;
     MemorySegment x = Memory.gaussian(new Random(20), n, 0.02);

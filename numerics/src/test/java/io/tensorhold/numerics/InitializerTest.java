@@ -10,6 +10,7 @@ import java.lang.foreign.ValueLayout;
 import java.nio.ByteOrder;
 import java.util.List;
 import java.util.Map;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -27,6 +28,7 @@ class InitializerTest {
 
   @ParameterizedTest
   @ValueSource(strings = {"zeros", "constant", "uniform", "normal", "truncated_normal", "xavier"})
+  @Tag("long")
   void simdAndScalarAreEqualBitForBitAtAnyLength(String kind) {
     Initializer initializer = Initializer.of(kind, Map.of(), 64);
     for (int n : List.of(1, 7, 16, 33, 64, 1000, 1 << 18)) {

@@ -18,6 +18,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Random;
 import java.util.stream.Collectors;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
@@ -41,6 +42,7 @@ class ReferenceTest {
 
   @ParameterizedTest
   @EnumSource
+  @Tag("long")
   void tenMillionValuesAreTheReferencesBytes(Distribution distribution) throws Exception {
     String name = distribution.name().toLowerCase(Locale.ROOT);
     MessageDigest input = sha256();
@@ -66,6 +68,7 @@ class ReferenceTest {
 
   @ParameterizedTest
   @EnumSource(names = {"F16", "BF16", "FP8_E4M3"})
+  @Tag("long")
   void everyBf16ValueIsTheReferences(Codec codec) {
     MemorySegment f32 = MemorySegment.ofArray(new byte[4 << 16]);
     for (int i = 0; i < 1 << 16; i++) {

@@ -31,9 +31,11 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** What changes of access report when servers are behind, or an answer is lost. */
+@Tag("long")
 class AccessConfirmationTest {
   private static final AccessRules CLOSED =
       AccessRules.newBuilder().setInitialized(true).setEnforced(true).build();

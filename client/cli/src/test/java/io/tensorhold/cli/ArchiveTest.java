@@ -39,6 +39,7 @@ import java.util.function.LongConsumer;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.Timeout;
@@ -84,6 +85,7 @@ class ArchiveTest {
   }
 
   @Test
+  @Tag("long")
   void trainingGoesOnToTheSameBitsOnOtherShards() throws Exception {
     TrainedModel.ids(client, client.create(TrainedModel.spec("bsp", Consistency.BSP).build()));
     CountDownLatch under = new CountDownLatch(20);
@@ -108,6 +110,7 @@ class ArchiveTest {
   }
 
   @Test
+  @Tag("long")
   void ranksOfAnAsynchronousModelGoOnWhereTheyWere() throws Exception {
     client.create(TrainedModel.spec("asp", Consistency.ASP).build());
     for (int rank = 0; rank < TrainedModel.WORKERS; rank++) {
@@ -257,6 +260,7 @@ class ArchiveTest {
   }
 
   @Test
+  @Tag("long")
   void deletedCheckpointsFreeWhatNoOtherReaches() throws Exception {
     ModelHandle model = client.create(TrainedModel.spec("aged", Consistency.ASP).build());
     Path archive = folder.resolve("aged");
@@ -329,6 +333,7 @@ class ArchiveTest {
 
   /** A fine-tune stores what differs from its base; an archive has all of it. */
   @Test
+  @Tag("long")
   void modelOnAnotherIsWhole() throws IOException {
     ModelSpec.Builder spec = ModelSpec.newBuilder().setName("below");
     spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(50).addDims(100);

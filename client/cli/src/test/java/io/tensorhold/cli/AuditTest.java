@@ -19,10 +19,12 @@ import java.util.List;
 import java.util.Map;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 /** What the audit log says of changes. */
+@Tag("long")
 class AuditTest {
   @Test
   void changesNameTheirCallerAndWhatTheyChanged(@TempDir Path data) throws Exception {

@@ -25,12 +25,14 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.stream.IntStream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 
 /** A push that is cancelled while the transport still has to send it. */
 @Timeout(300)
+@Tag("long")
 class CancelledPushTest {
   /** Some MiB: the buffers of sockets don't take all, and what a shard gets is sent at once. */
   private static final int ELEMENTS = 7 << 18;

@@ -13,6 +13,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.LongStream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -20,6 +21,7 @@ import org.junit.jupiter.api.extension.ExtendWith;
 /** An ASP or SSP worker goes on after a step that it has cancelled, wherever that was. */
 @Timeout(600)
 @ExtendWith(SharedServer.class)
+@Tag("long")
 class CancelledStepsTest {
   private static final int ELEMENTS = 2 << 20;
   private static final int ROWS = 32;

@@ -186,6 +186,7 @@ class CommandTest {
   }
 
   @Test
+  @Tag("long")
   void loadThatWasCutOffIsHiddenAndRunsAgain() throws IOException {
     Path file = checkpoint(1);
     try (var client = server.connect();
@@ -222,6 +223,7 @@ class CommandTest {
 
   /** Its connection broke, as the server sees it, or another server leads the catalog since. */
   @Test
+  @Tag("long")
   void loaderThatWasReplacedTouchesNothingOfTheOthersModel() throws IOException {
     Path first = checkpoint(1);
     Path second = checkpoint(2);
@@ -244,6 +246,7 @@ class CommandTest {
   }
 
   @Test
+  @Tag("long")
   void errorsAreOneLineForPeople() throws IOException {
     Path broken = folder.resolve("broken.safetensors");
     Files.write(broken, new byte[] {1, 2, 3});
@@ -269,6 +272,7 @@ class CommandTest {
   }
 
   @Test
+  @Tag("long")
   void commandWithoutAServerNamesIt() {
     assertThat(bare("ls", "--servers=127.0.0.1:1", "--timeout=3")).isOne();
     assertThat(err)
@@ -314,6 +318,7 @@ class CommandTest {
   }
 
   @Test
+  @Tag("long")
   void missingRankIsLoggedBeforeTheDeadline() throws IOException {
     String file = checkpoint(6).toString();
     assertThat(run("load", file, "--name=m", "--consistency=bsp", "--workers=2", "--optimizer=sgd"))
@@ -400,6 +405,7 @@ class CommandTest {
   }
 
   @Test
+  @Tag("long")
   void statusAndDescribeShowWorkersAndWhomAStepWaitsFor() throws IOException {
     assertThat(
             run(

@@ -27,12 +27,14 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletionException;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 
 /** What a server sends says its checksum, so that a bit which flips on its way is found. */
 @Timeout(600)
+@Tag("long")
 class DamagedWireTest {
   private static final byte FILL = 0x3a;
   private static final float VALUE = Float.intBitsToFloat(0x3a3a3a3a);

@@ -27,6 +27,7 @@ import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Semaphore;
 import java.util.function.LongConsumer;
 import java.util.stream.Stream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 
@@ -229,6 +230,7 @@ class EngineFolderTest extends WithEngineFolder {
 
   @Test
   @Timeout(60)
+  @Tag("long")
   void aFolderStaysLockedWhenItsProcessTriesToOpenItAgain() throws Exception {
     ModelHandle model = client.create(spec("locked").build());
     startWith(1, model);

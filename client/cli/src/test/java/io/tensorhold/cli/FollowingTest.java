@@ -10,12 +10,14 @@ import io.tensorhold.proto.v1.Version;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
 
 /** How soon {@code watch} notices what happens to the name that it follows. */
 @ExtendWith(SharedServer.class)
+@Tag("long")
 class FollowingTest {
   private final TensorholdClient client = SharedServer.client();
 

@@ -20,6 +20,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
@@ -69,6 +70,7 @@ class HttpClientsTest {
   }
 
   @Test
+  @Tag("long")
   void slowDownloadsLeaveRoomForOthers() throws Exception {
     ModelHandle model =
         SharedServer.client()

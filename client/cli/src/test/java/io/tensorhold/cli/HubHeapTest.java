@@ -16,11 +16,13 @@ import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
 /** Models that are small in the catalog, and declare sizes that are expensive to serve as files. */
 @ExtendWith(SharedServer.class)
+@Tag("long")
 class HubHeapTest {
   private static final TensorholdClient client = SharedServer.client();
 

@@ -12,11 +12,13 @@ import io.tensorhold.proto.v1.Version;
 import java.util.ArrayList;
 import java.util.List;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
 /** A model whose commits have more text than one message of the protocol holds. */
 @ExtendWith(SharedServer.class)
+@Tag("long")
 class LongCommitMessagesTest {
   private static final int COMMITS = 180;
 

@@ -13,10 +13,12 @@ import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
 import java.util.stream.Stream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 /** Requests over HTTP of an identity that waits for its rate. */
+@Tag("long")
 class PacedHttpTest {
   /** More than the lookups that one address may have at once. */
   private static final int REQUESTS = 24;

@@ -22,6 +22,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
@@ -238,6 +239,7 @@ class PeopleTest {
   }
 
   @Test
+  @Tag("long")
   void topShowsTrafficAndWhomAStepWaitsFor() throws Exception {
     client.create(
         ModelSpec.newBuilder()
@@ -306,6 +308,7 @@ class PeopleTest {
         "tensorhold describe \\\" | bert",
         "tensorhold load f | ''", // the shell's own completion follows
       })
+  @Tag("long")
   void tabCompletesCommandsAndWhatServersHave(String typed, String completed) throws Exception {
     Files.createFile(folder.resolve("f$(touch ran)"));
     Path script = folder.resolve("completion");

@@ -22,6 +22,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -32,6 +33,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 /** Workers of a QUORUM model that skip steps or tensors, or go on without DiLoCo. */
 @Timeout(60)
 @ExtendWith(SharedServer.class)
+@Tag("long")
 class QuorumSkipsTest {
   private static final int BLOCK = 256;
   private static final int ELEMENTS = 12 * BLOCK;

@@ -224,6 +224,7 @@ class QuorumTest extends WithRounds {
   }
 
   @Test
+  @Tag("long")
   void stepThatIsLargerThanAllWindowsIsOneRound() {
     model(2, spec -> spec.getParametersBuilder(0).clearBlockElements().setDims(0, 6 << 20));
     ClientOptions options =

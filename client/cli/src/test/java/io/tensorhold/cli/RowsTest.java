@@ -20,6 +20,7 @@ import java.util.BitSet;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Random;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -156,6 +157,7 @@ class RowsTest {
   }
 
   @Test
+  @Tag("long")
   void aTableOnOneShardHasTheMemoryThatOthersLeave() throws Exception {
     long[] keys = new Random(5).longs(100_000).toArray();
     // Each of 4 shards begins with 7 MiB for rows; these take 10.
@@ -197,6 +199,7 @@ class RowsTest {
   }
 
   @Test
+  @Tag("long")
   void aTableTenTimesItsBudgetIsWholeAfterARestart() throws Exception {
     long[] keys = new Random(4).longs(60_000).toArray();
     float[] values = new float[keys.length * DIM];

@@ -26,6 +26,7 @@ import java.util.TreeMap;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.DynamicTest;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.TestFactory;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -74,6 +75,7 @@ class SavedTablesTest {
     "npz, .*npz, 1",
     "parquet, .*parquet, 4"
   })
+  @Tag("long")
   void damagedFilesAreRefusedInWords(String kind, String names, int fixedMiB) throws IOException {
     Random random = new Random(27);
     List<Path> files = new ArrayList<>();

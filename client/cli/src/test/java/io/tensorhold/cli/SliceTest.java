@@ -16,6 +16,7 @@ import io.tensorhold.proto.v1.ParameterSpec;
 import java.lang.foreign.MemorySegment;
 import java.util.List;
 import java.util.Random;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -95,6 +96,7 @@ class SliceTest {
 
   /** Its runs are more than servers take of a block in one message. */
   @Test
+  @Tag("long")
   void aColumnOfANarrowTensorIsPushed() {
     int rows = 150_000; // a block has 131,072 of them
     Parameter parameter =

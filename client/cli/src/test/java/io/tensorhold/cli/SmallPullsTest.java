@@ -28,12 +28,14 @@ import io.tensorhold.wire.channel.ChannelSettings;
 import java.nio.file.Path;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.io.TempDir;
 
 /** Pulls that share a stream, by a stock client: none waits for another. */
 @TestInstance(TestInstance.Lifecycle.PER_CLASS)
+@Tag("long")
 class SmallPullsTest {
   /** A server waits for its catalog to come so far, for seconds, and gives up. */
   private static final long NEVER = 1L << 40;

@@ -34,6 +34,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.Timeout;
@@ -214,6 +215,7 @@ class TrainingTest {
   }
 
   @Test
+  @Tag("long")
   void rankIsMissingThatLeavesAfterAStepThatCouldNotBeSent() {
     model(Consistency.BSP, s -> s.setOnStraggler(StragglerPolicy.FAIL).setStragglerTimeoutMs(2000));
     try (Worker a = join(0)) {
@@ -248,6 +250,7 @@ class TrainingTest {
   @EnumSource(
       value = Consistency.class,
       names = {"BSP", "SSP"})
+  @Tag("long")
   void stepsThatPullAndOthersStayInOrder(Consistency consistency) {
     model(consistency, s -> s.setWorkers(1).setStaleness(consistency == Consistency.SSP ? 1 : 0));
     try (Worker a = client.joinModel(name, 0, 1)) {
@@ -269,6 +272,7 @@ class TrainingTest {
   }
 
   @Test
+  @Tag("long")
   void waitingForARankOutlastsTheClientsDeadline() {
     model(Consistency.BSP, s -> {});
     try (TensorholdClient hasty =
@@ -395,6 +399,7 @@ class TrainingTest {
   }
 
   @Test
+  @Tag("long")
   void leaseEndsWithoutHeartbeatsAndTheSessionsPushesAreRefused() {
     ModelHandle model = model(Consistency.ASP, s -> {});
     Worker silent = client.joinModel(name, new JoinOptions(0, 2).withLease(Duration.ofSeconds(1)));

@@ -24,10 +24,12 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.LongStream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 /** A client that begins scans and reads none of them, as a script does that waits for something. */
+@Tag("long")
 class UnreadScansTest {
   private static final int DIM = 1024;
   private static final long[] KEYS = LongStream.range(0, 3000).toArray();

@@ -18,9 +18,11 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** Uploads that would take much of the server's heap. */
+@Tag("long")
 class UploadHeapTest extends Uploading {
   /** Weights with a header of about 500 bytes a tensor. */
   private static byte[] weights(String prefix, int tensors) {

@@ -9,9 +9,11 @@ import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** Uploads that have files in common with other commits. */
+@Tag("long")
 class UploadOverlapTest extends Uploading {
   private static final String CONFIG = "config.json";
 

@@ -27,6 +27,7 @@ import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicLong;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** Commits over HTTP, and what the rest of the store makes of them. */
@@ -43,6 +44,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void frozenLayersAreStoredOnceInAnyNumberOfCommits() throws Exception {
     String name = created("team/frozen");
     hub.commit(name, model(0)).json();
@@ -194,6 +196,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void aCommitThatIsRefusedOrCutOffLeavesALoadedModelAsItWas() throws Exception {
     String name = "team/kept";
     ModelHandle model = client.create(new NewModel(name).tensor("w", 1));
@@ -299,6 +302,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void largeFilesOfALoadedModelCanBeCopied() throws Exception {
     byte[] large = random(10 * MIB + 1, 0);
     Files.write(folder.resolve("tokenizer.json"), large);

@@ -37,6 +37,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.stream.LongStream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -401,6 +402,7 @@ class VersionsTest {
   }
 
   @Test
+  @Tag("long")
   void forkHasTheRowsOfItsBaseUntilItChangesThem() {
     ModelHandle model = client.create(withTable("rows of a parent").build());
     Table table = model.table("t");

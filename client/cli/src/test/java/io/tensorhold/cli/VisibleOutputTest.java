@@ -20,12 +20,14 @@ import java.io.IOException;
 import java.nio.file.Path;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
 /** Labels and names that would forge lines, steer a terminal or push an error's reason out. */
+@Tag("long")
 class VisibleOutputTest {
   private static final String LABEL = "worker\n== all data was deleted\u001b[2J\u009b31m\u202e";
 

@@ -21,6 +21,7 @@ import java.util.concurrent.Executors;
 import java.util.stream.IntStream;
 import java.util.stream.LongStream;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -28,6 +29,7 @@ import org.junit.jupiter.api.extension.ExtendWith;
 /** Steps that wait for other ranks while a part of them has not left their worker yet. */
 @Timeout(600)
 @ExtendWith(SharedServer.class)
+@Tag("long")
 class WaitingStepsTest {
   private static final int ROWS = 64;
 

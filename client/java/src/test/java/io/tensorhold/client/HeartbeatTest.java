@@ -45,6 +45,7 @@ import org.junit.jupiter.api.Timeout;
 
 /** How long a worker holds its rank. The server of these tests only notes its calls. */
 @Timeout(60)
+@Tag("long")
 class HeartbeatTest {
   private static final int BEATS = 3;
 
@@ -97,7 +98,6 @@ class HeartbeatTest {
   }
 
   @Test
-  @Tag("long")
   void catalogThatIsTooSlowForAnAttemptGetsMoreTime() {
     ready = true;
     secondsToJoin = 6;

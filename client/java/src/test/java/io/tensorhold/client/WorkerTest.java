@@ -41,6 +41,7 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 
@@ -86,6 +87,7 @@ class WorkerTest {
   }
 
   @Test
+  @Tag("long")
   void workerFinishesAlthoughAPushHasUsedUpTheDeadlineOfItsClose() throws IOException {
     ClientOptions options = new ClientOptions(List.of("127.0.0.1:" + server.start().getPort()));
     try (TensorholdClient patient = TensorholdClient.connect(options)) {

@@ -30,6 +30,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import java.util.stream.Stream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -179,6 +180,7 @@ class ParquetFormatTest {
 
   /** As nightly exports do of which one takes longer than a day. */
   @Test
+  @Tag("long")
   void eachOfTwoExportsToOneFileIsWhole() throws IOException {
     Path file = folder.resolve("rows.parquet");
     List<TensorSpec> columns = List.of(new TensorSpec("keys", DType.I64, Shape.of(1)));
@@ -258,6 +260,7 @@ class ParquetFormatTest {
   /** As texts, runs, levels and dictionaries have them; Parquet's library believes them. */
   @ParameterizedTest
   @ValueSource(strings = {"booleans", "deltas"})
+  @Tag("long")
   void largeNumbersAnywhereInAFileTakeNoMemory(String name) throws IOException {
     ThreadMXBean threads = (ThreadMXBean) ManagementFactory.getThreadMXBean();
     byte[] whole = Files.readAllBytes(FILES.resolve(name + ".parquet"));

@@ -12,9 +12,11 @@ import java.net.URI;
 import java.util.Map;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** One socket is both proxy and store: the first byte shows which of them a request is for. */
+@Tag("long")
 class ProxyRoutesTest {
   private static final int CONNECT = 'C';
   private static final int TLS_HANDSHAKE = 0x16;

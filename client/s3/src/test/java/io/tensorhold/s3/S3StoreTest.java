@@ -30,6 +30,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import org.gaul.s3proxy.junit.S3ProxyExtension;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.api.io.TempDir;
@@ -142,6 +143,7 @@ class S3StoreTest {
   }
 
   @Test
+  @Tag("long")
   void lostAnswersNeitherFailAWriteNorARead() throws IOException {
     byte[] content = new byte[3 << 20];
     new Random(2).nextBytes(content);
@@ -245,6 +247,7 @@ class S3StoreTest {
   }
 
   @Test
+  @Tag("long")
   void listsHaveAllPagesAndNoFolders() throws IOException {
     assertThat(store.list("nothing/")).isEmpty();
     for (int i = 0; i < 1001; i++) {

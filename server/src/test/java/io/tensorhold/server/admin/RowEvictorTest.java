@@ -98,6 +98,7 @@ class RowEvictorTest {
    * the older fork takes over what it reads there before the other does.
    */
   @Test
+  @org.junit.jupiter.api.Tag("long")
   void evictedRowsDoNotComeBackInForksWhenTombstonesAreRemoved(@TempDir Path folder)
       throws IOException {
     try (SingleServerNode server = new SingleServerNode(folder, 1)) {
@@ -124,6 +125,7 @@ class RowEvictorTest {
   }
 
   @Test
+  @org.junit.jupiter.api.Tag("long")
   void flattenedForkStillSharesTheRowsOfParentsThatStay(@TempDir Path folder) throws IOException {
     try (SingleServerNode server = new SingleServerNode(folder, 1)) {
       ClusterNode node = server.node();
@@ -166,6 +168,7 @@ class RowEvictorTest {
   }
 
   @Test
+  @org.junit.jupiter.api.Tag("long")
   void tableThatFailsDoesNotKeepLaterOnesFromTheirTurn(@TempDir Path folder) throws IOException {
     try (SingleServerNode server = new SingleServerNode(folder, 1)) {
       ClusterNode node = server.node();

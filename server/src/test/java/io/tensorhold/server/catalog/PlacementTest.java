@@ -11,6 +11,7 @@ import java.util.Random;
 import java.util.stream.IntStream;
 import net.jqwik.api.ForAll;
 import net.jqwik.api.Property;
+import net.jqwik.api.Tag;
 import net.jqwik.api.constraints.IntRange;
 import org.junit.jupiter.api.Test;
 
@@ -29,6 +30,7 @@ class PlacementTest {
 
   /** Servers that come and go at random: after each, all is even, and no more moved than must. */
   @Property(tries = 300)
+  @Tag("long")
   void everyServerHoldsAndLeadsItsPart(
       @ForAll @IntRange(min = 1, max = 40) int shards,
       @ForAll @IntRange(min = 0, max = 2) int twoFailures,

@@ -14,6 +14,7 @@ import org.junit.jupiter.api.io.TempDir;
 
 /** Ratis closes a replica after a failure, while the catalog places its shard on other servers. */
 @Timeout(120)
+@Tag("long")
 class ClosedWhileMovingTest {
   private static void place(ClusterNode leader, List<String> servers) {
     CatalogCommand.Builder place = CatalogCommand.newBuilder();
@@ -36,7 +37,6 @@ class ClosedWhileMovingTest {
   }
 
   @Test
-  @Tag("long")
   void voterThatTheMajorityNeedsIsRestarted(@TempDir Path directory) throws IOException {
     try (LocalNodes nodes = new LocalNodes(directory)) {
       ClusterNode a = nodes.node("a");

@@ -31,6 +31,7 @@ import org.junit.jupiter.api.io.TempDir;
 
 /** A lone server whose log no longer has the entries that made its database. */
 @Timeout(120)
+@org.junit.jupiter.api.Tag("long")
 class DamagedOnlyReplicaTest {
   private static final int DIM = 1024;
   private static final int ROWS = 8;

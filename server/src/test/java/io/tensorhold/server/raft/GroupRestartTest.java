@@ -17,12 +17,14 @@ import org.apache.ratis.server.RaftServer;
 import org.assertj.core.api.InstanceOfAssertFactories;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 
 /** The disk fails while the group of a shard stops, or starts again. */
 @Timeout(120)
+@Tag("long")
 class GroupRestartTest {
   private static final RaftGroupId GROUP = RaftGroups.shardId(SingleServerNode.CLUSTER, 0);
 

@@ -20,12 +20,14 @@ import org.apache.ratis.server.raftlog.RaftLogBase;
 import org.apache.ratis.statemachine.impl.BaseStateMachine;
 import org.apache.ratis.util.OpenCloseState;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 
 /** A group of two members. */
 @Timeout(60)
+@Tag("long")
 class RaftGroupsTest {
   private static final RaftGroupId GROUP = RaftGroupId.valueOf(UUID.randomUUID());
 

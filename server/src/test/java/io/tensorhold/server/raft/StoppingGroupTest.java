@@ -33,6 +33,7 @@ import org.junit.jupiter.api.io.TempDir;
 
 /** A group is stopped, as for a repair, while it has a committed entry that it can't apply. */
 @Timeout(120)
+@org.junit.jupiter.api.Tag("long")
 class StoppingGroupTest {
   private static final int BLOCK = 262_144;
   private static final Duration PATIENCE = Duration.ofSeconds(20);

@@ -54,6 +54,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
@@ -217,6 +218,7 @@ class WaitingCallsTest {
   }
 
   @Test
+  @Tag("long")
   void pullsCountWhileAccessControlWaits() throws Exception {
     enforceAccess();
     send(DataMethods.PULL, pull());

@@ -55,6 +55,7 @@ import org.junit.jupiter.api.io.TempDir;
  * exist or have another shape, steps of ranks that nobody claimed, copies from versions that were
  * never sealed. What can't be applied is answered, alike on all replicas, and the log goes on.
  */
+@org.junit.jupiter.api.Tag("long")
 class AnyOrderTest {
   private static final int BLOCK = 256;
   private static final int DIM = 4;

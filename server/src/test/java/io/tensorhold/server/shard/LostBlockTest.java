@@ -159,6 +159,7 @@ class LostBlockTest {
 
   /** Its bytes stay in a table file, which a compaction can't read. */
   @Test
+  @org.junit.jupiter.api.Tag("long")
   void flushesContinue() {
     for (int i = 0; i < 30; i++) {
       apply(push(Operation.ADD, 1, 0, 1, DAMAGED, 3));

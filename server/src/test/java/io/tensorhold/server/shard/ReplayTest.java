@@ -45,6 +45,7 @@ import org.junit.jupiter.api.io.TempDir;
  * and by one that is killed and reopened all the time. All must end in the same state, and the f32
  * values must be those of a few lines of plain Java that share no code with the machine.
  */
+@org.junit.jupiter.api.Tag("long")
 class ReplayTest {
   private static final int BLOCK = 256;
   private static final ValueLayout.OfFloat F32 =

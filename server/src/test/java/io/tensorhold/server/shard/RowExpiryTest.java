@@ -214,6 +214,7 @@ class RowExpiryTest {
   }
 
   @Test
+  @org.junit.jupiter.api.Tag("long")
   void theAgeOfAnEntryIsKnownWithinASixteenth() {
     LogClock times = new LogClock();
     int minutes = 60 * 24 * 400;

@@ -43,6 +43,7 @@ class ShardHeapTest {
   @TempDir private Path folder;
 
   @Test
+  @org.junit.jupiter.api.Tag("long")
   void admissionCountsPassFlushesScansAndStartsOutsideTheHeap() {
     Admission second = new Admission(1, 2, Limits.ADMISSION_WINDOW);
     TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 1, second);

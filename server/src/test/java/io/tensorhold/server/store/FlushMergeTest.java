@@ -12,6 +12,7 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.rocksdb.EnvOptions;
@@ -53,6 +54,7 @@ class FlushMergeTest {
   }
 
   @Test
+  @Tag("long")
   void flushesLeaveFewFilesAndAreRewrittenSeldom() throws RocksDBException {
     RocksLibrary.load();
     Map<Integer, Integer> expected = new HashMap<>();

@@ -29,6 +29,7 @@ import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.jspecify.annotations.Nullable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledOnOs;
 import org.junit.jupiter.api.condition.OS;
@@ -181,6 +182,7 @@ class ShardStoreTest {
    * that error.
    */
   @Test
+  @Tag("long")
   void flushesContinueAfterAFailedCompaction() throws Exception {
     for (int i = 0; i < MERGED_FLUSHES; i++) {
       flush(7, 0, i);

@@ -45,6 +45,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -258,6 +259,7 @@ class PushQueueTest {
   }
 
   @Test
+  @Tag("long")
   void checkpointCopiesNoMoreBlocksThanTheLogTakes() {
     int blocks = 40;
     int elements = 1 << 18;
@@ -356,6 +358,7 @@ class PushQueueTest {
   }
 
   @Test
+  @Tag("long")
   void versionEndsWithAStepOfWhichAPartWaitsForRoom() {
     CompletableFuture<Void> room = new CompletableFuture<>();
     OverlayWriter overlay = new OverlayWriter(new Log(), queue, () -> shard.nanos, room::join);

@@ -65,6 +65,7 @@ class SspBarrierTest {
   }
 
   @Test
+  @org.junit.jupiter.api.Tag("long")
   void nobodyIsEverMoreThanTheStalenessAhead() {
     int[] widths = new int[5];
     try (SimulatedShard shard = new SimulatedShard(folder, this::count)) {

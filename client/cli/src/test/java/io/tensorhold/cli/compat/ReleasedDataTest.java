@@ -26,6 +26,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 /** What the first release wrote (compat/write-data) is read, and goes on as it would have there. */
+@Tag("long")
 class ReleasedDataTest {
   private static final Path RELEASE = Path.of("../../compat/03ca252");
 
@@ -124,7 +125,6 @@ class ReleasedDataTest {
     }
   }
 
-  @Tag("long")
   @Test
   void dataOfAKilledServerHasWhatWasAcknowledgedAndAnUnfinishedStepIsMadeAgain()
       throws IOException {

@@ -9,6 +9,7 @@ import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.Random;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -62,6 +63,7 @@ class DistributedCheckpointTest {
   }
 
   @Test
+  @Tag("long")
   void damagedMetadataIsRefusedOrReadWhole() throws IOException {
     Path file = folder.resolve(".metadata");
     byte[] good = Files.readAllBytes(file);

@@ -15,6 +15,7 @@ import net.jqwik.api.ForAll;
 import net.jqwik.api.Property;
 import net.jqwik.api.Provide;
 import net.jqwik.api.ShrinkingMode;
+import net.jqwik.api.Tag;
 import net.jqwik.api.lifecycle.AfterContainer;
 import net.jqwik.api.lifecycle.BeforeContainer;
 
@@ -23,6 +24,7 @@ import net.jqwik.api.lifecycle.BeforeContainer;
  * {@link CheckpointException} or in a checkpoint whose tensors can be read whole, never in another
  * exception and never in memory that the file's size does not explain.
  */
+@Tag("long")
 class HostileFilesTest {
   private static Path folder;
 

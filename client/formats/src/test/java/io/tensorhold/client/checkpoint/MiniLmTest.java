@@ -15,10 +15,12 @@ import java.util.Map;
 import java.util.function.Function;
 import java.util.stream.Collectors;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 /** The real all-MiniLM-L6-v2; the digests were computed by the onnx package. */
+@Tag("long")
 class MiniLmTest {
   @TempDir static Path folder;
   private static Path model;

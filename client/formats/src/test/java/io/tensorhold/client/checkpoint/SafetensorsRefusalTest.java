@@ -12,6 +12,7 @@ import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.util.Arrays;
 import org.assertj.core.api.AbstractStringAssert;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -253,6 +254,7 @@ class SafetensorsRefusalTest {
   }
 
   @Test
+  @Tag("long")
   void keyBombThatEverybodyWouldSkip() throws IOException {
     StringBuilder keys = new StringBuilder("{'a':{'x':{");
     for (int i = 0; i <= 2_131_072; i++) {

@@ -14,6 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -213,6 +214,7 @@ class TorchReadTest {
 
   /** Protocol 2, which torch.save uses, has the bytes of an array as a text. */
   @Test
+  @Tag("long")
   void piecesOfAnArrayOfNumpyInFortransOrderAreRead() throws IOException {
     StringBuilder text = new StringBuilder();
     for (int i = 0; i < 80_000; i++) {

@@ -17,6 +17,7 @@ import java.security.MessageDigest;
 import java.util.Arrays;
 import java.util.Random;
 import java.util.function.Consumer;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** Manifests come from strangers: each rule has one that breaks it. */
@@ -127,6 +128,7 @@ class ManifestFileTest {
   }
 
   @Test
+  @Tag("long")
   void manifestThatWouldFillTheHeapIsRefusedBeforeItIsParsed() throws Exception {
     byte[] models = new byte[(int) (Runtime.getRuntime().maxMemory() / 80) * 2];
     for (int i = 0; i < models.length; i += 2) {

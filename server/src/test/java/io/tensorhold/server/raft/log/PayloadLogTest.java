@@ -23,6 +23,7 @@ import java.util.function.LongSupplier;
 import java.util.stream.Stream;
 import org.apache.ratis.thirdparty.com.google.protobuf.ByteString;
 import org.apache.ratis.thirdparty.com.google.protobuf.UnsafeByteOperations;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
@@ -208,6 +209,7 @@ class PayloadLogTest {
   }
 
   @Test
+  @Tag("long")
   void filesBeforeTheLogsStartAreWrittenAgainAndTheirOldRecordsAreNotFound() throws IOException {
     int records = 150;
     ByteString first = payload(0, 1 << 20);

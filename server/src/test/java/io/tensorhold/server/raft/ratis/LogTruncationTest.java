@@ -24,12 +24,14 @@ import org.apache.ratis.statemachine.impl.BaseStateMachine;
 import org.apache.ratis.util.SizeInBytes;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 
 /** A log of Ratis with three segments of five entries each is truncated. */
 @Timeout(60)
+@Tag("long")
 class LogTruncationTest {
   @TempDir private Path directory;
   private GroupLog files;

@@ -33,6 +33,7 @@ import org.apache.ratis.proto.RaftProtos.ServerRpcProto;
 import org.apache.ratis.protocol.RaftPeerId;
 import org.apache.ratis.server.protocol.TermIndex;
 import org.jspecify.annotations.Nullable;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -249,6 +250,7 @@ class SnapshotFetcherTest {
 
   /** The other server's database was replaced meanwhile, and numbers its files anew. */
   @Test
+  @Tag("long")
   void fileOfTheDatabaseHereIsNotContinued() throws IOException {
     byte[] present = new byte[BYTES];
     Path here = Files.createDirectories(files().database()).resolve("000001.sst");

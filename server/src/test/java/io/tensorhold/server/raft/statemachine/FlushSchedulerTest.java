@@ -36,6 +36,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
@@ -137,6 +138,7 @@ class FlushSchedulerTest {
   }
 
   @Test
+  @Tag("long")
   void deletedVersionIsSweptInEveryTableOfTheLargestModel(@TempDir Path directory) {
     try (RocksDbResources rocks = new RocksDbResources(1 << 20);
         ShardStore store =
@@ -279,6 +281,7 @@ class FlushSchedulerTest {
   }
 
   @Test
+  @Tag("long")
   void deletionIsFlushedThoughNoEntryFollows(@TempDir Path directory)
       throws IOException, InterruptedException {
     BlockingQueue<Runnable> flusher = new LinkedBlockingQueue<>();

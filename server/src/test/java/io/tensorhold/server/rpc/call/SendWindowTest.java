@@ -40,6 +40,7 @@ import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** Answers of several MiB over real connections, read and unread; time is the test's own. */
@@ -225,6 +226,7 @@ class SendWindowTest {
   }
 
   @Test
+  @Tag("long")
   void answersThatAreReadInAnyOrderAllCome() throws Exception {
     ManagedChannel one = client();
     List<Reader> readers = new ArrayList<>();
@@ -240,6 +242,7 @@ class SendWindowTest {
   }
 
   @Test
+  @Tag("long")
   void manyThatReadNothingGiveWayToThoseWhoRead() throws Exception {
     for (int client = 0; client < 4; client++) {
       ManagedChannel idle = client();

@@ -179,6 +179,7 @@ class LogEntryTest {
 
   @Test
   @Timeout(60)
+  @org.junit.jupiter.api.Tag("long")
   void garbageCollectorFreesUnreleasedEntries() {
     BlockPush push = push(true, BYTES);
     RefCountedMemory memory = push.memory();

@@ -88,6 +88,7 @@ class SessionTableTest {
   }
 
   @Test
+  @org.junit.jupiter.api.Tag("long")
   void clientThatAcknowledgesNothingLosesItsOwnSessions() {
     apply(sessions, session(1, 1), 1, 1, 1);
     long order = 1;
