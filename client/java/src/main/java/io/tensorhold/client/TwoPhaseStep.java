@@ -25,10 +25,9 @@ import java.util.Set;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
@@ -46,6 +45,8 @@ import org.jspecify.annotations.Nullable;
  * changes, the part is sent again, also while this rank waits for other shards: the ranks that it
  * waits for may themselves wait for that part. So is a part that the leader has dropped for lack of
  * memory and needs again, which its status says.
+ *
+ * <p>One virtual thread runs the second phase, in {@link #finish}; {@link #renew} runs beside it.
  */
 final class TwoPhaseStep {
   /** How long parts are measured anew because a rank has come in the middle of the step. */
@@ -64,7 +65,6 @@ final class TwoPhaseStep {
   /** When a push was last answered, or the servers were asked what they need again. */
   private volatile long quietSince = began;
 
-  private volatile long answered;
   private final AtomicBoolean renewing = new AtomicBoolean();
   private final StepMessages submitted;
 
@@ -98,13 +98,7 @@ final class TwoPhaseStep {
     CompletableFuture<PushResult> made =
         sender
             .submit(messages)
-            .thenComposeAsync(
-                first -> {
-                  first.toArray(step.answers);
-                  step.answered = System.nanoTime();
-                  return step.next();
-                },
-                cluster.executor())
+            .thenApplyAsync(step::finish, cluster.executor())
             .whenComplete((done, failure) -> sender.release(reserved));
     return sender.attend(step::sweep, made);
   }
@@ -201,67 +195,56 @@ final class TwoPhaseStep {
     return push;
   }
 
-  /** What follows from the answers: the result, or a message to the shards that need factors. */
-  private CompletableFuture<PushResult> next() {
-    List<Integer> waiting =
-        IntStream.range(0, answers.length).filter(i -> answers[i].hasSums()).boxed().toList();
-    if (waiting.isEmpty()) {
-      return CompletableFuture.completedFuture(PushResult.of(List.of(answers)));
+  /** Sends factors to the shards that have answered with sums, until all have made their parts. */
+  private PushResult finish(List<PushResponse> firstPhase) {
+    firstPhase.toArray(answers);
+    long measuredAt = System.nanoTime();
+    for (List<Integer> waiting = waiting(); !waiting.isEmpty(); waiting = waiting()) {
+      StepFactors made = waiting.size() < answers.length ? made() : null;
+      if (made != null) {
+        exchange(waiting, made);
+        continue;
+      }
+      if (mixed() && System.nanoTime() - measuredAt < JOINING.toNanos()) {
+        LockSupport.parkNanos(JOINING_POLL.toNanos());
+        exchange(waiting, null);
+        continue;
+      }
+      List<SquaredNorms> sums = sums(waiting);
+      float scale = needs.scale() ? scale(model, sums, ofRows(waiting)) : 1;
+      StepFactors.Builder factors = StepFactors.newBuilder().setGradientScale(scale);
+      List<Integer> otherScale =
+          waiting.stream().filter(i -> answers[i].getSums().getGradientScale() != scale).toList();
+      if (needs.trust() && !otherScale.isEmpty()) {
+        exchange(otherScale, factors.build());
+        continue;
+      }
+      addTrust(factors, sums);
+      int first = Collections.min(waiting, Comparator.comparingInt(i -> messages.get(i).shard));
+      exchange(List.of(first), factors.build());
+      if (!answers[first].hasFactors()) {
+        // Another gradient has come since, of a rank that was started again. Or others have made
+        // this step and a later one: either way, the remaining answers are outdated.
+        measuredAt = System.nanoTime();
+        exchange(waiting.stream().filter(i -> i != first).toList(), null);
+      }
     }
-    StepFactors made = waiting.size() < answers.length ? made() : null;
-    if (made != null) {
-      return send(waiting, made);
-    }
-    if (mixed() && System.nanoTime() - answered < JOINING.toNanos()) {
-      Executor later =
-          CompletableFuture.delayedExecutor(
-              JOINING_POLL.toMillis(), TimeUnit.MILLISECONDS, cluster.executor());
-      return CompletableFuture.completedFuture(null)
-          .thenComposeAsync(waited -> send(waiting, null), later);
-    }
-    List<SquaredNorms> sums = sums(waiting);
-    float scale =
-        needs.scale()
-            ? SquaredNorms.clipCoefficient(
-                SquaredNorms.total(sums, SquaredNorms::gradient) + ofRows(waiting),
-                model.model().getSpec().getOptimizer().getClipNorm())
-            : 1;
-    requireFinite("gradient", scale);
-    StepFactors.Builder factors = StepFactors.newBuilder().setGradientScale(scale);
-    List<Integer> otherScale =
-        waiting.stream().filter(i -> answers[i].getSums().getGradientScale() != scale).toList();
-    if (needs.trust() && !otherScale.isEmpty()) {
-      return send(otherScale, factors.build());
-    }
-    addTrust(factors, sums);
-    int first = Collections.min(waiting, Comparator.comparingInt(i -> messages.get(i).shard));
-    return exchange(List.of(first), factors.build())
-        .thenComposeAsync(
-            answered -> {
-              if (answers[first].hasFactors()) {
-                return next();
-              }
-              // Another gradient has come since, of a rank that was started again. Or others have
-              // made this step and a later one: either way, the remaining answers are outdated.
-              this.answered = System.nanoTime();
-              return send(waiting.stream().filter(i -> i != first).toList(), null);
-            },
-            cluster.executor());
+    return PushResult.of(List.of(answers));
   }
 
-  /** Sends messages again with factors, if any, and goes on from their answers. */
-  private CompletableFuture<PushResult> send(List<Integer> which, @Nullable StepFactors factors) {
-    return exchange(which, factors).thenComposeAsync(answered -> next(), cluster.executor());
+  /** The parts that wait for factors. */
+  private List<Integer> waiting() {
+    return IntStream.range(0, answers.length).filter(i -> answers[i].hasSums()).boxed().toList();
   }
 
-  private CompletableFuture<Void> exchange(List<Integer> which, @Nullable StepFactors factors) {
-    return CompletableFuture.allOf(
-        which.stream()
-            .map(
-                i ->
-                    (factors == null ? again(i, null, true) : send(i, factors))
-                        .thenAccept(answer -> answers[i] = answer))
-            .toArray(CompletableFuture[]::new));
+  /** Sends parts again, with factors if any, and waits until all have ended, well or not. */
+  private void exchange(List<Integer> which, @Nullable StepFactors factors) {
+    List<CompletableFuture<Void>> pushes = new ArrayList<>();
+    for (int i : which) {
+      var push = factors == null ? again(i, null, true) : send(i, factors);
+      pushes.add(push.thenAccept(answer -> answers[i] = answer));
+    }
+    CompletableFuture.allOf(pushes.toArray(CompletableFuture[]::new)).join();
   }
 
   /** Sends a message without its payload, and with it if the shard's new leader lacks it. */
@@ -332,6 +315,15 @@ final class TwoPhaseStep {
     return SquaredNorms.ofRows(all);
   }
 
+  /** The factor that clips a gradient to the model's norm, given Σ g² of its rows. */
+  private static float scale(ModelHandle model, List<SquaredNorms> blocks, double rows) {
+    double squares = SquaredNorms.total(blocks, SquaredNorms::gradient) + rows;
+    double limit = model.model().getSpec().getOptimizer().getClipNorm();
+    float scale = SquaredNorms.clipCoefficient(squares, limit);
+    requireFinite("gradient", scale);
+    return scale;
+  }
+
   private void addTrust(StepFactors.Builder factors, List<SquaredNorms> sums) {
     if (!needs.trust()) {
       return;
@@ -364,17 +356,14 @@ final class TwoPhaseStep {
   static @Nullable StepFactors ofOneWorker(
       ModelHandle model, List<BlockPart> parts, List<RowMessage> rows) {
     ModelSpec spec = model.model().getSpec();
-    double limit = spec.getOptimizer().getClipNorm();
-    if (limit == 0 || spec.getConsistency() == Consistency.BSP) {
+    if (spec.getOptimizer().getClipNorm() == 0 || spec.getConsistency() == Consistency.BSP) {
       return null;
     }
     List<SquaredNorms> sums =
         parts.stream().filter(part -> part.absentBytes() == 0).map(TwoPhaseStep::ownSums).toList();
     SortedMap<Integer, Long> ofRows = new TreeMap<>();
     rows.forEach(message -> message.addNorms(ofRows));
-    double squares = SquaredNorms.total(sums, SquaredNorms::gradient) + SquaredNorms.ofRows(ofRows);
-    float scale = SquaredNorms.clipCoefficient(squares, limit);
-    requireFinite("gradient", scale);
+    float scale = scale(model, sums, SquaredNorms.ofRows(ofRows));
     return StepFactors.newBuilder().setGradientScale(scale).build();
   }
 
