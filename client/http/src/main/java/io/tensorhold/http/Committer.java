@@ -1,5 +1,8 @@
 package io.tensorhold.http;
 
+import io.tensorhold.client.Reader;
+import io.tensorhold.client.Session;
+import io.tensorhold.client.internal.copy.ModelWriter;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.NextEdition;
@@ -35,6 +38,9 @@ final class Committer {
   private static final Duration PATIENCE = Duration.ofMinutes(10);
 
   private static final Duration PAUSE = Duration.ofMillis(500);
+
+  private static final int BATCH_BYTES = 8 << 20;
+  private static final int BATCHES = 3;
 
   private static final Pattern NUMBERED = Pattern.compile("commit-(\\d{1,18})");
 
@@ -226,17 +232,7 @@ final class Committer {
         if (present != null) {
           requireUnchanged(versions, model, present);
         }
-        try (EditionWriter writer = new EditionWriter(client, next.model(), before.reader())) {
-          for (Parameter parameter : EditionWriter.all(next.model())) {
-            CommitPlan.Source source = plan.source(parameter);
-            if (tuned != null
-                || source instanceof CommitPlan.Spooled
-                || !next.inherits(parameter)) {
-              writer.write(parameter, source);
-            }
-          }
-          writer.finish();
-        }
+        fill(client, next, plan, before.reader(), tuned == null);
         String name = unusedName(versions, "commit-" + number(versions.list(), next.model()));
         return next.publish(name, request.commit(), main);
       } catch (TensorholdException e) {
@@ -252,6 +248,30 @@ final class Committer {
           log.info("a commit of {} is not cleaned up: {}", model.name(), e.getMessage());
         }
       }
+    }
+  }
+
+  /**
+   * Copies the parameters of an edition from the spool and the former revision.
+   *
+   * @param onFormer whether the edition is based on that revision, and so may inherit parameters
+   */
+  private static void fill(
+      TensorholdClient client, NextEdition next, CommitPlan plan, Reader former, boolean onFormer)
+      throws IOException {
+    try (Session session = client.openSession("upload");
+        ModelWriter writer = new ModelWriter(session, next.model(), BATCHES, BATCH_BYTES, _ -> {})) {
+      for (Parameter parameter : Snapshot.tensorsAndAttachments(next.model())) {
+        switch (plan.source(parameter)) {
+          case CommitPlan.Spooled spooled -> writer.copy(parameter, spooled.file(), spooled.begin());
+          case CommitPlan.Stored(Parameter from) -> {
+            if (!onFormer || !next.inherits(parameter)) {
+              writer.copy(parameter, former, from);
+            }
+          }
+        }
+      }
+      writer.finish();
     }
   }
 

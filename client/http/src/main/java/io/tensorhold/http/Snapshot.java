@@ -1,6 +1,7 @@
 package io.tensorhold.http;
 
 import com.google.protobuf.ByteString;
+import java.util.stream.Stream;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
@@ -97,7 +98,7 @@ final class Snapshot {
     this.version = version;
     this.describedBytes = heapBytes(model.model().getSpec());
     model.model().getSpec().getFilesList().forEach(file -> uploaded.put(file.getName(), file));
-    reserve(Integer.BYTES * EditionWriter.all(model).stream().mapToLong(Parameter::blocks).sum());
+    reserve(Integer.BYTES * tensorsAndAttachments(model).stream().mapToLong(Parameter::blocks).sum());
     try {
       this.files = ModelFile.of(model, ggufEntries, this::reserve);
     } catch (IOException e) {
@@ -118,6 +119,11 @@ final class Snapshot {
         .filter(part -> part.bytes() > 0)
         .mapToLong(part -> part.blocks(part.begin(), part.end()).getCount())
         .sum();
+  }
+
+  static List<Parameter> tensorsAndAttachments(ModelHandle model) {
+    return Stream.concat(model.parameters().stream(), model.attachments().values().stream())
+        .toList();
   }
 
   /** Pulls the GGUF entries of a model; empty if it has none. */

@@ -9,9 +9,13 @@ import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Operation;
+import java.io.EOFException;
 import java.io.IOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
+import java.nio.ByteBuffer;
+import java.nio.channels.FileChannel;
+import java.nio.file.Path;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Deque;
@@ -108,6 +112,23 @@ public final class ModelWriter implements AutoCloseable {
           source.read(block * blockBytes, target.asByteBuffer());
           return 0;
         });
+  }
+
+  /** Assigns a parameter the bytes that a file has from an offset on. */
+  public void copy(Parameter parameter, Path file, long offset) throws IOException {
+    try (FileChannel source = FileChannel.open(file).position(offset)) {
+      write(
+          parameter,
+          (_, block) -> {
+            ByteBuffer target = block.asByteBuffer();
+            while (target.hasRemaining()) {
+              if (source.read(target) < 0) {
+                throw new EOFException(file + " has become shorter");
+              }
+            }
+            return block.byteSize();
+          });
+    }
   }
 
   private void send() {
