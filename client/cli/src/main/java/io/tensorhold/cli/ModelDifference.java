@@ -2,6 +2,7 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Reader;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
@@ -16,7 +17,7 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Set;
-import java.util.TreeMap;
+import java.util.TreeSet;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -27,6 +28,8 @@ final class ModelDifference {
   private final TensorholdClient client;
   private final ModelAt left;
   private final ModelAt right;
+  private final Reader leftReader;
+  private final Reader rightReader;
   private final List<Map<String, Object>> documents = new ArrayList<>();
   private final List<List<String>> rows = new ArrayList<>();
   private final ByteBuffer mine = buffer();
@@ -36,6 +39,8 @@ final class ModelDifference {
     this.client = client;
     this.left = left;
     this.right = right;
+    this.leftReader = left.reader(client, Duration.ZERO);
+    this.rightReader = right.reader(client, Duration.ZERO);
   }
 
   private static ByteBuffer buffer() {
@@ -43,15 +48,13 @@ final class ModelDifference {
   }
 
   void print(Output output) {
-    Map<String, List<Parameter>> pairs = new TreeMap<>();
-    compared(left.model(), right.model()).forEach((name, one) -> pairs.put(name, List.of(one)));
-    compared(right.model(), left.model())
-        .forEach(
-            (name, other) ->
-                pairs.merge(name, List.of(other), (a, b) -> List.of(a.getFirst(), other)));
+    Map<String, Parameter> first = compared(left.model(), right.model());
+    Map<String, Parameter> second = compared(right.model(), left.model());
+    Set<String> names = new TreeSet<>(first.keySet());
+    names.addAll(second.keySet());
     long bytes = left.model().tensors().stream().mapToLong(p -> p.bytes(form(p))).sum();
     try (Progress progress = new Progress("diff", bytes)) {
-      pairs.forEach((name, pair) -> compare(name, pair, progress));
+      names.forEach(name -> compare(name, first.get(name), second.get(name), progress));
     }
     List<FileDifference> files = FileDifference.between(client, left, right);
     output.print(
@@ -77,18 +80,14 @@ final class ModelDifference {
     return named;
   }
 
-  private void compare(String name, List<Parameter> pair, Progress progress) {
-    Parameter first = pair.getFirst();
-    if (pair.size() == 1) {
-      ModelAt owner = first.model().id() == left.model().id() ? left : right;
-      add(name, "only in " + owner.label(), null, null);
-      return;
-    }
-    Parameter second = pair.getLast();
-    if (!type(first).equals(type(second))) {
+  private void compare(
+      String name, @Nullable Parameter first, @Nullable Parameter second, Progress progress) {
+    if (first == null || second == null) {
+      add(name, "only in " + (first == null ? right : left).label(), null, null);
+    } else if (!type(first).equals(type(second))) {
       add(name, "%s, not %s".formatted(shown(second), shown(first)), null, null);
     } else if (first.isTable()) {
-      if (!digest(left, name).equals(digest(right, name))) {
+      if (!digest(leftReader, first).equals(digest(rightReader, second))) {
         add(name, "rows", null, null);
       }
     } else {
@@ -111,9 +110,9 @@ final class ModelDifference {
     return parameter.isTable() ? "a table" : parameter.dtype() + "" + parameter.shape();
   }
 
-  private String digest(ModelAt named, String table) {
-    var rows = named.model().table(table);
-    return RowsDigest.of(named.reader(client, Duration.ZERO).scan(rows), rows.dim());
+  private static String digest(Reader reader, Parameter table) {
+    var rows = table.model().table(table.name());
+    return RowsDigest.of(reader.scan(rows), rows.dim());
   }
 
   private static Codec form(Parameter parameter) {
@@ -121,9 +120,8 @@ final class ModelDifference {
   }
 
   private void values(String name, Parameter first, Parameter second, Progress progress) {
-    StoredTensor before = new StoredTensor(left.reader(client, Duration.ZERO), first, form(first));
-    StoredTensor after =
-        new StoredTensor(right.reader(client, Duration.ZERO), second, form(second));
+    StoredTensor before = new StoredTensor(leftReader, first, form(first));
+    StoredTensor after = new StoredTensor(rightReader, second, form(second));
     boolean numbers = first.codec().computable();
     long bytes = before.bytes();
     long changed = 0;
