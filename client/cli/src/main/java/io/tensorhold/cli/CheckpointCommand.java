@@ -72,10 +72,10 @@ final class CheckpointCommand implements Callable<Integer> {
               + " then notice that there is none.")
   private @Nullable Path metricsFile;
 
-  @Mixin private Lanes lanes = new Lanes();
+  @Mixin private ArchiveOptions archiveOptions = new ArchiveOptions();
 
   /** Options that the commands of archives share. */
-  static final class Lanes {
+  static final class ArchiveOptions {
     @Option(
         names = "--key-file",
         paramLabel = "FILE",
@@ -89,7 +89,7 @@ final class CheckpointCommand implements Callable<Integer> {
         paramLabel = "N",
         defaultValue = "4",
         description = "So many transfers side by side, 1 to 64 (default: ${DEFAULT-VALUE}).")
-    private int number = 4;
+    private int lanes = 4;
 
     Archive open(String where) throws IOException {
       return keyFile == null || keyFile.isEmpty()
@@ -97,11 +97,11 @@ final class CheckpointCommand implements Callable<Integer> {
           : Archive.open(where, Path.of(keyFile));
     }
 
-    int number() {
-      if (number < 1 || number > 64) {
-        throw new CliFailure("--lanes: value=%d allowed=1..64".formatted(number));
+    int lanes() {
+      if (lanes < 1 || lanes > 64) {
+        throw new CliFailure("--lanes: value=%d allowed=1..64".formatted(lanes));
       }
-      return number;
+      return lanes;
     }
   }
 
@@ -111,7 +111,7 @@ final class CheckpointCommand implements Callable<Integer> {
     if (all != models.isEmpty() || (!all && !except.isEmpty())) {
       throw new CliFailure("checkpoint takes MODEL... ARCHIVE, or --all ARCHIVE");
     }
-    try (Archive archive = lanes.open(named.getLast());
+    try (Archive archive = archiveOptions.open(named.getLast());
         TensorholdClient client = globals.connect()) {
       if (all) {
         models =
@@ -131,7 +131,10 @@ final class CheckpointCommand implements Callable<Integer> {
         weights += handle.parameters().stream().mapToLong(p -> p.bytes()).sum();
       }
       try (Progress progress = new Progress("checkpoint", weights)) {
-        print(archive.save(client, name, models, lanes.number(), progress::add), models, progress);
+        print(
+            archive.save(client, name, models, archiveOptions.lanes(), progress::add),
+            models,
+            progress);
       }
     }
     if (metricsFile != null) {

@@ -36,7 +36,7 @@ final class CreateTableCommand implements Callable<Integer> {
 
   @Mixin private OptimizerOptions optimizer = new OptimizerOptions();
 
-  @Mixin private LifeOptions life = new LifeOptions();
+  @Mixin private RowRetentionOptions retention = new RowRetentionOptions();
 
   @Parameters(paramLabel = "NAME", description = "The model.")
   private String name = "";
@@ -99,7 +99,7 @@ final class CreateTableCommand implements Callable<Integer> {
         .setKind(initializer)
         .putAllHyper(init)
         .setSeed(seed);
-    life.addTo(spec.getTableBuilder());
+    retention.addTo(spec.getTableBuilder());
     if (codec != null) {
       spec.setCodecValue(Codec.ofName(codec).id());
     }

@@ -129,7 +129,7 @@ final class ExportCommand implements Callable<Integer> {
                 .formatted(name));
       }
       named = named.fixed(client); // parameters and values of one version, if a tag is moved
-      WholeRead whole = WholeRead.begin(client, named);
+      ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, named);
       ModelHandle model = named.model();
       Reader reader = named.reader(client, Duration.ZERO);
       ModelExporter.requireFolder(model, file);
@@ -148,8 +148,8 @@ final class ExportCommand implements Callable<Integer> {
         }
         seconds = progress.seconds();
       }
-      whole.end(file);
-      whole.noteEarlierMain();
+      loads.end(file);
+      loads.noteEarlierMain();
       if (model.attachments().containsKey(GgufExport.ENTRIES)
           && (Files.isDirectory(file) || !file.toString().endsWith(".gguf"))) {
         Output.error(

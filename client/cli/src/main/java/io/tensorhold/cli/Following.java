@@ -48,7 +48,7 @@ final class Following implements Closeable {
   /** Name of the version that the copy has, as commands are told. */
   private @Nullable String has;
 
-  private final PassingFailures failures = new PassingFailures();
+  private final TransientFailures failures = new TransientFailures();
 
   /**
    * Opens the copy.
@@ -97,7 +97,7 @@ final class Following implements Closeable {
         failures.passed();
       } catch (TensorholdException e) {
         boolean unnamed = e.is(Reason.MODEL_UNKNOWN);
-        if (!unnamed && !PassingFailures.mayPass(e)) {
+        if (!unnamed && !TransientFailures.mayPass(e)) {
           throw e;
         }
         failures.await(

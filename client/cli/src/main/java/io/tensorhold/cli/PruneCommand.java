@@ -45,7 +45,8 @@ final class PruneCommand implements Callable<Integer> {
   @Option(names = "--dry-run", description = "Only say what would be deleted.")
   private boolean dryRun;
 
-  @Mixin private CheckpointCommand.Lanes lanes = new CheckpointCommand.Lanes();
+  @Mixin
+  private CheckpointCommand.ArchiveOptions archiveOptions = new CheckpointCommand.ArchiveOptions();
 
   @Override
   public Integer call() throws Exception {
@@ -53,11 +54,11 @@ final class PruneCommand implements Callable<Integer> {
       throw new CliFailure(
           "--keep-last: value=%d allowed=1 or more, and no names beside it".formatted(keepLast));
     }
-    try (Archive archive = lanes.open(where)) {
+    try (Archive archive = archiveOptions.open(where)) {
       List<String> all = archive.checkpoints();
       List<String> old =
           names.isEmpty() ? all.subList(0, Math.max(0, all.size() - keepLast)) : names;
-      Archive.Pruned pruned = archive.prune(old, dryRun, lanes.number());
+      Archive.Pruned pruned = archive.prune(old, dryRun, archiveOptions.lanes());
       Map<String, Object> document = new LinkedHashMap<>();
       document.put("checkpoints", pruned.checkpoints());
       document.put("freed_bytes", pruned.freedBytes());

@@ -107,14 +107,14 @@ final class PullCommand implements Callable<Integer> {
 
   private void update(TensorholdClient client, ModelAt given, String from, Path file)
       throws IOException {
-    WholeRead whole = WholeRead.begin(client, given);
+    ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, given);
     ModelAt named = given.fixed(client); // tensors and tables of one version, if a tag is moved
     try (Progress progress = new Progress("pull " + name, ModelExporter.bytes(named.model()))) {
       ModelTables tables = ModelTables.of(file, named.model());
       UpdatedFile done =
           client.versions(named.model()).update(file, from, named.version(), progress::add);
       tables.write(named.reader(client, Duration.ZERO), named.model());
-      whole.end(file);
+      loads.end(file);
       Map<String, Object> document = new LinkedHashMap<>();
       document.put("name", name);
       document.put("file", file.toString());

@@ -57,11 +57,12 @@ final class RestoreCommand implements Callable<Integer> {
   @Option(names = "--list", description = "Only show the checkpoints and their models.")
   private boolean list;
 
-  @Mixin private CheckpointCommand.Lanes lanes = new CheckpointCommand.Lanes();
+  @Mixin
+  private CheckpointCommand.ArchiveOptions archiveOptions = new CheckpointCommand.ArchiveOptions();
 
   @Override
   public Integer call() throws Exception {
-    try (Archive archive = lanes.open(where)) {
+    try (Archive archive = archiveOptions.open(where)) {
       if (list) {
         return show(archive);
       }
@@ -79,7 +80,8 @@ final class RestoreCommand implements Callable<Integer> {
         for (String model : wanted) {
           String target = as == null ? model : as;
           try {
-            archive.restore(client, checkpoint, model, target, lanes.number(), progress::add);
+            archive.restore(
+                client, checkpoint, model, target, archiveOptions.lanes(), progress::add);
           } catch (java.io.IOException | RuntimeException e) {
             List<String> done = wanted.subList(0, wanted.indexOf(model));
             if (!done.isEmpty()) {

@@ -68,7 +68,8 @@ final class VerifyCommand implements Callable<Integer> {
       description = "The archive's checkpoint (default: the latest).")
   private @Nullable String checkpoint;
 
-  @Mixin private CheckpointCommand.Lanes lanes = new CheckpointCommand.Lanes();
+  @Mixin
+  private CheckpointCommand.ArchiveOptions archiveOptions = new CheckpointCommand.ArchiveOptions();
 
   @Override
   public Integer call() throws Exception {
@@ -90,13 +91,13 @@ final class VerifyCommand implements Callable<Integer> {
     if (Files.isRegularFile(Path.of(where))) {
       throw new CliFailure(where + " is a file: name another to compare it with, or --model NAME");
     }
-    try (Archive archive = lanes.open(where)) {
+    try (Archive archive = archiveOptions.open(where)) {
       String name = RestoreCommand.name(archive, checkpoint);
       List<Archive.Held> held = archive.contents(name);
       long bytes = held.stream().mapToLong(Archive.Held::bytes).sum();
       long blocks = held.stream().mapToLong(Archive.Held::blocks).sum();
       try (Progress progress = new Progress("verify", bytes)) {
-        archive.verify(name, lanes.number(), progress::add);
+        archive.verify(name, archiveOptions.lanes(), progress::add);
       }
       globals
           .output()

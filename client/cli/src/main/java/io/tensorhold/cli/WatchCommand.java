@@ -135,14 +135,14 @@ final class WatchCommand implements Callable<Integer> {
       List<Version> known = versions.list();
       last = tag != null ? versions.tags().get(tag) : known.isEmpty() ? null : known.getLast();
     }
-    PassingFailures failures = new PassingFailures();
+    TransientFailures failures = new TransientFailures();
     for (int seen = 0; seen < count && !System.out.checkError() && !Terminal.readerHasLeft(); ) {
       List<Version> sealed = List.of();
       try {
         sealed = Following.next(versions, tag, last);
         failures.passed();
       } catch (TensorholdException e) {
-        if (!PassingFailures.mayPass(e)) {
+        if (!TransientFailures.mayPass(e)) {
           throw e;
         }
         failures.await(Main.text(e) + "; trying again");

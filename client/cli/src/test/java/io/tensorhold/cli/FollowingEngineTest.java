@@ -322,6 +322,6 @@ class FollowingEngineTest {
 
   private static boolean awaitsRetry(Thread thread) {
     return Stream.of(thread.getStackTrace())
-        .anyMatch(frame -> frame.getClassName().equals(PassingFailures.class.getName()));
+        .anyMatch(frame -> frame.getClassName().equals(TransientFailures.class.getName()));
   }
 }

@@ -256,8 +256,10 @@ class NextVersionTest {
   @Test
   void readThatALoadOvertakesDoesNotPassForWhole() throws IOException {
     done("load", file(1), "--name=overtaken read", "--seal=v1");
-    WholeRead present = WholeRead.begin(client, ModelAt.of(client, "overtaken read"));
-    WholeRead sealed = WholeRead.begin(client, ModelAt.of(client, "overtaken read@v1"));
+    ConcurrentLoadCheck present =
+        ConcurrentLoadCheck.begin(client, ModelAt.of(client, "overtaken read"));
+    ConcurrentLoadCheck sealed =
+        ConcurrentLoadCheck.begin(client, ModelAt.of(client, "overtaken read@v1"));
     present.end(folder);
     done("load", file(2), "--name=overtaken read", "--seal=v2");
     sealed.end(folder);

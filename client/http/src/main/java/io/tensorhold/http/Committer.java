@@ -1,15 +1,15 @@
 package io.tensorhold.http;
 
-import io.tensorhold.client.Reader;
-import io.tensorhold.client.Session;
-import io.tensorhold.client.internal.copy.ModelWriter;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.NextEdition;
 import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Reader;
 import io.tensorhold.client.Reason;
+import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.client.internal.copy.ModelWriter;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
@@ -110,7 +110,7 @@ final class Committer {
   /** The model; a shared description may be out of date as to whether it takes pushes. */
   private ModelHandle model(TensorholdClient client, String name) {
     ModelHandle model = revisions.model(client, name);
-    return Handles.isLarge(model) && takesPushes(model) ? client.model(name) : model;
+    return ModelHandleCache.isLarge(model) && takesPushes(model) ? client.model(name) : model;
   }
 
   private Version attempt(TensorholdClient client, ModelHandle model, CommitRequest request)
@@ -260,10 +260,12 @@ final class Committer {
       TensorholdClient client, NextEdition next, CommitPlan plan, Reader former, boolean onFormer)
       throws IOException {
     try (Session session = client.openSession("upload");
-        ModelWriter writer = new ModelWriter(session, next.model(), BATCHES, BATCH_BYTES, _ -> {})) {
+        ModelWriter writer =
+            new ModelWriter(session, next.model(), BATCHES, BATCH_BYTES, _ -> {})) {
       for (Parameter parameter : Snapshot.tensorsAndAttachments(next.model())) {
         switch (plan.source(parameter)) {
-          case CommitPlan.Spooled spooled -> writer.copy(parameter, spooled.file(), spooled.begin());
+          case CommitPlan.Spooled spooled ->
+              writer.copy(parameter, spooled.file(), spooled.begin());
           case CommitPlan.Stored(Parameter from) -> {
             if (!onFormer || !next.inherits(parameter)) {
               writer.copy(parameter, former, from);

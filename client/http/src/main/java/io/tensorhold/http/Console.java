@@ -62,10 +62,10 @@ final class Console {
   /** Models that have had workers: listing all models for each look would cost too much. */
   private final Map<Long, Name> names = new ConcurrentHashMap<>();
 
-  private final Handles handles;
+  private final ModelHandleCache handles;
   private final ConsoleModels models;
 
-  Console(Handles handles, Revisions revisions) {
+  Console(ModelHandleCache handles, Revisions revisions) {
     this.handles = handles;
     this.models = new ConsoleModels(handles, revisions);
   }

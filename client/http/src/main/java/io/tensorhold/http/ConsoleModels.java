@@ -42,10 +42,10 @@ final class ConsoleModels {
   /** Blocks that are read at most for the figures of a tensor, evenly spread. */
   private static final int READ_BLOCKS = 64;
 
-  private final Handles handles;
+  private final ModelHandleCache handles;
   private final Revisions revisions;
 
-  ConsoleModels(Handles handles, Revisions revisions) {
+  ConsoleModels(ModelHandleCache handles, Revisions revisions) {
     this.handles = handles;
     this.revisions = revisions;
   }
@@ -109,7 +109,7 @@ final class ConsoleModels {
 
   Map<String, Object> model(TensorholdClient client, Exchange exchange) {
     ModelHandle model = handles.model(client, exchange.value("model"));
-    Model summary = Handles.summary(client, model);
+    Model summary = ModelHandleCache.summary(client, model);
     String filter = exchange.value("filter");
     List<Map<String, Object>> parameters =
         Stream.concat(model.parameters().stream(), model.attachments().values().stream())

@@ -52,7 +52,7 @@ final class Exchange {
   private final Channel channel;
   private final HttpRequest request;
   private final Requests.Body body;
-  private final Limits limits;
+  private final HttpLimits limits;
   private final Object client;
   private final List<String> path;
   private final QueryStringDecoder query;
@@ -78,7 +78,7 @@ final class Exchange {
    *
    * @throws IllegalArgumentException if it is none
    */
-  Exchange(Channel channel, HttpRequest request, Requests.Body body, Limits limits) {
+  Exchange(Channel channel, HttpRequest request, Requests.Body body, HttpLimits limits) {
     if (request.decoderResult().isFailure()) {
       throw new IllegalArgumentException(request.decoderResult().cause());
     }
@@ -336,11 +336,11 @@ final class Exchange {
   /** Answers with a body of some length, which is made only once there is memory for it. */
   void send(HttpResponseStatus status, String type, long length, Content making)
       throws IOException {
-    if (length > Limits.ANSWER_BYTES) {
+    if (length > HttpLimits.ANSWER_BYTES) {
       throw new TensorholdException(
           "LIMIT",
           "bytes of an answer: value=%d limit=%d; ask for less at once"
-              .formatted(length, Limits.ANSWER_BYTES));
+              .formatted(length, HttpLimits.ANSWER_BYTES));
     }
     long counted = length > SHORT_BYTES ? length : 0;
     if (counted > 0 && !limits.answerBytes.await(client, counted, PATIENCE_SECONDS)) {
@@ -378,7 +378,8 @@ final class Exchange {
     // Above a number of buffers that is 16 unless it is given, they would be copied.
     ByteBuf content = Unpooled.wrappedBuffer(Math.max(1, bytes.length), bytes);
     boolean asItLies = content.isDirect() && channel.pipeline().get(SslHandler.class) == null;
-    return channel.writeAndFlush(asItLies ? new DefaultHttpContent(content) : new Slices(content));
+    return channel.writeAndFlush(
+        asItLies ? new DefaultHttpContent(content) : new ChunkedBody(content));
   }
 
   void end() throws IOException {

@@ -41,7 +41,7 @@ import org.slf4j.LoggerFactory;
 public final class HttpEndpoint implements HttpListener {
   private static final Logger log = LoggerFactory.getLogger(HttpEndpoint.class);
 
-  /** What is handed to a socket at a time, of {@link Slices}. */
+  /** What is handed to a socket at a time, of {@link ChunkedBody}. */
   private static final WriteBufferWaterMark WATER_MARK =
       new WriteBufferWaterMark(32 << 10, 64 << 10);
 
@@ -95,7 +95,7 @@ public final class HttpEndpoint implements HttpListener {
     private final Callers callers;
     private final EventLoopGroup loops =
         new MultiThreadIoEventLoopGroup(THREADS, NioIoHandler.newFactory());
-    private final Limits limits = new Limits();
+    private final HttpLimits limits = new HttpLimits();
     private final FileHashes hashes = new FileHashes(limits.descriptions);
     private final HubApi hub;
     private final HubUploads uploads;
@@ -118,7 +118,7 @@ public final class HttpEndpoint implements HttpListener {
         throws IOException {
       this.pages = pages;
       this.names = names;
-      Handles handles = new Handles();
+      ModelHandleCache handles = new ModelHandleCache();
       Revisions revisions = new Revisions(handles);
       this.console = new Console(handles, revisions);
       this.hub = new HubApi(revisions, hashes, blocks, limits);

@@ -8,7 +8,7 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.http.Revisions.Revision;
-import io.tensorhold.http.Snapshot.Lying;
+import io.tensorhold.http.Snapshot.LocalBytes;
 import io.tensorhold.server.app.HttpListener;
 import java.io.IOException;
 import java.nio.ByteBuffer;
@@ -28,10 +28,10 @@ final class HubApi {
   /** Files that the answer for a missing one names. */
   private static final int NAMED_FILES = 20;
 
-  private final Limits limits;
+  private final HttpLimits limits;
   private final Revisions revisions;
   private final HubListings listings;
-  private final Pieces memory;
+  private final DownloadBuffers memory;
   private final HttpListener.Blocks blocks;
 
   /**
@@ -39,12 +39,12 @@ final class HubApi {
    *
    * @param blocks of this server, which are sent from where they lie
    */
-  HubApi(Revisions revisions, FileHashes hashes, HttpListener.Blocks blocks, Limits limits) {
+  HubApi(Revisions revisions, FileHashes hashes, HttpListener.Blocks blocks, HttpLimits limits) {
     this.revisions = revisions;
     this.listings = new HubListings(revisions, hashes);
     this.blocks = blocks;
     this.limits = limits;
-    this.memory = new Pieces(limits);
+    this.memory = new DownloadBuffers(limits);
   }
 
   /** Answers a request if it is one of the Hub's. */
@@ -204,22 +204,22 @@ final class HubApi {
     long asked = System.nanoTime();
     exchange.rest();
     try (var _ = hold(exchange, found.snapshot());
-        Pieces.Sending pieces = memory.begin(exchange.client())) {
+        DownloadBuffers.Sending pieces = memory.begin(exchange.client())) {
       long end;
       for (long at = range.begin(); at < range.end(); at = end) {
-        Pieces.Piece piece = pieces.next();
+        DownloadBuffers.Piece piece = pieces.next();
         end = at + Math.min(file.piece(at, piece.capacity()), range.end() - at);
         boolean allowed = !paced && System.nanoTime() - asked < ALLOWED_NANOS;
-        Lying lying = allowed ? found.snapshot().lying(blocks, file, at, end) : null;
+        LocalBytes localBytes = allowed ? found.snapshot().localBytes(blocks, file, at, end) : null;
         ChannelFuture sent;
-        if (lying != null && piece.isLarge()) {
+        if (localBytes != null && piece.isLarge()) {
           begin(exchange, status);
-          sent = exchange.piece(lying.bytes().toArray(ByteBuffer[]::new));
-          var _ = sent.addListener(done -> lying.frame().close());
+          sent = exchange.piece(localBytes.bytes().toArray(ByteBuffer[]::new));
+          var _ = sent.addListener(done -> localBytes.frame().close());
         } else {
           ByteBuffer read = piece.memory((int) (end - at));
-          if (lying != null) {
-            lying.copyTo(read);
+          if (localBytes != null) {
+            localBytes.copyTo(read);
           } else {
             try (var _ = exchange.reading()) {
               found.snapshot().read(found.reader(), file, at, read);

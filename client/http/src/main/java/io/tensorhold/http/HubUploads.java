@@ -61,14 +61,14 @@ final class HubUploads {
   private final Revisions revisions;
   private final Spool spool;
   private final Committer committer;
-  private final Limits limits;
+  private final HttpLimits limits;
 
   /** Answers a request of a caller who has shown a token, if that is needed. */
   interface Change {
     void answer(TensorholdClient client) throws IOException;
   }
 
-  HubUploads(Callers callers, Revisions revisions, Spool spool, Limits limits) {
+  HubUploads(Callers callers, Revisions revisions, Spool spool, HttpLimits limits) {
     this.callers = callers;
     this.revisions = revisions;
     this.spool = spool;

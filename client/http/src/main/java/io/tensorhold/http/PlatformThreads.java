@@ -6,8 +6,8 @@ import java.util.function.Supplier;
 
 /**
  * Runs long computations of requests. Virtual threads are not preempted, and the server's pushes,
- * flushes and probes need their few carriers. Callers hold a turn of {@link Limits}, which bounds
- * the number of threads.
+ * flushes and probes need their few carriers. Callers hold a turn of {@link HttpLimits}, which
+ * bounds the number of threads.
  */
 final class PlatformThreads {
   private PlatformThreads() {}

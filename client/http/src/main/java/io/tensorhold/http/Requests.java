@@ -46,7 +46,7 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
   /** For what is left of a body that nobody has read: closed at once, the answer could be lost. */
   private static final int REST_SECONDS = 5;
 
-  private final Limits limits;
+  private final HttpLimits limits;
   private final Backlog backlog;
   private final Predicate<Exchange> answer;
   private @Nullable Future<?> deadline;
@@ -63,7 +63,7 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
    *
    * @param answer answers one; returns whether the connection can be used again
    */
-  Requests(Limits limits, Backlog backlog, Predicate<Exchange> answer) {
+  Requests(HttpLimits limits, Backlog backlog, Predicate<Exchange> answer) {
     this.limits = limits;
     this.backlog = backlog;
     this.answer = answer;

@@ -93,7 +93,7 @@ final class Revisions {
   private final Object decoding = new Object();
 
   private final Recent recent = new Recent();
-  private final Handles handles;
+  private final ModelHandleCache handles;
   private @Nullable String cluster;
 
   /** A cached snapshot; guarded by itself. */
@@ -118,7 +118,7 @@ final class Revisions {
     }
   }
 
-  Revisions(Handles handles) {
+  Revisions(ModelHandleCache handles) {
     this.handles = handles;
   }
 
@@ -196,7 +196,7 @@ final class Revisions {
 
   private Snapshot unsealed(ModelHandle model, Reader reader) {
     ByteBuffer entries = Snapshot.ggufEntries(model, reader);
-    if (!Handles.isLarge(model)) {
+    if (!ModelHandleCache.isLarge(model)) {
       return new Snapshot(model, 0, entries);
     }
     synchronized (decoding) {
@@ -268,7 +268,7 @@ final class Revisions {
     synchronized (state) {
       Snapshot known = state.snapshot.get();
       if (known == null) {
-        synchronized (version.hasCommit() || Handles.isLarge(edition) ? decoding : state) {
+        synchronized (version.hasCommit() || ModelHandleCache.isLarge(edition) ? decoding : state) {
           known = new Snapshot(edition, version.getId(), entries);
         }
         state.snapshot = new WeakReference<>(known);

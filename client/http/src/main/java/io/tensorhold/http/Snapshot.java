@@ -1,7 +1,6 @@
 package io.tensorhold.http;
 
 import com.google.protobuf.ByteString;
-import java.util.stream.Stream;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
@@ -32,6 +31,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -98,7 +98,8 @@ final class Snapshot {
     this.version = version;
     this.describedBytes = heapBytes(model.model().getSpec());
     model.model().getSpec().getFilesList().forEach(file -> uploaded.put(file.getName(), file));
-    reserve(Integer.BYTES * tensorsAndAttachments(model).stream().mapToLong(Parameter::blocks).sum());
+    reserve(
+        Integer.BYTES * tensorsAndAttachments(model).stream().mapToLong(Parameter::blocks).sum());
     try {
       this.files = ModelFile.of(model, ggufEntries, this::reserve);
     } catch (IOException e) {
@@ -166,7 +167,7 @@ final class Snapshot {
 
   /** The part of it that follows from a specification; few bytes of one can become many objects. */
   static long heapBytes(ModelSpec spec) {
-    long tensors = 1024L * (1 + Handles.tensors(spec)) + 2L * spec.getSerializedSize();
+    long tensors = 1024L * (1 + ModelHandleCache.tensors(spec)) + 2L * spec.getSerializedSize();
     return Math.max(tensors, PARSED.of(spec.toByteArray()));
   }
 
@@ -332,7 +333,7 @@ final class Snapshot {
    *
    * @param frame closed when they were sent
    */
-  record Lying(List<ByteBuffer> bytes, Frame<PullHeader> frame) {
+  record LocalBytes(List<ByteBuffer> bytes, Frame<PullHeader> frame) {
     /** Copies them, and needs the frame no more. */
     void copyTo(ByteBuffer target) {
       try (frame) {
@@ -347,7 +348,7 @@ final class Snapshot {
    * @return null if they must be {@link #read} instead
    * @throws TensorholdException as that does
    */
-  @Nullable Lying lying(HttpListener.Blocks blocks, ModelFile file, long from, long to) {
+  @Nullable LocalBytes localBytes(HttpListener.Blocks blocks, ModelFile file, long from, long to) {
     List<Part> parts = file.between(from, to);
     if (from < file.ownEnd() || parts.isEmpty()) {
       return null;
@@ -372,7 +373,7 @@ final class Snapshot {
     try {
       List<ByteBuffer> bytes = slices(parts, request, frame, from, to);
       sent = bytes != null;
-      return sent ? new Lying(bytes, frame) : null;
+      return sent ? new LocalBytes(bytes, frame) : null;
     } finally {
       if (!sent) {
         frame.close();

@@ -37,7 +37,7 @@ class AnswersTest {
   private static HttpResponse answer(
       DefaultHttpRequest request, ThrowingConsumer<Exchange> answering) throws Exception {
     CompletableFuture<Exchange> received = new CompletableFuture<>();
-    Requests requests = new Requests(new Limits(), new Backlog(), received::complete);
+    Requests requests = new Requests(new HttpLimits(), new Backlog(), received::complete);
     EmbeddedChannel channel = new EmbeddedChannel();
     channel.config().setRecvByteBufAllocator(new ReadSize());
     channel.pipeline().addLast(requests);

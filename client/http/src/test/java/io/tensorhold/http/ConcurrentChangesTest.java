@@ -40,7 +40,7 @@ class ConcurrentChangesTest {
   private static TensorholdClient client;
   private static TensorholdClient other;
 
-  private final Revisions revisions = new Revisions(new Handles());
+  private final Revisions revisions = new Revisions(new ModelHandleCache());
 
   @BeforeAll
   static void start(@TempDir Path data) throws IOException {
@@ -138,7 +138,7 @@ class ConcurrentChangesTest {
   @Test
   void waitingCallerDoesNotBlockLookupsOfAVersion() {
     NewModel large = new NewModel("large");
-    for (int i = 0; i < Handles.MANY_TENSORS; i++) {
+    for (int i = 0; i < ModelHandleCache.MANY_TENSORS; i++) {
       large = large.tensor("w" + i, 1);
     }
     ModelHandle model = client.create(large);

@@ -41,7 +41,7 @@ class RequestsTest {
     EmbeddedChannel channel = new EmbeddedChannel();
     channel
         .pipeline()
-        .addLast(new Requests(new Limits(), new Backlog(), _ -> true))
+        .addLast(new Requests(new HttpLimits(), new Backlog(), _ -> true))
         .fireExceptionCaught(cause);
     assertThat(channel.isOpen()).isFalse();
   }
@@ -49,7 +49,7 @@ class RequestsTest {
   @Test
   void aClosedConnectionIsBusyUntilItsRequestEnds() throws Exception {
     CompletableFuture<Boolean> answer = new CompletableFuture<>();
-    Requests requests = new Requests(new Limits(), new Backlog(), exchange -> answer.join());
+    Requests requests = new Requests(new HttpLimits(), new Backlog(), exchange -> answer.join());
     EmbeddedChannel channel = new EmbeddedChannel(false, false, requests);
     channel.config().setRecvByteBufAllocator(new ReadSize());
     channel.register();

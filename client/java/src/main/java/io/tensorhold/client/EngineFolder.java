@@ -293,8 +293,8 @@ public final class EngineFolder implements AutoCloseable {
       Version then = last == null ? null : leadsTo(last);
       // Servers know no changes since another upload, and would send every block.
       long since = then != null && then.getModelId() == model.id() ? then.getId() : 0;
-      BlockUpdate update =
-          new BlockUpdate(cluster, model, new Copy(names, changes), since, to.getId(), bytes -> {});
+      CopyUpdater update =
+          new CopyUpdater(cluster, model, new Copy(names, changes), since, to.getId(), bytes -> {});
       final UpdatedFile cost = (known ? update.ofExactCopy() : update).run();
       if (!known) {
         for (TensorSpec tensor : weights.tensors()) {
@@ -374,7 +374,7 @@ public final class EngineFolder implements AutoCloseable {
     ModelHandle edition = versions.model(then); // each upload has parameters of its own
     Map<Long, List<String>> former = names(edition, checkpoint, weights.tensors());
     alikeAgain(former);
-    new BlockUpdate(cluster, edition, new Copy(former, null), 0, then.getId(), bytes -> {}).run();
+    new CopyUpdater(cluster, edition, new Copy(former, null), 0, then.getId(), bytes -> {}).run();
     return untied().orElse("");
   }
 
@@ -406,7 +406,7 @@ public final class EngineFolder implements AutoCloseable {
   }
 
   /** The weights, and where changes to them are noted. */
-  private final class Copy implements BlockUpdate.Copy {
+  private final class Copy implements CopyUpdater.Copy {
     private final Map<Long, List<String>> namesById;
     private final @Nullable ChangedUnits changes;
 

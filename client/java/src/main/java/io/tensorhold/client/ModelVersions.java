@@ -296,8 +296,8 @@ public final class ModelVersions {
             .map(p -> new TensorSpec(p.name(), p.dtype(), p.shape()))
             .toList();
     try (SafetensorsEdit edit = SafetensorsEdit.open(file, tensors)) {
-      BlockUpdate.Copy copy =
-          new BlockUpdate.Copy() {
+      CopyUpdater.Copy copy =
+          new CopyUpdater.Copy() {
             @Override
             public void read(Parameter tensor, long offset, ByteBuffer target) throws IOException {
               edit.read(tensor.name(), offset, target);
@@ -309,7 +309,7 @@ public final class ModelVersions {
               edit.write(tensor.name(), offset, data);
             }
           };
-      UpdatedFile updated = new BlockUpdate(cluster, edition, copy, from, state, progress).run();
+      UpdatedFile updated = new CopyUpdater(cluster, edition, copy, from, state, progress).run();
       edit.commit();
       return updated;
     }

@@ -354,13 +354,13 @@ final class ArchiveWriter {
     }
 
     private void place(BlockHeader header, MemorySegment block) throws IOException {
-      if (!StoredBlock.sound(block)) {
+      if (!StoredBlock.isIntact(block)) {
         throw new TensorholdException(
             "CHECKSUM",
             "block %d of %s arrived damaged"
                 .formatted(header.getBlock(), model.parameter(header.getParameterId()).name()));
       }
-      StoredBlock.forget(block);
+      StoredBlock.clearLogIndex(block);
       Sha256 sha = Sha256.of(block.asByteBuffer());
       Pack.Place place = known.get(sha);
       if (place == null) {

@@ -26,7 +26,7 @@ final class StoredBlock {
   private StoredBlock() {}
 
   /** Whether its checksum is right. */
-  static boolean sound(MemorySegment block) {
+  static boolean isIntact(MemorySegment block) {
     return block.byteSize() >= HEADER_BYTES && block.get(INT, CRC) == checksum(block);
   }
 
@@ -41,8 +41,8 @@ final class StoredBlock {
         || weights.asSlice(0, last).mismatch(weights.asSlice(1)) >= 0;
   }
 
-  /** Takes away when it was written. */
-  static void forget(MemorySegment block) {
+  /** Sets its log index to 0, and its checksum to match. */
+  static void clearLogIndex(MemorySegment block) {
     block.set(ValueLayout.JAVA_LONG_UNALIGNED, LOG_INDEX, 0);
     block.set(INT, CRC, checksum(block));
   }

@@ -4,7 +4,7 @@ import io.tensorhold.proto.v1.TableSpec;
 import picocli.CommandLine.Option;
 
 /** The options that say how rows of a table come and go; the server checks them. */
-final class LifeOptions {
+final class RowRetentionOptions {
   @Option(
       names = "--admit-probability",
       paramLabel = "P",

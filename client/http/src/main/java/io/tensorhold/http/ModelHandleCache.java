@@ -16,7 +16,7 @@ import org.jspecify.annotations.Nullable;
  * change; whether it takes pushes, its hyper-parameters and its base may be out of date.
  * Thread-safe.
  */
-final class Handles {
+final class ModelHandleCache {
   /** From this many tensors on, a description is not decoded for each request. */
   static final int MANY_TENSORS = 2048;
 

@@ -9,17 +9,17 @@ import java.util.Comparator;
 import java.util.Map;
 
 /**
- * A read of a whole model to a file, which must not pass for one if the next version is loaded into
- * the model meanwhile. Versions never change, and need no check.
+ * Fails a read of a whole model to a file if the next version is loaded into the model meanwhile.
+ * Versions never change, and need no check.
  *
  * @param latest id of the model's latest version when the read began
  */
-record WholeRead(ModelVersions versions, ModelAt named, long latest) {
+record ConcurrentLoadCheck(ModelVersions versions, ModelAt named, long latest) {
   /** Refuses a present state that a load has written a part of. */
-  static WholeRead begin(TensorholdClient client, ModelAt named) {
+  static ConcurrentLoadCheck begin(TensorholdClient client, ModelAt named) {
     ModelVersions versions = client.versions(named.model());
     if (named.version() != null) {
-      return new WholeRead(versions, named, 0);
+      return new ConcurrentLoadCheck(versions, named, 0);
     }
     long latest = versions.list().stream().mapToLong(Version::getId).max().orElse(0);
     if (versions.tags().containsKey(LoadTags.UNFINISHED)) {
@@ -27,7 +27,7 @@ record WholeRead(ModelVersions versions, ModelAt named, long latest) {
           "model %s has a part of a load that has not finished: name a version, such as %1$s@%s"
               .formatted(named.label(), NextVersion.MAIN));
     }
-    return new WholeRead(versions, named, latest);
+    return new ConcurrentLoadCheck(versions, named, latest);
   }
 
   /** Says so if the present state is later than main, which is what readers over HTTP get. */

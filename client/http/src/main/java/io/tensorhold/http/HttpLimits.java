@@ -1,7 +1,7 @@
 package io.tensorhold.http;
 
 /** What all requests may take of the server's process together; each client has its share. */
-final class Limits {
+final class HttpLimits {
   /** Of one answer that is in memory as a whole: the share of a client that is alone. */
   static final int ANSWER_BYTES = 16 << 20;
 

@@ -12,7 +12,7 @@ import io.netty.handler.stream.ChunkedInput;
  * heap, into memory that it shares with the server's other connections: a client that reads slowly
  * must not hold much of that.
  */
-final class Slices implements ChunkedInput<HttpContent> {
+final class ChunkedBody implements ChunkedInput<HttpContent> {
   private static final int LEAST_BYTES = 32 << 10;
 
   /** Of the whole: large pieces are for clients that read quickly. */
@@ -22,7 +22,7 @@ final class Slices implements ChunkedInput<HttpContent> {
   private final int length;
 
   /** Takes over a reference to the bytes. */
-  Slices(ByteBuf bytes) {
+  ChunkedBody(ByteBuf bytes) {
     this.left = bytes;
     this.length = bytes.readableBytes();
   }

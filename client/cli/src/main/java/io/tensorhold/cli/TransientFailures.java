@@ -5,7 +5,7 @@ import io.tensorhold.client.TensorholdException;
 import java.time.Duration;
 
 /** Failures after which a command that runs for months tries again. Each is said once. */
-final class PassingFailures {
+final class TransientFailures {
   /** Until something that failed is tried again. */
   static final Duration AGAIN = Duration.ofSeconds(2);
 

@@ -15,7 +15,7 @@ import org.jspecify.annotations.Nullable;
  * quickly gets large ones, two at a time, as long as there are any: they save requests to the
  * shards. So a slow client holds little, and nobody waits for it.
  */
-final class Pieces {
+final class DownloadBuffers {
   private static final int SMALL_BYTES = 256 << 10;
   private static final int LARGE_BYTES = 4 << 20;
 
@@ -29,9 +29,9 @@ final class Pieces {
 
   private static final int PATIENCE_SECONDS = 30;
 
-  private final Limits limits;
+  private final HttpLimits limits;
 
-  Pieces(Limits limits) {
+  DownloadBuffers(HttpLimits limits) {
     this.limits = limits;
   }
 

@@ -22,7 +22,7 @@ import java.util.function.LongConsumer;
  * in its own dtype, and the whole block if that does not give the right checksum. So the result is
  * right whatever the copy was, and an interrupted update continues where it was.
  */
-final class BlockUpdate {
+final class CopyUpdater {
   /** The tensors that are brought up to date, each in its own dtype. */
   interface Copy {
     /** Fills {@code target} with bytes of a tensor. */
@@ -56,7 +56,7 @@ final class BlockUpdate {
    * @param to version; 0: the present state
    * @param progress takes numbers of bytes of the copy that are up to date
    */
-  BlockUpdate(
+  CopyUpdater(
       ClusterConnection cluster,
       ModelHandle model,
       Copy copy,
@@ -81,7 +81,7 @@ final class BlockUpdate {
   }
 
   /** Relies on the copy to be of its version, so that no checksums are asked for. */
-  BlockUpdate ofExactCopy() {
+  CopyUpdater ofExactCopy() {
     exact = since != 0;
     return this;
   }
