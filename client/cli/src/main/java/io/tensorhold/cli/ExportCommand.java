@@ -6,6 +6,7 @@ import io.tensorhold.client.Reader;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.OnnxTemplate;
 import io.tensorhold.client.checkpoint.SelectedCheckpoint.Rename;
+import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.server.base.ByteSize;
 import java.io.IOException;
@@ -212,20 +213,28 @@ final class ExportCommand implements Callable<Integer> {
         model.parameters().stream().map(Parameter::name).collect(Collectors.toSet());
     names.addAll(model.aliases().keySet());
     try (OnnxTemplate onnx = OnnxTemplate.open(graph, names::contains)) {
+      for (TensorEntry wanted : onnx.tensors()) {
+        if (wanted.bytes() > 0 && names.contains(wanted.name())) {
+          requireFitting(model.parameter(wanted.name()), wanted);
+        }
+      }
       onnx.fill(
           (tensor, offset, target) -> {
             int count = target.remaining();
-            StoredTensor stored = new StoredTensor(reader, model.parameter(tensor));
-            if (offset + count > stored.bytes()) {
-              throw new CliFailure(
-                  "%s has %d bytes: asked for %d to %d"
-                      .formatted(
-                          stored.parameter().name(), stored.bytes(), offset, offset + count));
-            }
-            stored.read(offset, target);
+            new StoredTensor(reader, model.parameter(tensor)).read(offset, target);
             progress.add(count);
           },
           file);
+    }
+  }
+
+  /** Refuses a tensor whose bytes would mean other values in the template. A reshape does not. */
+  private static void requireFitting(Parameter stored, TensorEntry wanted) {
+    if (stored.dtype() != wanted.dtype() || stored.elements() != wanted.shape().elements()) {
+      throw new CliFailure(
+          "%s is %s%s in the model, and %s%s in the template: name a template with the model's dtypes and sizes"
+              .formatted(
+                  wanted.name(), stored.dtype(), stored.shape(), wanted.dtype(), wanted.shape()));
     }
   }
 }

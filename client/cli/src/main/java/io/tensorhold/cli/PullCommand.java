@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.UpdatedFile;
+import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Slice;
 import java.io.IOException;
@@ -11,6 +12,7 @@ import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
 import java.nio.ByteOrder;
 import java.nio.channels.FileChannel;
+import java.nio.channels.WritableByteChannel;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.time.Duration;
@@ -158,13 +160,19 @@ final class PullCommand implements Callable<Integer> {
                 StandardOpenOption.CREATE,
                 StandardOpenOption.TRUNCATE_EXISTING,
                 StandardOpenOption.WRITE)) {
-          var rest = target.asByteBuffer();
-          while (rest.hasRemaining()) {
-            file.write(rest);
-          }
+          write(target, file);
         }
       }
       show(parameter, part, target, numbers);
+    }
+  }
+
+  /** Writes memory of any size; a buffer has less than 2 GiB. */
+  static void write(MemorySegment bytes, WritableByteChannel file) throws IOException {
+    long at = 0;
+    while (at < bytes.byteSize()) {
+      long length = Math.min(StoredTensor.CHUNK_BYTES, bytes.byteSize() - at);
+      at += file.write(bytes.asSlice(at, length).asByteBuffer());
     }
   }
 
