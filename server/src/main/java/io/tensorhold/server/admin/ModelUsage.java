@@ -10,8 +10,11 @@ import java.util.List;
 import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 
-/** Memory and disk space of a model on this server, summed shard by shard. */
-final class ModelUsage implements SteppedTask<MeasureModelResponse> {
+/**
+ * Memory and disk space of a model on this server, summed in small steps so that other calls are
+ * served in between. One thread at a time calls it.
+ */
+public final class ModelUsage {
   /** Estimated heap for each parameter until the task is finished. */
   static final long PARAMETER_BYTES = 200;
 
@@ -30,7 +33,7 @@ final class ModelUsage implements SteppedTask<MeasureModelResponse> {
     this.sum = MeasureModelResponse.newBuilder().setLogBytes(logBytes);
   }
 
-  @Override
+  /** Does a step of some milliseconds at most, as a rule; false: it is finished. */
   public boolean step() {
     if (shard == node.shardCount()) {
       return false;
@@ -62,7 +65,7 @@ final class ModelUsage implements SteppedTask<MeasureModelResponse> {
         .setStateBytes(sum.getStateBytes() + figures.stateBytes());
   }
 
-  @Override
+  /** The sums, once it is finished. */
   public MeasureModelResponse result() {
     return sum.build();
   }

@@ -1,6 +1,5 @@
 package io.tensorhold.server.admin;
 
-import io.tensorhold.proto.v1.MeasureModelResponse;
 import io.tensorhold.proto.v1.ReplicaStatus;
 import io.tensorhold.proto.v1.ServerStatus;
 import io.tensorhold.server.base.DataFiles;
@@ -142,7 +141,7 @@ public final class ServerReport {
    *
    * @param heap is told the bytes that the task will keep, and throws if they are too many
    */
-  public SteppedTask<MeasureModelResponse> measure(long modelId, LongConsumer heap) {
+  public ModelUsage measure(long modelId, LongConsumer heap) {
     StoredModel model = node.catalog().state().byId(modelId);
     if (model == null) {
       throw new Refusal(Reason.MODEL_UNKNOWN, "no model has the id " + RefusedModel.shown(modelId))

@@ -19,8 +19,8 @@ import io.tensorhold.proto.v1.ServerStatus;
 import io.tensorhold.proto.v1.ShareMemoryRequest;
 import io.tensorhold.proto.v1.ShareMemoryResponse;
 import io.tensorhold.server.admin.ClusterSurvey;
+import io.tensorhold.server.admin.ModelUsage;
 import io.tensorhold.server.admin.ServerReport;
-import io.tensorhold.server.admin.SteppedTask;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogCommand;
@@ -28,7 +28,6 @@ import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.rpc.call.BoundedExecutor;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
-import io.tensorhold.server.rpc.call.SerialTask;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.JoinCheck;
 import java.util.List;
@@ -217,16 +216,16 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
     errors.respond(
         reply,
         () -> {
-          SteppedTask<MeasureModelResponse> task =
-              report.measure(request.getModelId(), Call.current()::keep);
+          ModelUsage task = report.measure(request.getModelId(), Call.current()::keep);
           CompletableFuture<MeasureModelResponse> done = new CompletableFuture<>();
-          new SerialTask(reportThreads, () -> step(task, done, gone.get())).wake();
+          reportThreads.repeat(() -> step(task, done, gone.get()));
           return done;
         });
   }
 
   /** Does a step of a task; false: it is finished. */
-  private static <T> boolean step(SteppedTask<T> task, CompletableFuture<T> done, boolean gone) {
+  private static boolean step(
+      ModelUsage task, CompletableFuture<MeasureModelResponse> done, boolean gone) {
     try {
       if (gone) { // the call counts until it has a result
         throw new Refusal(Reason.UNAVAILABLE, "the call was cancelled");

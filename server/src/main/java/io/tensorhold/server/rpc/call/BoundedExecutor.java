@@ -4,12 +4,14 @@ import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executor;
 import java.util.concurrent.RejectedExecutionException;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.BooleanSupplier;
 
 /**
  * An executor that runs at most a fixed number of tasks at once on a shared pool. A task may wait
- * for a disk or a lock, but never for another task or a client. A long one ends its turn when
- * {@link #othersWait}, and submits itself again.
+ * for a disk or a lock, but never for another task or a client. Long work is done in steps, with
+ * {@link #repeat}.
  *
  * <p>The pool is a cached one, which hands each task to the thread that became idle last. A fixed
  * pool takes the one that has been idle longest, which costs a pull a tenth of its speed.
@@ -17,6 +19,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 public class BoundedExecutor implements Executor {
   private static final int ANSWERS = Math.max(16, 4 * Runtime.getRuntime().availableProcessors());
   private static final int REPORTS = 2;
+  private static final long TURN_NANOS = TimeUnit.MILLISECONDS.toNanos(5);
 
   private final Executor pool;
   private final int most;
@@ -42,6 +45,25 @@ public class BoundedExecutor implements Executor {
   public void execute(Runnable task) {
     tasks.add(task);
     begin();
+  }
+
+  /**
+   * Repeats a step until it returns false. If other tasks wait for a thread, it goes to the end of
+   * the queue every few milliseconds.
+   *
+   * @param step does a small piece of work, and throws nothing
+   */
+  public void repeat(BooleanSupplier step) {
+    execute(
+        () -> {
+          long started = System.nanoTime();
+          while (step.getAsBoolean()) {
+            if (othersWait() && System.nanoTime() - started > TURN_NANOS) {
+              repeat(step);
+              return;
+            }
+          }
+        });
   }
 
   /** Starts one more thread if the limit allows. */
@@ -77,7 +99,7 @@ public class BoundedExecutor implements Executor {
   }
 
   /** Whether tasks wait for a thread. */
-  boolean othersWait() {
+  private boolean othersWait() {
     return busy.get() >= most && !tasks.isEmpty();
   }
 }

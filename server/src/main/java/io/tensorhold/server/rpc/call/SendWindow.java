@@ -14,9 +14,11 @@ import java.time.Duration;
  *
  * <p>The caller {@link #reserve reserves} the memory of a message before it makes it, then {@link
  * #send sends} it. If the window is full, the {@code onSpace} callback runs when it may try again.
- * It runs on an event loop and must only schedule work, as {@link SerialTask} does. At most {@link
- * #AHEAD_BYTES} and a message are unsent, and {@link ResponseMemory} bounds the unsent bytes of all
- * calls together. A response of which nothing is read for too long is ended.
+ * It may run on an event loop and must only schedule work. It runs at most once for each failed
+ * attempt, so a sender that stops at a failure and is resumed by the callback needs no lock.
+ *
+ * <p>At most {@link #AHEAD_BYTES} and a message are unsent, and {@link ResponseMemory} bounds the
+ * unsent bytes of all calls together. A response of which nothing is read for too long is ended.
  *
  * <p>What the transport has copied counts as unsent until it is ready for more, which it is again
  * when less than {@link #READY_BYTES} are left.

@@ -5,22 +5,24 @@ import io.tensorhold.proto.v1.PullHeader;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.server.rpc.call.FrameWindow;
 import io.tensorhold.server.rpc.call.FrameWindow.Response;
-import io.tensorhold.server.rpc.call.SerialTask;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.BlockChecks;
 import io.tensorhold.wire.WireLimits;
 import io.tensorhold.wire.frame.Frame;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import org.jspecify.annotations.Nullable;
 
-/** The response to one Pull: blocks in the requested order, as fast as the client reads them. */
+/**
+ * The response to one Pull: blocks in the requested order, as fast as the client reads them. It
+ * waits for one thing at a time, which then resumes it, so no two threads work on it at once.
+ */
 public final class BlockStream {
   private final ServiceContext server;
   private final BlockChecks checks;
   private final PullRequest request;
   private final FrameWindow<PullHeader> window;
-  private final SerialTask sending;
-  private volatile @Nullable RequestedBlocks blocks;
+  private @Nullable RequestedBlocks blocks;
 
   private BlockStream(
       ServiceContext server,
@@ -30,9 +32,8 @@ public final class BlockStream {
     this.server = server;
     this.checks = checks;
     this.request = request;
-    this.sending = new SerialTask(server.responses().threads(), this::step);
     this.window =
-        new FrameWindow<>(out, server.responses(), server.errors(), sending::wake, () -> {});
+        new FrameWindow<>(out, server.responses(), server.errors(), this::resume, () -> {});
   }
 
   /** Answers a request. */
@@ -41,17 +42,20 @@ public final class BlockStream {
       BlockChecks checks,
       PullRequest request,
       StreamObserver<Frame<PullHeader>> out) {
-    BlockStream stream = new BlockStream(server, checks, request, out);
-    stream.after(
-        server.node().catalogCache().caughtUp(request.getCatalogIndex()), stream.sending::wake);
+    new BlockStream(server, checks, request, out)
+        .resumeAfter(server.node().catalogCache().caughtUp(request.getCatalogIndex()));
   }
 
-  private void after(CompletableFuture<Void> fence, Runnable next) {
+  private void resume() {
+    server.responses().threads().repeat(this::step);
+  }
+
+  private void resumeAfter(CompletableFuture<Void> fence) {
     var _ =
         fence.whenComplete(
             (done, failure) -> {
               if (failure == null) {
-                next.run();
+                resume();
               } else {
                 window.fail(failure);
               }
@@ -61,22 +65,20 @@ public final class BlockStream {
   /** Checks the request, then makes a message at a time; false: there is something to wait for. */
   private boolean step() {
     try {
-      RequestedBlocks asked = blocks;
-      return !window.ended() && (asked == null ? begin() : send(asked));
+      return !window.ended() && (blocks == null ? check() : send(blocks));
     } catch (RuntimeException | Error e) {
       window.fail(e);
       return false;
     }
   }
 
-  private boolean begin() {
-    RequestedBlocks asked = new RequestedBlocks(server, checks, request);
-    after(
-        asked.fresh(window::ended),
-        () -> {
-          blocks = asked;
-          sending.wake();
-        });
+  private boolean check() {
+    blocks = new RequestedBlocks(server, checks, request);
+    CompletableFuture<Void> fresh = blocks.fresh(window::ended);
+    if (fresh.state() == Future.State.SUCCESS) {
+      return true;
+    }
+    resumeAfter(fresh);
     return false;
   }
 

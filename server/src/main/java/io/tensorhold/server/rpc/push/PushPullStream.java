@@ -12,7 +12,6 @@ import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.rpc.call.FrameWindow;
 import io.tensorhold.server.rpc.call.FrameWindow.Response;
 import io.tensorhold.server.rpc.call.SendWindow;
-import io.tensorhold.server.rpc.call.SerialTask;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.BlockChecks;
 import io.tensorhold.server.rpc.check.RequestChecks;
@@ -23,8 +22,9 @@ import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.training.ClientPush;
 import io.tensorhold.wire.frame.DataMethods;
 import io.tensorhold.wire.frame.Frame;
-import java.util.ArrayDeque;
-import java.util.Deque;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -35,8 +35,10 @@ import org.jspecify.annotations.Nullable;
 public final class PushPullStream extends PushStream<PushHeader> {
   private final ServiceContext server;
   private final FrameWindow<PushPullHeader> window;
-  private final SerialTask sending;
-  private final Deque<Queued> queue = new ArrayDeque<>();
+  private final Queue<Queued> queue = new ConcurrentLinkedQueue<>();
+
+  /** Queued or being sent. The only sender starts when this leaves 0, and stops when it is 0. */
+  private final AtomicInteger unsent = new AtomicInteger();
 
   /** An acknowledgement to be sent; without blocks if {@code cached} is null. */
   private record Queued(
@@ -46,8 +48,7 @@ public final class PushPullStream extends PushStream<PushHeader> {
       ServiceContext server, BlockChecks checks, StreamObserver<Frame<PushPullHeader>> out) {
     super(server, checks, DataMethods.PUSH_PULL);
     this.server = server;
-    sending = new SerialTask(server.responses().threads(), this::step);
-    window = new FrameWindow<>(out, server.responses(), server.errors(), sending::wake, () -> {});
+    window = new FrameWindow<>(out, server.responses(), server.errors(), this::resume, () -> {});
   }
 
   /** Begins a stream. */
@@ -86,10 +87,10 @@ public final class PushPullStream extends PushStream<PushHeader> {
   @Override
   void acknowledge(PushResponse ack, PushHeader push, @Nullable ClientPush checked, long bytes) {
     CachedModel cached = checked == null || ack.hasSums() ? null : checked.model();
-    synchronized (queue) {
-      queue.add(new Queued(ack, cached, push, bytes));
+    queue.add(new Queued(ack, cached, push, bytes));
+    if (unsent.getAndIncrement() == 0) {
+      resume();
     }
-    sending.wake();
   }
 
   @Override
@@ -102,26 +103,23 @@ public final class PushPullStream extends PushStream<PushHeader> {
     return window;
   }
 
-  /** Sends the next acknowledgement; false: none is queued, or the window is full. */
+  private void resume() {
+    server.responses().threads().repeat(this::step);
+  }
+
+  /** Sends the next acknowledgement; false: it was the last, or the window is full. */
   private boolean step() {
-    Queued next;
-    synchronized (queue) {
-      next = queue.peek();
-    }
-    if (next == null) {
-      window.rest();
-      return false;
-    }
+    Queued next = queue.element();
     long bytes = next.cached == null ? 0 : bytes(next.cached, next.push, codec(next.push));
     if (!window.reserve(bytes)) {
       return false;
     }
-    synchronized (queue) {
-      queue.remove();
-    }
-    window.send(answer(next), bytes);
+    window.send(answer(queue.remove()), bytes);
     acknowledged(next.inFlightBytes);
-    return true;
+    if (queue.isEmpty()) {
+      window.rest();
+    }
+    return unsent.decrementAndGet() > 0;
   }
 
   private Response<PushPullHeader> answer(Queued next) {

@@ -88,11 +88,10 @@ class SendWindowTest {
 
   /** Sends as many blocks as the request's id says. */
   private void answer(PullRequest request, StreamObserver<Frame<PullHeader>> out) {
-    new Blocks(request.getId(), (ServerCallStreamObserver<Frame<PullHeader>>) out).turns.wake();
+    new Blocks(request.getId(), (ServerCallStreamObserver<Frame<PullHeader>>) out).resume();
   }
 
   private final class Blocks {
-    private final SerialTask turns = new SerialTask(threads, this::step);
     private final FrameWindow<PullHeader> window;
     private long left;
 
@@ -103,8 +102,12 @@ class SendWindowTest {
               out,
               memory,
               new Errors("", id -> null, new TrafficCounters()),
-              turns::wake,
+              this::resume,
               () -> {});
+    }
+
+    void resume() {
+      threads.repeat(this::step);
     }
 
     private boolean step() {
