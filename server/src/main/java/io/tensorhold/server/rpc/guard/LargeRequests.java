@@ -1,24 +1,25 @@
 package io.tensorhold.server.rpc.guard;
 
 import io.grpc.ServerCall;
-import java.util.ArrayDeque;
-import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Predicate;
 import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
  * Parses the large requests of a call on other threads than the event loop. Later events of the
- * call are queued behind them.
+ * call run after them, each as a task of its own, so that other calls get their turns.
  */
 final class LargeRequests<Q> extends ServerCall.Listener<ReceivedRequest<Q>> {
   private final ServerCall.Listener<ReceivedRequest<Q>> listener;
   private final Executor threads;
   private final Predicate<@Nullable Q> waits;
 
-  /** Events behind a large request; null: none is being parsed. */
-  private @Nullable Queue<Runnable> behind;
+  /** Completes when the last event that was given to other threads has run. */
+  private final AtomicReference<CompletableFuture<?>> last =
+      new AtomicReference<>(CompletableFuture.completedFuture(null));
 
   /**
    * A listener in front of another.
@@ -35,55 +36,38 @@ final class LargeRequests<Q> extends ServerCall.Listener<ReceivedRequest<Q>> {
   }
 
   private void inTurn(Runnable event) {
-    synchronized (this) {
-      if (behind != null) {
-        behind.add(event);
-        return;
-      }
+    if (last.get().isDone()) {
+      event.run();
+    } else {
+      offload(event);
     }
-    event.run();
+  }
+
+  /** Later events run also if this one fails: they release what their requests have taken. */
+  private void offload(Runnable event) {
+    CompletableFuture<?> done = new CompletableFuture<>();
+    Runnable task =
+        () -> {
+          try {
+            event.run();
+          } finally {
+            done.complete(null);
+          }
+        };
+    // getNow throws a rejection to the transport, which then ends the call.
+    last.getAndSet(done).thenRun(() -> threads.execute(task)).getNow(null);
   }
 
   @Override
   public void onMessage(ReceivedRequest<Q> request) {
     Supplier<ReceivedRequest<Q>> unread = request.unread();
-    if (unread == null && waits.test(request.message())) {
-      unread = () -> request;
-    }
-    if (unread == null) {
+    if (unread != null) {
+      offload(() -> listener.onMessage(unread.get()));
+    } else if (waits.test(request.message())) {
+      offload(() -> listener.onMessage(request));
+    } else {
       inTurn(() -> listener.onMessage(request));
-      return;
     }
-    Supplier<ReceivedRequest<Q>> read = unread;
-    Runnable reading = () -> listener.onMessage(read.get());
-    synchronized (this) {
-      if (behind != null) {
-        behind.add(reading);
-        return;
-      }
-      behind = new ArrayDeque<>();
-    }
-    threads.execute(() -> run(reading));
-  }
-
-  /** Later events run also if this one fails: they release what their requests have taken. */
-  private void run(Runnable event) {
-    try {
-      event.run();
-    } finally {
-      Runnable next = next();
-      if (next != null) {
-        threads.execute(() -> run(next));
-      }
-    }
-  }
-
-  private synchronized @Nullable Runnable next() {
-    Runnable event = behind == null ? null : behind.poll();
-    if (event == null) {
-      behind = null;
-    }
-    return event;
   }
 
   @Override
