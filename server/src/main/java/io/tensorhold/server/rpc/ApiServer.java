@@ -172,7 +172,7 @@ public final class ApiServer implements AutoCloseable {
 
   private Server server(
       NettyServerBuilder builder, List<ServerServiceDefinition> services, TrafficCounters traffic) {
-    Connections.of(builder, threads, traffic, openCalls);
+    Connections.install(builder, threads, traffic, openCalls);
     builder.executor(executor).callExecutor(new CallThreads());
     builder.intercept(openStreams).intercept(unaryResponses).intercept(calls);
     services.forEach(builder::addService);

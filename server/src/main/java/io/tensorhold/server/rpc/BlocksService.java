@@ -16,6 +16,7 @@ import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.BlockChecks;
 import io.tensorhold.server.rpc.pull.BlockStream;
@@ -29,10 +30,12 @@ import java.util.TreeSet;
 /** The Blocks service over our own marshallers. */
 final class BlocksService implements BindableService {
   private final ServiceContext server;
+  private final Errors errors;
   private final BlockChecks checks;
 
   BlocksService(ServiceContext server) {
     this.server = server;
+    this.errors = server.errors();
     this.checks = new BlockChecks(server);
   }
 
@@ -76,46 +79,42 @@ final class BlocksService implements BindableService {
   }
 
   private void endSession(EndSessionRequest request, StreamObserver<EndSessionResponse> reply) {
-    server
-        .errors()
-        .respondNow(
-            reply,
-            () -> {
-              request.getShardsList().forEach(server::checkShard);
-              server.node().catalogCache().requireSession(request.getSession());
-              if (!server.disk().refusesWrites()) {
-                server
-                    .writePath()
-                    .endSession(request.getSession(), new TreeSet<>(request.getShardsList()));
-              }
-              return EndSessionResponse.getDefaultInstance();
-            });
+    errors.respondNow(
+        reply,
+        () -> {
+          request.getShardsList().forEach(server::checkShard);
+          server.node().catalogCache().requireSession(request.getSession());
+          if (!server.disk().refusesWrites()) {
+            server
+                .writePath()
+                .endSession(request.getSession(), new TreeSet<>(request.getShardsList()));
+          }
+          return EndSessionResponse.getDefaultInstance();
+        });
   }
 
   private void checkpoint(CheckpointRequest request, StreamObserver<CheckpointResponse> reply) {
-    server
-        .errors()
-        .respond(
-            reply,
-            () -> {
-              server.checkShard(request.getShard());
-              server.requireDiskSpace(server.node().shard(request.getShard()).leadership());
-              CachedModel cached =
-                  server
-                      .node()
-                      .catalogCache()
-                      .model(request.getModelId(), request.getCatalogIndex(), true);
-              return server
-                  .writePath()
-                  .checkpoint(
-                      cached.model(), request.getShard(), cached.records(), request.getExpectTerm())
-                  .thenApply(
-                      done ->
-                          CheckpointResponse.newBuilder()
-                              .setLogIndex(done.logIndex())
-                              .setBlocks(done.blocks())
-                              .setBytes(done.bytes())
-                              .build());
-            });
+    errors.respond(
+        reply,
+        () -> {
+          server.checkShard(request.getShard());
+          server.requireDiskSpace(server.node().shard(request.getShard()).leadership());
+          CachedModel cached =
+              server
+                  .node()
+                  .catalogCache()
+                  .model(request.getModelId(), request.getCatalogIndex(), true);
+          return server
+              .writePath()
+              .checkpoint(
+                  cached.model(), request.getShard(), cached.records(), request.getExpectTerm())
+              .thenApply(
+                  done ->
+                      CheckpointResponse.newBuilder()
+                          .setLogIndex(done.logIndex())
+                          .setBlocks(done.blocks())
+                          .setBytes(done.bytes())
+                          .build());
+        });
   }
 }

@@ -70,13 +70,12 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
   @Override
   public void keepLoading(KeepLoadingRequest request, StreamObserver<KeepLoadingResponse> reply) {
     Connection client = Call.current().connection();
-    errors.respond(
+    errors.respondNow(
         reply,
         () -> {
           catalog.leadership().requireLeads();
           boolean loading = loaders.renew(request, client);
-          return CompletableFuture.completedFuture(
-              KeepLoadingResponse.newBuilder().setLoading(loading).build());
+          return KeepLoadingResponse.newBuilder().setLoading(loading).build();
         });
   }
 

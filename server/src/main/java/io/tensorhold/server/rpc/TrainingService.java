@@ -23,6 +23,7 @@ import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.raft.CatalogCache;
 import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.rpc.call.Connections.Call;
+import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -32,34 +33,33 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
   private static final Logger log = LoggerFactory.getLogger(TrainingService.class);
 
   private final ServiceContext server;
+  private final Errors errors;
 
   TrainingService(ServiceContext server) {
     this.server = server;
+    this.errors = server.errors();
   }
 
   @Override
   public void joinModel(JoinModelRequest request, StreamObserver<JoinModelResponse> reply) {
-    server
-        .errors()
-        .respond(
-            reply,
-            () -> {
-              check(request);
-              CatalogLog catalog = server.node().catalog();
-              return catalog
-                  .append(
-                      CatalogCommand.newBuilder()
-                          .setJoinModel(request)
-                          .setNewSession(
-                              catalog.state().newSession(Call.current().connection().number))
-                          .build())
-                  .thenApply(CatalogReply::getJoined)
-                  .thenApply(
-                      joined -> {
-                        log(request.getLabel(), joined.getRank(), "joins", request.getModelId());
-                        return joined;
-                      });
-            });
+    errors.respond(
+        reply,
+        () -> {
+          check(request);
+          CatalogLog catalog = server.node().catalog();
+          return catalog
+              .append(
+                  CatalogCommand.newBuilder()
+                      .setJoinModel(request)
+                      .setNewSession(catalog.state().newSession(Call.current().connection().number))
+                      .build())
+              .thenApply(CatalogReply::getJoined)
+              .thenApply(
+                  joined -> {
+                    log(request.getLabel(), joined.getRank(), "joins", request.getModelId());
+                    return joined;
+                  });
+        });
   }
 
   private static void check(JoinModelRequest request) {
@@ -81,65 +81,56 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
 
   @Override
   public void claimRank(ClaimRankRequest request, StreamObserver<ClaimRankResponse> reply) {
-    server
-        .errors()
-        .respond(
-            reply,
-            () -> {
-              server.checkShard(request.getShard());
-              CatalogCache cache = server.node().catalogCache();
-              return cache
-                  .caughtUp(request.getCatalogIndex())
-                  .thenComposeAsync(
-                      known -> {
-                        CachedModel cached = cache.model(request.getModelId(), false);
-                        return server
-                            .writePath()
-                            .claim(cached.model(), request.getShard(), request.getSession());
-                      },
-                      server.executor())
-                  .thenApply(
-                      claimed ->
-                          ClaimRankResponse.newBuilder()
-                              .setLastStep(claimed.lastStep())
-                              .setTerm(claimed.term())
-                              .build());
-            });
+    errors.respond(
+        reply,
+        () -> {
+          server.checkShard(request.getShard());
+          CatalogCache cache = server.node().catalogCache();
+          return cache
+              .caughtUp(request.getCatalogIndex())
+              .thenComposeAsync(
+                  known -> {
+                    CachedModel cached = cache.model(request.getModelId(), false);
+                    return server
+                        .writePath()
+                        .claim(cached.model(), request.getShard(), request.getSession());
+                  },
+                  server.executor())
+              .thenApply(
+                  claimed ->
+                      ClaimRankResponse.newBuilder()
+                          .setLastStep(claimed.lastStep())
+                          .setTerm(claimed.term())
+                          .build());
+        });
   }
 
   @Override
   public void heartbeat(HeartbeatRequest request, StreamObserver<HeartbeatResponse> reply) {
-    server
-        .errors()
-        .respondNow(
-            reply,
-            () ->
-                server
-                    .writePath()
-                    .workers()
-                    .heartbeat(request.getSession(), request.getReportsList()));
+    errors.respondNow(
+        reply,
+        () ->
+            server.writePath().workers().heartbeat(request.getSession(), request.getReportsList()));
   }
 
   @Override
   public void leave(LeaveRequest request, StreamObserver<LeaveResponse> reply) {
-    server
-        .errors()
-        .respond(
-            reply,
-            () -> {
-              WorkerSession worker = server.node().catalog().state().worker(request.getSession());
-              return server
-                  .writePath()
-                  .workers()
-                  .end(request.getSession(), request.getFinished())
-                  .thenApply(
-                      done -> {
-                        if (worker != null) {
-                          log(worker.getLabel(), worker.getRank(), "leaves", worker.getModelId());
-                        }
-                        return LeaveResponse.getDefaultInstance();
-                      });
-            });
+    errors.respond(
+        reply,
+        () -> {
+          WorkerSession worker = server.node().catalog().state().worker(request.getSession());
+          return server
+              .writePath()
+              .workers()
+              .end(request.getSession(), request.getFinished())
+              .thenApply(
+                  done -> {
+                    if (worker != null) {
+                      log(worker.getLabel(), worker.getRank(), "leaves", worker.getModelId());
+                    }
+                    return LeaveResponse.getDefaultInstance();
+                  });
+        });
   }
 
   private void log(String label, int rank, String what, long modelId) {
@@ -155,9 +146,7 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
   @Override
   public void getTrainingStatus(
       GetTrainingStatusRequest request, StreamObserver<TrainingStatus> reply) {
-    server
-        .errors()
-        .respondNow(
-            reply, () -> server.writePath().status(request.getModelId(), request.getReports()));
+    errors.respondNow(
+        reply, () -> server.writePath().status(request.getModelId(), request.getReports()));
   }
 }

@@ -89,7 +89,7 @@ class WaitingCallsTest {
             new StoredRows(catalog.server(Server.getDefaultInstance())));
     var builder =
         ChannelSettings.server(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0));
-    Connections.of(
+    Connections.install(
         builder,
         new FairExecutor(Thread::startVirtualThread, 1, 1),
         traffic,

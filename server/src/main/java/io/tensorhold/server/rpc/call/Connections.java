@@ -44,7 +44,7 @@ public final class Connections {
    *
    * @param open counts those of all the process's servers
    */
-  public static void of(
+  public static void install(
       ServerBuilder<?> server, FairExecutor threads, TrafficCounters traffic, OpenCalls open) {
     server.addTransportFilter(
         new ServerTransportFilter() {
@@ -55,7 +55,7 @@ public final class Connections {
                     threads.share(),
                     threads.nextClient(),
                     nameOf(transport),
-                    PeerNames.of(transport));
+                    TransportIdentities.of(transport));
             return transport.toBuilder().set(OF_TRANSPORT, connection).build();
           }
 
@@ -110,7 +110,7 @@ public final class Connections {
     /** Who the client is, for logs. */
     public final String client;
 
-    /** See {@link PeerNames}. */
+    /** See {@link TransportIdentities}. */
     public final List<String> identities;
 
     private final Executor threads;

@@ -110,7 +110,7 @@ public final class FrameWindow<H extends Message> extends SendWindow<Frame<H>> {
       if (Thread.currentThread() == sender && !handedOver) {
         copied = true;
       } else {
-        left(bytes);
+        released(bytes);
       }
     }
 

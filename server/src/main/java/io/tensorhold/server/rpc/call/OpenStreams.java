@@ -14,25 +14,25 @@ import java.util.concurrent.ConcurrentHashMap;
  * the clients' place: requests in flight are completed, and then the streams end.
  */
 public final class OpenStreams implements ServerInterceptor {
-  private final Set<Ended<?>> open = ConcurrentHashMap.newKeySet();
+  private final Set<OpenStream<?>> open = ConcurrentHashMap.newKeySet();
 
   @Override
   public <Q, A> ServerCall.Listener<Q> interceptCall(
       ServerCall<Q, A> call, Metadata headers, ServerCallHandler<Q, A> next) {
     ServerCall.Listener<Q> listener = next.startCall(call, headers);
     return call.getMethodDescriptor().getType() == MethodType.BIDI_STREAMING
-        ? new Ended<>(listener)
+        ? new OpenStream<>(listener)
         : listener;
   }
 
   /** Half-closes all open streams. */
   public void end() {
-    open.forEach(Ended::onHalfClose);
+    open.forEach(OpenStream::onHalfClose);
   }
 
   /** A stream that is half-closed once, by its client or by this server. */
-  private final class Ended<Q> extends SimpleForwardingServerCallListener<Q> {
-    Ended(ServerCall.Listener<Q> listener) {
+  private final class OpenStream<Q> extends SimpleForwardingServerCallListener<Q> {
+    OpenStream(ServerCall.Listener<Q> listener) {
       super(listener);
       open.add(this);
     }

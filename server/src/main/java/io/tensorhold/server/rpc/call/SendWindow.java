@@ -224,7 +224,7 @@ public class SendWindow<M> {
   }
 
   /** The transport has released so many bytes, or they are not sent after all. */
-  public void left(long bytes) {
+  public void released(long bytes) {
     synchronized (this) {
       unsent -= bytes;
       movedAt = memory.now();

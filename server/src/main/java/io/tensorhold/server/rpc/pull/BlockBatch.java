@@ -42,27 +42,28 @@ public final class BlockBatch {
       addSince(state, parameter, block);
       return;
     }
-    BlockBuffer unit = read(state, parameter, block, asked.getVersion());
+    BlockBuffer buffer = read(state, parameter, block, asked.getVersion());
     if (asked.getChecksums()) {
-      addChecksum(unit, parameter, block, codec);
+      addChecksum(buffer, parameter, block, codec);
       return;
     }
-    MemorySegment weights = asked.getStored() ? unit.sealed() : BlockLayout.weights(unit.memory());
-    long logIndex = BlockLayout.logIndex(unit.memory());
-    long step = BlockLayout.step(unit.memory());
+    MemorySegment weights =
+        asked.getStored() ? buffer.sealed() : BlockLayout.weights(buffer.memory());
+    long logIndex = BlockLayout.logIndex(buffer.memory());
+    long step = BlockLayout.step(buffer.memory());
     Codec sent = codec == null ? parameter.codec() : codec;
     BlockHeader.Builder header = header(parameter, block, sent);
     if (sent == parameter.codec()) {
       if (!asked.getStored()) { // what is stored has its own
-        header.setCrc32C(unit.weightsChecksum()).setHasCrc(true);
+        header.setCrc32C(buffer.weightsChecksum()).setHasCrc(true);
       }
-      releases.add(unit::release);
+      releases.add(buffer::release);
     } else {
       MemorySegment encoded;
       try {
         encoded = encode(parameter, block, weights, sent);
       } finally {
-        unit.release();
+        buffer.release();
       }
       weights = encoded;
       header.setCrc32C(BlockLayout.checksumOf(encoded)).setHasCrc(true);
@@ -78,20 +79,20 @@ public final class BlockBatch {
 
   /** Adds the checksum of a block in a codec. */
   private void addChecksum(
-      BlockBuffer unit, ParameterRecord parameter, int block, @Nullable Codec codec) {
+      BlockBuffer buffer, ParameterRecord parameter, int block, @Nullable Codec codec) {
     Codec form = codec == null ? parameter.codec() : codec;
     int checksum;
     try {
       if (form == parameter.codec()) {
-        checksum = unit.weightsChecksum();
+        checksum = buffer.weightsChecksum();
       } else {
-        MemorySegment weights = BlockLayout.weights(unit.memory());
+        MemorySegment weights = BlockLayout.weights(buffer.memory());
         MemorySegment encoded = encode(parameter, block, weights, form);
         checksum = BlockLayout.checksumOf(encoded);
         OffHeap.free(encoded);
       }
     } finally {
-      unit.release();
+      buffer.release();
     }
     add(header(parameter, block, form).setCrc32C(checksum).setHasCrc(true).build());
   }

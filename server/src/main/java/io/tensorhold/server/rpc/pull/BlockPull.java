@@ -68,7 +68,7 @@ final class BlockPull implements Pull<PullHeader> {
   public Response<PullHeader> response() {
     RequestedBlocks blocks = Objects.requireNonNull(requested);
     BlockBatch message = blocks.next(WireLimits.PULL_EACH_BYTES);
-    if (!blocks.ended()) {
+    if (!blocks.allRead()) {
       message.release();
       throw tooMuch();
     }

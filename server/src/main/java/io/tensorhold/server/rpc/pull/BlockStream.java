@@ -83,7 +83,7 @@ public final class BlockStream {
   }
 
   private boolean send(RequestedBlocks asked) {
-    if (asked.ended()) {
+    if (asked.allRead()) {
       window.complete();
       return false;
     }
@@ -95,7 +95,7 @@ public final class BlockStream {
     try {
       message = asked.next(WireLimits.BATCH_BYTES);
     } catch (RuntimeException | Error e) {
-      window.left(bytes);
+      window.released(bytes);
       throw e;
     }
     server.traffic().addPulled(message.bytes(), asked.follower());

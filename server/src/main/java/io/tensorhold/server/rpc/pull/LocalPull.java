@@ -37,7 +37,7 @@ public final class LocalPull {
 
   private @Nullable Frame<PullHeader> read(RequestedBlocks asked) {
     BlockBatch blocks = asked.next(RequestedBlocks.MAX_BYTES);
-    if (!asked.ended()) {
+    if (!asked.allRead()) {
       blocks.release();
       return null;
     }

@@ -83,7 +83,7 @@ public final class PullStream<Q, H extends Message> implements StreamObserver<Q>
     this.durations = durations;
     this.errors = errors;
     this.threads = memory.threads();
-    window = new FrameWindow<>(out, memory, errors, this::goOn, this::end);
+    window = new FrameWindow<>(out, memory, errors, this::resume, this::end);
   }
 
   /** Begins a stream of pulls of blocks, each answered in one message. */
@@ -116,7 +116,7 @@ public final class PullStream<Q, H extends Message> implements StreamObserver<Q>
     ended = true;
   }
 
-  private void goOn() {
+  private void resume() {
     answerWaiting();
     requestNext();
   }

@@ -82,7 +82,7 @@ public final class RequestedBlocks {
   }
 
   /** Whether all blocks have been read. */
-  boolean ended() {
+  boolean allRead() {
     while (range < request.getBlocksCount() && inRange >= request.getBlocks(range).getCount()) {
       range++;
       inRange = 0;
@@ -142,7 +142,7 @@ public final class RequestedBlocks {
   BlockBatch next(int most) {
     BlockBatch message = new BlockBatch(request);
     try {
-      while (!ended()
+      while (!allRead()
           && message.bytes() < most
           && message.read() < WireLimits.PULL_READ_BYTES
           && message.headers().size() < WireLimits.PULL_BLOCKS) {

@@ -36,7 +36,7 @@ public enum Outcome {
     this.id = (byte) id;
   }
 
-  /** The outcome with an id that {@code ShardMachine.apply} returned. */
+  /** The outcome with an id that {@code ShardState.apply} returned. */
   public static Outcome of(byte id) {
     return ALL[id];
   }

@@ -62,7 +62,7 @@ class SendWindowTest {
   void start() throws Exception {
     NettyServerBuilder builder =
         ChannelSettings.server(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0));
-    Connections.of(
+    Connections.install(
         builder,
         new FairExecutor(Thread::startVirtualThread, 8, 8),
         new TrafficCounters(),

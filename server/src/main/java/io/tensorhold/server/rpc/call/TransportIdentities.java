@@ -18,8 +18,8 @@ import javax.net.ssl.SSLSession;
  * The identities that the other end of a connection has by itself: {@code cert:NAME} for each name
  * in its certificate, alternative ones first, and {@code user:NAME} over a Unix domain socket.
  */
-final class PeerNames {
-  private PeerNames() {}
+final class TransportIdentities {
+  private TransportIdentities() {}
 
   /** Those of a connection that is being set up. */
   static List<String> of(Attributes transport) {
