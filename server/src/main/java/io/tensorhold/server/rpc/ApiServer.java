@@ -147,7 +147,8 @@ public final class ApiServer implements AutoCloseable {
             new TrainingService(context),
             new ClusterService(context, map, report, survey, problems),
             new AccessService(context),
-            new VersionsService(context, new SealCoordinator(context, survey, calls, addressOf)),
+            new VersionsService(
+                context, new SealCoordinator(node, writePath.seals(), survey, calls, addressOf)),
             new SealingService(context),
             new ReplicationService(node, survey, calls.secret(), errors),
             health.getHealthService(),

@@ -14,7 +14,6 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ClusterLogs;
-import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.ClusterClient.Address;
 import io.tensorhold.server.rpc.sealing.Held;
 import io.tensorhold.server.rpc.sealing.HoldRequest;
@@ -56,12 +55,13 @@ public final class SealCoordinator {
    * @param addressOf the address of the server with an id
    */
   public SealCoordinator(
-      ServiceContext server,
+      ClusterLogs node,
+      VersionSealer seals,
       ClusterSurvey survey,
       PeerCalls calls,
       Function<String, @Nullable String> addressOf) {
-    this.node = server.node();
-    this.seals = server.writePath().seals();
+    this.node = node;
+    this.seals = seals;
     this.survey = survey;
     this.calls = calls;
     this.addressOf = addressOf;
@@ -92,7 +92,7 @@ public final class SealCoordinator {
         boolean deserted =
             node.catalog().state().workers(model.getId()).values().stream()
                 .allMatch(WorkerSession::getAlone);
-        List<Steps> steps = each(executor, leaders, leader -> leader.hold(model, version));
+        List<Steps> steps = hold(leaders, model, version);
         long begun = steps.stream().mapToLong(Steps::begun).max().orElse(0);
         long closed =
             steps.stream().flatMapToLong(one -> one.closed().stream()).min().orElse(begun);
@@ -130,6 +130,13 @@ public final class SealCoordinator {
 
   private Version append(CatalogCommand.Builder command) {
     return node.catalog().append(command.build()).join().getVersion();
+  }
+
+  /** Fails only when all have answered: a release that overtakes its hold releases nothing. */
+  private static List<Steps> hold(List<Leader> leaders, Model model, Version version) {
+    try (ExecutorService awaited = Executors.newVirtualThreadPerTaskExecutor()) {
+      return each(awaited, leaders, leader -> leader.hold(model, version));
+    }
   }
 
   private static <T> List<T> each(
