@@ -89,7 +89,7 @@ public final class FairExecutor {
     for (Work now = first; now != null; now = next(now.share)) {
       try {
         now.task.run();
-      } catch (RuntimeException e) {
+      } catch (RuntimeException | Error e) { // or its thread would count as busy for ever
         log.error("a call failed in an unforeseen way", e);
       }
     }

@@ -76,9 +76,13 @@ public final class FrameWindow<H extends Message> extends SendWindow<Frame<H>> {
    * copy small pieces twice, and could not report when they were sent.
    */
   private static <H extends Message> Response<H> gathered(Response<H> answer, long payloadBytes) {
-    // Few sizes, so that freed memory is reused.
-    MemorySegment memory =
-        OffHeap.allocate(Math.ceilDiv(payloadBytes, GATHERED_BYTES) * GATHERED_BYTES);
+    MemorySegment memory;
+    try {
+      // Few sizes, so that freed memory is reused.
+      memory = OffHeap.allocate(Math.ceilDiv(payloadBytes, GATHERED_BYTES) * GATHERED_BYTES);
+    } catch (OutOfMemoryError e) {
+      return answer; // slower, but its client waits for it
+    }
     Frame.copy(answer.pieces, memory);
     answer.release.run();
     return new Response<>(

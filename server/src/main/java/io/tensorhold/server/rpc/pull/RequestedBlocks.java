@@ -160,7 +160,7 @@ public final class RequestedBlocks {
             codec);
         inRange++;
       }
-    } catch (RuntimeException e) {
+    } catch (RuntimeException | Error e) {
       message.release();
       throw e;
     }
