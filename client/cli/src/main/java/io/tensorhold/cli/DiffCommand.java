@@ -6,6 +6,7 @@ import io.tensorhold.client.Table;
 import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import java.io.IOException;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -47,7 +48,7 @@ final class DiffCommand implements Callable<Integer> {
   private String to = "";
 
   @Override
-  public Integer call() {
+  public Integer call() throws IOException {
     try (TensorholdClient client = globals.connect()) {
       ModelAt named = ModelAt.of(client, from).fixed(client);
       ModelAt other = other(client, named).fixed(client);

@@ -1,17 +1,14 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.client.ModelHandle;
-import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
+import io.tensorhold.cli.ModelSource.Part;
+import io.tensorhold.cli.ModelSource.Rows;
+import io.tensorhold.cli.ModelSource.Tensor;
 import io.tensorhold.client.TensorholdClient;
-import io.tensorhold.client.internal.copy.StoredTensor;
-import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.AliasSpec;
+import java.io.IOException;
 import java.nio.ByteBuffer;
-import java.nio.ByteOrder;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
@@ -28,33 +25,31 @@ final class ModelDifference {
   private final TensorholdClient client;
   private final ModelAt left;
   private final ModelAt right;
-  private final Reader leftReader;
-  private final Reader rightReader;
   private final List<Map<String, Object>> documents = new ArrayList<>();
   private final List<List<String>> rows = new ArrayList<>();
-  private final ByteBuffer mine = buffer();
-  private final ByteBuffer theirs = buffer();
 
   ModelDifference(TensorholdClient client, ModelAt left, ModelAt right) {
     this.client = client;
     this.left = left;
     this.right = right;
-    this.leftReader = left.reader(client, Duration.ZERO);
-    this.rightReader = right.reader(client, Duration.ZERO);
   }
 
-  private static ByteBuffer buffer() {
-    return ByteBuffer.allocateDirect(StoredTensor.CHUNK_BYTES).order(ByteOrder.LITTLE_ENDIAN);
-  }
-
-  void print(Output output) {
-    Map<String, Parameter> first = compared(left.model(), right.model());
-    Map<String, Parameter> second = compared(right.model(), left.model());
+  void print(Output output) throws IOException {
+    Map<String, Part> first = source(left).parts();
+    Map<String, Part> second = source(right).parts();
     Set<String> names = new TreeSet<>(first.keySet());
     names.addAll(second.keySet());
-    long bytes = left.model().tensors().stream().mapToLong(p -> p.bytes(form(p))).sum();
+    // An alias that both have alike differs only where its tensor does.
+    Set<AliasSpec> aliases = Set.copyOf(left.model().model().getSpec().getAliasesList());
+    right.model().model().getSpec().getAliasesList().stream()
+        .filter(aliases::contains)
+        .forEach(alias -> names.remove(alias.getName()));
+    long bytes =
+        left.model().tensors().stream().mapToLong(p -> p.bytes(ModelSource.asNumbers(p))).sum();
     try (Progress progress = new Progress("diff", bytes)) {
-      names.forEach(name -> compare(name, first.get(name), second.get(name), progress));
+      for (String name : names) {
+        compare(name, first.get(name), second.get(name), progress);
+      }
     }
     List<FileDifference> files = FileDifference.between(client, left, right);
     output.print(
@@ -69,69 +64,51 @@ final class ModelDifference {
         });
   }
 
-  /** A model's parameters by name, and those of its aliases that the other does not have alike. */
-  private static Map<String, Parameter> compared(ModelHandle model, ModelHandle other) {
-    Map<String, Parameter> named = new HashMap<>(model.aliases());
-    Set<AliasSpec> own = Set.copyOf(model.model().getSpec().getAliasesList());
-    other.model().getSpec().getAliasesList().stream()
-        .filter(own::contains)
-        .forEach(alias -> named.remove(alias.getName()));
-    model.parameters().forEach(one -> named.put(one.name(), one));
-    return named;
+  private ModelSource source(ModelAt at) {
+    return ModelSource.of(at.model(), at.reader(client, Duration.ZERO), ModelSource::asNumbers);
   }
 
-  private void compare(
-      String name, @Nullable Parameter first, @Nullable Parameter second, Progress progress) {
+  private void compare(String name, @Nullable Part first, @Nullable Part second, Progress progress)
+      throws IOException {
     if (first == null || second == null) {
       add(name, "only in " + (first == null ? right : left).label(), null, null);
-    } else if (!type(first).equals(type(second))) {
-      add(name, "%s, not %s".formatted(shown(second), shown(first)), null, null);
-    } else if (first.isTable()) {
-      if (!digest(leftReader, first).equals(digest(rightReader, second))) {
+    } else if (first instanceof Rows before && second instanceof Rows after) {
+      if (!before.digest().equals(after.digest())) {
         add(name, "rows", null, null);
       }
+    } else if (first instanceof Tensor before
+        && second instanceof Tensor after
+        && type(before).equals(type(after))) {
+      values(name, before, after, progress);
     } else {
-      values(name, first, second, progress);
+      add(name, "%s, not %s".formatted(shown(second), shown(first)), null, null);
     }
   }
 
   /**
    * What has to be the same for elements to be compared: numbers are, whatever they are stored in.
    */
-  private static String type(Parameter parameter) {
-    return parameter.isTable()
-        ? "table"
-        : (parameter.codec().computable() ? "numbers" : parameter.dtype())
-            + " "
-            + parameter.shape();
+  private static String type(Tensor tensor) {
+    var entry = tensor.entry();
+    return (entry.codec().computable() ? "numbers" : entry.dtype()) + " " + entry.shape();
   }
 
-  private static String shown(Parameter parameter) {
-    return parameter.isTable() ? "a table" : parameter.dtype() + "" + parameter.shape();
+  private static String shown(Part part) {
+    return part instanceof Tensor t ? t.entry().dtype() + "" + t.entry().shape() : "a table";
   }
 
-  private static String digest(Reader reader, Parameter table) {
-    var rows = table.model().table(table.name());
-    return RowsDigest.of(reader.scan(rows), rows.dim());
-  }
-
-  private static Codec form(Parameter parameter) {
-    return parameter.codec().computable() ? Codec.F32 : Codec.nativeOf(parameter.dtype());
-  }
-
-  private void values(String name, Parameter first, Parameter second, Progress progress) {
-    StoredTensor before = new StoredTensor(leftReader, first, form(first));
-    StoredTensor after = new StoredTensor(rightReader, second, form(second));
-    boolean numbers = first.codec().computable();
-    long bytes = before.bytes();
+  private void values(String name, Tensor before, Tensor after, Progress progress)
+      throws IOException {
+    boolean numbers = before.entry().codec().computable();
+    long bytes = before.entry().bytes();
     long changed = 0;
     double largest = 0;
     double squares = 0;
     double norm = 0;
-    for (long at = 0; at < bytes; at += mine.capacity()) {
-      int length = (int) Math.min(mine.capacity(), bytes - at);
-      before.read(at, mine.clear().limit(length));
-      after.read(at, theirs.clear().limit(length));
+    for (long chunk = 0; chunk < before.chunks(); chunk++) {
+      ByteBuffer mine = before.chunk(chunk);
+      ByteBuffer theirs = after.chunk(chunk);
+      int length = mine.limit();
       for (int i = 0; i < length; i += numbers ? Float.BYTES : 1) {
         if (!numbers) {
           changed += mine.get(i) == theirs.get(i) ? 0 : 1;
@@ -150,7 +127,7 @@ final class ModelDifference {
       progress.add(length);
     }
     if (changed > 0) {
-      String of = Output.count(numbers ? first.elements() : bytes) + (numbers ? "" : " bytes");
+      String of = Output.count(numbers ? bytes / Float.BYTES : bytes) + (numbers ? "" : " bytes");
       add(
           name,
           Output.count(changed) + " of " + of,

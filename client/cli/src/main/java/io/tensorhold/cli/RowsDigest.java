@@ -5,6 +5,7 @@ import io.tensorhold.client.checkpoint.Checkpoint;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.file.Path;
 import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
 
@@ -42,15 +43,19 @@ final class RowsDigest {
   }
 
   /** Of a file of a table. */
-  static String of(Checkpoint file) throws IOException {
-    TableRows table = new TableRows(file);
-    RowsDigest digest = new RowsDigest(table.dim());
-    int most = Math.max(1, BATCH_VALUES / Math.max(1, table.dim()));
-    for (long from = 0; from < table.count(); from += most) {
-      int count = (int) Math.min(most, table.count() - from);
-      digest.add(table.keys(from, count), table.values(from, count));
+  static String of(Path path) throws IOException {
+    try (Checkpoint file = TableFile.open(path)) {
+      TableRows table = new TableRows(file);
+      RowsDigest digest = new RowsDigest(table.dim());
+      int most = Math.max(1, BATCH_VALUES / Math.max(1, table.dim()));
+      for (long from = 0; from < table.count(); from += most) {
+        int count = (int) Math.min(most, table.count() - from);
+        digest.add(table.keys(from, count), table.values(from, count));
+      }
+      return digest.toString();
+    } catch (BadTable bad) {
+      throw bad.of(path);
     }
-    return digest.toString();
   }
 
   private boolean add(long[] keys, float[] values) {

@@ -1,13 +1,16 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.cli.ModelSource.Tensor;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.ElementSummary;
 import io.tensorhold.numerics.Slice;
+import java.io.IOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
+import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
@@ -49,7 +52,7 @@ final class StatCommand implements Callable<Integer> {
   private String what = "";
 
   @Override
-  public Integer call() {
+  public Integer call() throws IOException {
     try (TensorholdClient client = globals.connect()) {
       TensorAt named = TensorAt.of(client, what);
       if (named.isTable()) {
@@ -60,6 +63,7 @@ final class StatCommand implements Callable<Integer> {
       List<Parameter> tensors =
           named.name() == null ? named.at().model().tensors() : List.of(named.parameter());
       Reader reader = named.at().reader(client, Duration.ZERO);
+      ModelSource source = ModelSource.of(named.at().model(), reader, ModelSource::asNumbers);
       List<Map<String, Object>> documents = new ArrayList<>();
       List<List<String>> rows = new ArrayList<>();
       ElementSummary summary = new ElementSummary();
@@ -77,7 +81,12 @@ final class StatCommand implements Callable<Integer> {
           document.put("shape", part.shape().dims());
           if (tensor.codec().computable()) {
             summary = new ElementSummary();
-            read(reader, tensor, part, summary, progress);
+            if (part.elements() == tensor.elements()
+                && source.parts().get(tensor.name()) instanceof Tensor whole) {
+              read(whole, summary, progress);
+            } else {
+              read(reader, tensor, part, summary);
+            }
             document.putAll(summary.document(part.elements()));
           }
           documents.add(document);
@@ -110,19 +119,16 @@ final class StatCommand implements Callable<Integer> {
     return 0;
   }
 
-  private static void read(
-      Reader reader, Parameter tensor, Slice part, ElementSummary summary, Progress progress) {
-    if (part.elements() == tensor.tensor().elements()) {
-      reader.pullBlocks(
-          tensor.model(),
-          List.of(TensorholdClient.range(tensor, 0, tensor.blocks())),
-          Codec.F32,
-          (header, values) -> {
-            summary.add(values);
-            progress.add(values.byteSize());
-          });
-      return;
+  private static void read(Tensor tensor, ElementSummary summary, Progress progress)
+      throws IOException {
+    for (long i = 0; i < tensor.chunks(); i++) {
+      ByteBuffer values = tensor.chunk(i);
+      summary.add(MemorySegment.ofBuffer(values));
+      progress.add(values.limit());
     }
+  }
+
+  private static void read(Reader reader, Parameter tensor, Slice part, ElementSummary summary) {
     try (Arena arena = Arena.ofShared()) {
       MemorySegment values = arena.allocate(Float.BYTES * part.elements(), Float.BYTES);
       reader.pull(tensor, part, Codec.F32, values);

@@ -1,17 +1,16 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.cli.ModelSource.Part;
+import io.tensorhold.cli.ModelSource.Rows;
+import io.tensorhold.cli.ModelSource.Tensor;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
-import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.TensorEntry;
-import io.tensorhold.client.checkpoint.TensorSource;
-import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
 import java.io.IOException;
-import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.MessageDigest;
@@ -80,11 +79,20 @@ final class VerifyCommand implements Callable<Integer> {
     if ((files.size() == 2) == (model != null)) {
       throw new CliFailure("verify takes two files, one file and --model NAME, or an archive");
     }
-    Map<String, Codec> codecs = new HashMap<>();
-    Map<String, String> left = digests(files.getFirst(), codecs);
-    Map<String, String> right =
-        model == null ? digests(files.get(1), codecs) : digests(model, codecs);
-    return report(left, right);
+    try (Checkpoint first = Checkpoint.open(files.getFirst())) {
+      ModelSource left = ModelSource.of(files.getFirst(), first);
+      if (model == null) {
+        try (Checkpoint second = Checkpoint.open(files.get(1))) {
+          return report(digests(left), digests(ModelSource.of(files.get(1), second)));
+        }
+      }
+      try (TensorholdClient client = globals.connect()) {
+        ModelAt stored = ModelAt.of(client, model);
+        Reader reader = stored.reader(client, Duration.ZERO);
+        ModelSource right = ModelSource.of(stored.model(), reader, p -> comparedIn(p, left));
+        return report(digests(left), digests(right));
+      }
+    }
   }
 
   private int archive(String where) throws IOException {
@@ -154,66 +162,34 @@ final class VerifyCommand implements Callable<Integer> {
     return equal ? 0 : 1;
   }
 
-  /**
-   * Digests of the tensors and tables of a checkpoint.
-   *
-   * @param codecs receives the codec of each tensor
-   */
-  private static Map<String, String> digests(Path file, Map<String, Codec> codecs)
-      throws IOException {
-    Map<String, String> digests = new HashMap<>();
-    try (Checkpoint checkpoint = Checkpoint.open(file)) {
-      for (TensorEntry tensor : checkpoint.tensors()) {
-        codecs.put(tensor.name(), tensor.codec());
-        digests.put(tensor.name(), digest(tensor, (_, at, to) -> checkpoint.read(tensor, at, to)));
-      }
-      for (Map.Entry<String, Path> table : ModelTables.of(file, checkpoint).files().entrySet()) {
-        try (Checkpoint rows = TableFile.open(table.getValue())) {
-          digests.put(table.getKey(), RowsDigest.of(rows));
-        } catch (BadTable bad) {
-          throw bad.of(table.getValue());
-        }
-      }
-    }
-    return digests;
+  /** A tensor's stored codec if the file has it in the same, else its dtype. */
+  private static Codec comparedIn(Parameter stored, ModelSource file) {
+    return file.parts().get(stored.name()) instanceof Tensor same
+            && same.entry().codec() == stored.codec()
+        ? stored.codec()
+        : Codec.nativeOf(stored.dtype());
   }
 
-  /**
-   * Digests of the tensors, aliases and tables of a stored model.
-   *
-   * @param codecs of a file: a tensor that is stored in the same is compared in it
-   */
-  private Map<String, String> digests(String name, Map<String, Codec> codecs) throws IOException {
+  private static Map<String, String> digests(ModelSource source) throws IOException {
     Map<String, String> digests = new HashMap<>();
-    try (TensorholdClient client = globals.connect()) {
-      ModelAt stored = ModelAt.of(client, name);
-      Reader reader = stored.reader(client, Duration.ZERO);
-      Map<String, Parameter> tensors = new TreeMap<>(stored.model().aliases());
-      stored.model().tensors().forEach(p -> tensors.put(p.name(), p));
-      for (Map.Entry<String, Parameter> one : tensors.entrySet()) {
-        Parameter p = one.getValue();
-        Codec codec = p.codec() == codecs.get(p.name()) ? p.codec() : Codec.nativeOf(p.dtype());
-        StoredTensor source = new StoredTensor(reader, p, codec);
-        TensorEntry tensor = new TensorEntry(p.name(), p.dtype(), p.shape(), source.bytes(), codec);
-        digests.put(one.getKey(), digest(tensor, (_, at, to) -> source.read(at, to)));
-      }
-      for (Table table : stored.model().tables()) {
-        digests.put(table.name(), RowsDigest.of(reader.scan(table), table.dim()));
-      }
+    for (Map.Entry<String, Part> part : source.parts().entrySet()) {
+      digests.put(
+          part.getKey(),
+          switch (part.getValue()) {
+            case Tensor tensor -> digest(tensor);
+            case Rows rows -> rows.digest();
+          });
     }
     return digests;
   }
 
   /** SHA-256 of a tensor's bytes, followed by its dtype, shape and codec. */
-  private static String digest(TensorEntry tensor, TensorSource source) throws IOException {
+  private static String digest(Tensor source) throws IOException {
     MessageDigest sha = RowsDigest.sha256();
-    ByteBuffer buffer =
-        ByteBuffer.allocateDirect((int) Math.min(tensor.bytes(), StoredTensor.CHUNK_BYTES));
-    for (long at = 0; at < tensor.bytes(); at += buffer.capacity()) {
-      buffer.clear().limit((int) Math.min(buffer.capacity(), tensor.bytes() - at));
-      source.read(tensor.name(), at, buffer);
-      sha.update(buffer.flip());
+    for (long i = 0; i < source.chunks(); i++) {
+      sha.update(source.chunk(i));
     }
+    TensorEntry tensor = source.entry();
     String type = tensor.dtype() + " " + tensor.shape();
     String as =
         tensor.codec() == Codec.nativeOf(tensor.dtype()) ? "" : " as " + tensor.codec().label();
