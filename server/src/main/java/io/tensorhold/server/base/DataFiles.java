@@ -212,6 +212,7 @@ public record DataFiles(Path directory) {
    * EMPTIED                         empty; there if the log may lack all its segments
    * payloads/payload-EPOCH          a segment of payloads
    * payloads/spare-EPOCH            a file that the next segments reuse
+   * payloads/SYNCED                 the last payload that is known to be fsynced
    * </pre>
    */
   public record GroupLog(Path directory) {
@@ -268,6 +269,10 @@ public record DataFiles(Path directory) {
 
     public Path payloadSegment(long epoch) {
       return payloads().resolve("payload-%016x".formatted(epoch));
+    }
+
+    public Path syncMark() {
+      return payloads().resolve("SYNCED");
     }
 
     public Path spare(long epoch) {

@@ -147,7 +147,7 @@ final class PayloadIndex {
     return removed;
   }
 
-  private @Nullable Location find(long term, long index) {
+  @Nullable Location find(long term, long index) {
     return records.get(new Key(index, term));
   }
 

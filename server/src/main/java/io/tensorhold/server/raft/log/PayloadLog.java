@@ -87,6 +87,7 @@ final class PayloadLog implements AutoCloseable {
   private final PayloadIndex index;
   private final LinkedBlockingQueue<Write> queue = new LinkedBlockingQueue<>();
   private final PayloadSegmentWriter segment;
+  private final SyncMark.Writer mark;
 
   /** Incomplete writes by log index: a leader sends payloads before they are on its disk. */
   private final ConcurrentSkipListMap<Long, Write> unfinished = new ConcurrentSkipListMap<>();
@@ -105,6 +106,9 @@ final class PayloadLog implements AutoCloseable {
   private long fsynced;
   private boolean closed;
 
+  /** The last record since the last fsync; null if there is none. */
+  private PayloadIndex.@Nullable Location unsynced;
+
   private PayloadLog(
       GroupLog files,
       FsyncPolicy fsync,
@@ -120,6 +124,7 @@ final class PayloadLog implements AutoCloseable {
     this.last = index.last();
     this.fsynced = last;
     this.segment = new PayloadSegmentWriter(fsync, forcer);
+    this.mark = new SyncMark.Writer(files);
     this.thread =
         Thread.ofPlatform().name("payloads-" + files.directory()).daemon().unstarted(this::run);
   }
@@ -212,9 +217,10 @@ final class PayloadLog implements AutoCloseable {
         fail(batch, e);
       }
     }
-    try (segment) {
+    try (segment;
+        mark) {
       if (fsync != FsyncPolicy.NEVER && failure == null) {
-        segment.force();
+        force();
       }
     } catch (IOException e) {
       logger.warn("a payload segment could not be closed", e);
@@ -299,7 +305,8 @@ final class PayloadLog implements AutoCloseable {
     last = write.index;
     // At once, or a later roll of this batch would take the segment for empty, and reuse it. Until
     // the write is finished, readers get the payload from memory.
-    index.add(new PayloadIndex.Location(files.payloadSegment(epoch), segment.position(), head));
+    unsynced = new PayloadIndex.Location(files.payloadSegment(epoch), segment.position(), head);
+    index.add(unsynced);
     segment.append(head, write.payload);
   }
 
@@ -315,6 +322,10 @@ final class PayloadLog implements AutoCloseable {
   private void force() throws IOException {
     segment.force();
     fsynced = last;
+    if (unsynced != null) {
+      mark.set(unsynced);
+      unsynced = null;
+    }
   }
 
   /** Begins the next segment, in a spare file if there is one. */

@@ -1,6 +1,7 @@
 package io.tensorhold.server.raft.log;
 
 import io.tensorhold.server.base.DataFiles.GroupLog;
+import io.tensorhold.server.raft.log.PayloadIndex.Location;
 import io.tensorhold.server.raft.log.RatisSegment.Entry;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -14,8 +15,8 @@ import org.slf4j.LoggerFactory;
  * <p>Every entry that the database does not hold yet must have its payload. Both are fsynced in
  * parallel, and acknowledged when both are on disk. So where the last payloads are missing, the log
  * is truncated: a kill or a loss of power came in between, or before an fsync that the policy
- * delays. But if a later payload is there, and its record says that the missing one must be there
- * too, that one is damaged. It may have been acknowledged, and the server does not start.
+ * delays. But if the record of a later payload or the {@link SyncMark} says that the missing one
+ * was fsynced, that one is damaged. It may have been acknowledged, and the server does not start.
  */
 public final class PayloadRecovery {
   private static final Logger logger = LoggerFactory.getLogger(PayloadRecovery.class);
@@ -37,19 +38,26 @@ public final class PayloadRecovery {
     Entry missing = null;
     String fault = null;
     long lastIndex = -1;
+    SyncMark mark = SyncMark.read(log);
+    long markedIndex = -1;
+    Location lastWhole = null;
     for (RatisSegment segment : RatisSegment.list(log)) {
       for (Entry entry : segment.entries()) {
         lastIndex = entry.index();
+        if (mark != null && mark.covers(entry)) {
+          markedIndex = entry.index();
+        }
         PayloadReference reference = entry.reference();
         if (reference == null || entry.index() <= databaseIndex) {
           continue;
         }
         String here = fault(payloads, entry, reference);
-        if (missing == null && here != null) {
+        if (missing == null && here == null) {
+          lastWhole = payloads.find(entry.term(), entry.index());
+        } else if (missing == null) {
           missing = entry;
           fault = here;
-        } else if (missing != null
-            && here == null
+        } else if (here == null
             && payloads.completeIndex(entry.term(), entry.index()) >= missing.index()) {
           throw lost(fault);
         }
@@ -59,14 +67,23 @@ public final class PayloadRecovery {
       if (Files.notExists(log.payloads())) { // it is durable before the first entry
         throw lost(log.payloads() + " is gone");
       }
+      Location at = payloads.find(missing.term(), missing.index());
+      if (mark != null && missing.index() <= markedIndex && (at == null || !mark.precedes(at))) {
+        throw lost(fault);
+      }
       logger.warn(
           "{}: truncated from index {} to {}, which were not acknowledged, or not yet fsynced under"
-              + " raft.fsync, unless the disk has damaged the last payload since ({})",
+              + " raft.fsync ({})",
           log.directory(),
           missing.index(),
           lastIndex,
           fault);
       RatisSegment.truncate(log, missing);
+    }
+    if (lastWhole != null) {
+      try (SyncMark.Writer writer = new SyncMark.Writer(log)) {
+        writer.set(lastWhole); // the scan has fsynced it
+      }
     }
   }
 

@@ -82,6 +82,12 @@ class PayloadRecoveryTest {
     PayloadLogTest.flip(segment(), (long) (index - FIRST) * RECORD + at);
   }
 
+  /** A record that a loss of power has torn: its fsync has not ended, so it is not marked. */
+  private void tear(int index, int at) throws IOException {
+    damage(index, at);
+    Files.deleteIfExists(group().syncMark());
+  }
+
   private void check(long databaseIndex) throws IOException {
     PayloadRecovery.run(group(), databaseIndex);
   }
@@ -164,7 +170,7 @@ class PayloadRecoveryTest {
     for (int at : List.of(20, 2000)) {
       FileUtil.delete(group().payloads());
       log(FsyncPolicy.ALWAYS);
-      damage(9, at);
+      tear(9, at);
       check(-1);
       assertThat(left()).containsExactly(5L, 6L, 7L, 8L);
     }
@@ -191,7 +197,7 @@ class PayloadRecoveryTest {
       payloads.flush(LAST).join();
     }
     entries();
-    damage(7, 2000);
+    tear(7, 2000);
     check(-1);
     assertThat(left()).containsExactly(5L, 6L);
   }
@@ -201,7 +207,7 @@ class PayloadRecoveryTest {
   void payloadsAcknowledgedBeforeTheirFsyncMayReachTheDiskInAnyOrder(FsyncPolicy fsync)
       throws IOException {
     log(fsync);
-    damage(7, 20);
+    tear(7, 20);
     check(-1);
     assertThat(left()).containsExactly(5L, 6L);
   }
@@ -213,7 +219,7 @@ class PayloadRecoveryTest {
       FileUtil.delete(group().segments());
       log(FsyncPolicy.INTERVAL);
       for (int i = lost; i <= LAST; i++) {
-        damage(i, i == lost ? 20 : 2000);
+        tear(i, i == lost ? 20 : 2000);
       }
       check(-1);
       assertThat(left()).hasSize(lost - FIRST);
