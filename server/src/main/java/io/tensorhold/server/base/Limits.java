@@ -75,6 +75,11 @@ public final class Limits {
   /** Number of gradients after which a table's admission halves its counts. */
   public static final int ADMISSION_WINDOW = 1 << 22;
 
+  /**
+   * Size of a shard's admission sketches. With its other metadata they are a record below 2 GiB.
+   */
+  public static final long SKETCH_BYTES = (2L << 30) - (64 << 20);
+
   /** Number of rows in one message of a scan, and their size; up to 256 rows more are possible. */
   public static final int SCAN_ROWS = 1 << 14;
 

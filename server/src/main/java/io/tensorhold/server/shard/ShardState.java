@@ -161,6 +161,23 @@ public final class ShardState implements ShardLock, AutoCloseable {
     return outcomes;
   }
 
+  /**
+   * Reserves space for a table's admission sketch, before the leader logs a gradient of it. What is
+   * in the log is applied whatever the limit.
+   *
+   * @throws Refusal LIMIT if there is none
+   */
+  public void reserveSketch(ParameterRecord table) {
+    if (metadata.expiry.lacksSketch(table)) {
+      synchronized (this) {
+        requireOpen();
+        if (!metadata.dropped.contains(table.id())) {
+          metadata.expiry.reserveSketch(table);
+        }
+      }
+    }
+  }
+
   private void countDirty() {
     dirtyBytes = closed ? 0 : blocks.cache().unflushedBytes() + rows.unflushedBytes();
   }

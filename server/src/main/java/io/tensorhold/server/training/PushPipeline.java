@@ -100,6 +100,9 @@ final class PushPipeline {
     if (checkpointed) {
       overlay.requireTerm(push.model().model(), term, push.expectTerm(), worker);
     }
+    if (push.push() instanceof RowPush rows && rows.operation() == Operation.GRADIENT) {
+      log.state().reserveSketch(push.model().record(rows.table()));
+    }
     PushSink sink = checkpointed ? overlay : queue;
     if (push.step() == null) {
       takeAssignedRows(push);

@@ -87,6 +87,11 @@ public final class FrequencySketch implements AutoCloseable {
     return counters.get(JAVA_BYTE, at(hash, probe)) & 0xff;
   }
 
+  /** Size of the sketch of a window. */
+  static long bytes(int window) {
+    return (long) PROBES * window;
+  }
+
   long bytes() {
     return length;
   }

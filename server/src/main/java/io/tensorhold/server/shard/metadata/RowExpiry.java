@@ -1,6 +1,8 @@
 package io.tensorhold.server.shard.metadata;
 
 import io.tensorhold.server.base.IdRanges;
+import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import java.io.DataInput;
 import java.io.DataOutput;
@@ -8,6 +10,7 @@ import java.io.IOException;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
+import java.util.concurrent.ConcurrentHashMap;
 
 /**
  * Replicated state for the admission and expiry of rows: how often keys were pushed lately, when
@@ -17,6 +20,11 @@ public final class RowExpiry {
   public final LogClock clock = new LogClock();
   private final TreeMap<Long, Long> tombstones = new TreeMap<>(Long::compareUnsigned);
   private final TreeMap<Long, FrequencySketch> frequencies = new TreeMap<>(Long::compareUnsigned);
+
+  /** By table, the size of the sketch that it has or is about to get. Not replicated. */
+  private final Map<Long, Long> reserved = new ConcurrentHashMap<>();
+
+  private long reservedBytes;
 
   /** Tombstones of a table up to this log index may have been removed; 0 if none has. */
   public long removedTombstones(long table) {
@@ -32,11 +40,48 @@ public final class RowExpiry {
   /** How often keys were pushed lately to a table whose admission counts them. */
   public FrequencySketch frequencies(ParameterRecord table) {
     return frequencies.computeIfAbsent(
-        table.id(), id -> new FrequencySketch(table.settings().admission().window()));
+        table.id(), id -> counted(id, new FrequencySketch(table.settings().admission().window())));
+  }
+
+  /** Whether a table needs a sketch for which no space is reserved. Needs no lock. */
+  public boolean lacksSketch(ParameterRecord table) {
+    return table.settings().admission().counts() && !reserved.containsKey(table.id());
+  }
+
+  /**
+   * Reserves space for a table's sketch, until the table is dropped.
+   *
+   * @throws Refusal LIMIT if there is none
+   */
+  public void reserveSketch(ParameterRecord table) {
+    if (lacksSketch(table)) {
+      long bytes = FrequencySketch.bytes(table.settings().admission().window());
+      if (reservedBytes + bytes > Limits.SKETCH_BYTES) {
+        throw Refusal.limit(
+            "sketch-bytes",
+            reservedBytes + bytes,
+            Limits.SKETCH_BYTES,
+            "bytes of the admission counts of all tables on a shard: value=%d limit=%d; use smaller admission windows, or delete models");
+      }
+      count(table.id(), bytes);
+    }
+  }
+
+  private FrequencySketch counted(long table, FrequencySketch sketch) {
+    count(table, sketch.bytes());
+    return sketch;
+  }
+
+  private void count(long table, long bytes) {
+    if (reserved.putIfAbsent(table, bytes) == null) {
+      reservedBytes += bytes;
+    }
   }
 
   public void drop(long first, long last) {
     tombstones.keySet().removeIf(table -> IdRanges.between(first, table, last));
+    reserved.keySet().removeIf(table -> IdRanges.between(first, table, last));
+    reservedBytes = reserved.values().stream().mapToLong(Long::longValue).sum();
     for (long table : List.copyOf(frequencies.keySet())) {
       if (IdRanges.between(first, table, last)) {
         frequencies.remove(table).close();
@@ -78,7 +123,8 @@ public final class RowExpiry {
     }
     count = in.readInt();
     for (int i = 0; i < count; i++) {
-      frequencies.put(in.readLong(), FrequencySketch.of(in));
+      long table = in.readLong();
+      frequencies.put(table, counted(table, FrequencySketch.of(in)));
     }
   }
 }
