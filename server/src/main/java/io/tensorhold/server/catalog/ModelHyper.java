@@ -41,6 +41,11 @@ public final class ModelHyper {
   private static final int UNUSED_BYTES = 1024;
   private static final int SHOWN_RUNS = 32;
 
+  /** Heap of a group and of each of its values, as given and as changes. */
+  private static final long GROUP_BYTES = 384;
+
+  private static final long VALUE_BYTES = 192;
+
   private final ModelSpec spec;
 
   /** By parameter, the rule that it was created with, if it has an optimizer. */
@@ -71,6 +76,18 @@ public final class ModelHyper {
   private static boolean countsModelSteps(Optional<UpdateRule> rule) {
     return rule.isPresent()
         && (rule.get().schedule().modelSteps() || rule.get().optimizer().countsModelSteps());
+  }
+
+  /** Estimated heap of what a step has given; 0 for those of the model itself. */
+  public long stepHeapBytes() {
+    long bytes = given.isEmpty() ? 0 : (long) Integer.BYTES * changes.size();
+    for (HyperGroup group : given) {
+      bytes +=
+          GROUP_BYTES
+              + VALUE_BYTES * group.getHyperCount()
+              + (long) Long.BYTES * group.getParametersCount();
+    }
+    return bytes;
   }
 
   /** Whether the log has something of them: a gradient of some parameter changes them. */

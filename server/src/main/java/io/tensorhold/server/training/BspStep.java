@@ -454,11 +454,13 @@ final class BspStep {
               .anyMatch(one -> one.model() == key.model() && one.step() < key.number());
       return resumes ? Set.of() : before;
     }
-    Map<BlockKey, Set<Integer>> senders = new HashMap<>();
+    Map<BlockKey, BitSet> senders = new HashMap<>();
     for (SendPosition place : deferred) {
       if (place.model() == key.model() && place.step() == key.number()) {
         for (BlockKey block : place.content()) {
-          senders.computeIfAbsent(block, _ -> new TreeSet<>()).add(place.rank());
+          if (items.containsKey(block)) {
+            senders.computeIfAbsent(block, _ -> new BitSet()).set(place.rank());
+          }
         }
       }
     }
@@ -466,7 +468,10 @@ final class BspStep {
     for (Item item : items.values()) {
       if (item.isAwaited()) {
         Set<Integer> missing = missing(item, excluded);
-        missing.removeAll(senders.getOrDefault(item.key, Set.of()));
+        BitSet sent = senders.get(item.key);
+        if (sent != null) {
+          missing.removeIf(sent::get);
+        }
         stragglers.addAll(missing);
       }
     }

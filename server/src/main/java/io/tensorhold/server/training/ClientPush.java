@@ -16,6 +16,7 @@ import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.wire.RowRange;
 import io.tensorhold.wire.StepGrid;
 import io.tensorhold.wire.StepNeeds;
+import java.lang.foreign.MemorySegment;
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
@@ -210,6 +211,25 @@ public record ClientPush(
     return step == null
         ? this
         : new ClientPush(model, shard, push, parameters, null, expectTerm, decodedBytes, done);
+  }
+
+  /** Its sender, step and answer alone, which take little heap however large the push is. */
+  public ClientPush withoutContent() {
+    Step of = ofStep();
+    Step bare =
+        new Step(
+            of.number(),
+            of.open(),
+            of.position(),
+            of.message(),
+            of.numberedCrc(),
+            null,
+            null,
+            true,
+            of.skip(),
+            ModelHyper.NONE);
+    Push empty = new BlockPush(push.tags(), push.operation(), List.of(), MemorySegment.NULL);
+    return new ClientPush(model, shard, empty, Set.of(), bare, expectTerm, decodedBytes, done);
   }
 
   /** The same without scale factors. */

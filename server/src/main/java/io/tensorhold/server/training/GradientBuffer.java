@@ -5,7 +5,8 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import java.util.ArrayList;
-import java.util.HashSet;
+import java.util.Collections;
+import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
@@ -33,6 +34,10 @@ import org.jspecify.annotations.Nullable;
  * rest, wherever it is in its own rank's order. If they also cut the step differently, that may be
  * several pushes of each rank, which don't fit together. So its blocks are completed one by one:
  * the pushes with the next one are <em>urgent</em>, and take the memory of all others of the model.
+ *
+ * <p>Memory is short if either the payloads or the {@link GradientHeap heap} of the pushes are at
+ * their limit. The records of dropped pushes have a limit too. Past it, the last ones of the model
+ * with the most are refused, and their clients retry by themselves.
  */
 final class GradientBuffer {
   /** A model's turn lasts until it has made something and so long, or until it has made nothing. */
@@ -42,6 +47,11 @@ final class GradientBuffer {
 
   /** How long memory is reserved for a push that was asked for: its client may have given it up. */
   private static final long RESERVED_NANOS = TimeUnit.SECONDS.toNanos(10);
+
+  /** Parts of the heap for pushes that are held, and for the records of dropped ones. */
+  private static final int HELD_SHARE = 2;
+
+  private static final int DROPPED_SHARE = 8;
 
   /** Who holds gradients that can be given back. */
   interface Holder {
@@ -58,23 +68,27 @@ final class GradientBuffer {
     @Nullable BlockKey awaited(RefCountedMemory payload);
   }
 
-  private record Held(RefCountedMemory payload, long bytes, Holder holder) {}
+  private record Held(
+      RefCountedMemory payload, long bytes, GradientHeap.Share heap, Holder holder) {}
 
   /** A push whose payload was dropped, until it has come again. */
   private static final class Dropped {
     final ClientPush push;
+
+    /** What it will take when it has come again. */
+    final long bytes;
+
+    final long heapBytes;
 
     /** Whether its client was asked to send it again, and when. */
     boolean asked;
 
     long askedAt;
 
-    Dropped(ClientPush push) {
-      this.push = push;
-    }
-
-    long bytes() {
-      return push.push().heldBytes();
+    Dropped(ClientPush push, long heapBytes) {
+      this.push = push.withoutContent();
+      this.bytes = push.push().heldBytes();
+      this.heapBytes = heapBytes;
     }
 
     /** Whether it was asked for, and is still expected. */
@@ -84,11 +98,17 @@ final class GradientBuffer {
   }
 
   private final long limit;
+  private final long heapLimit;
+  private final long droppedLimit;
+  private final GradientHeap heap = new GradientHeap();
   private final LongSupplier nanos;
   private long taken;
 
   /** Of {@link #taken}, what was measured. */
   private long measured;
+
+  /** The same of {@link #heap}. */
+  private long measuredHeap;
 
   private long lastId;
   private final TreeMap<SendPosition, Held> held = new TreeMap<>();
@@ -107,7 +127,13 @@ final class GradientBuffer {
   private boolean turnUsed;
 
   GradientBuffer(long limit, LongSupplier nanos) {
+    this(limit, Runtime.getRuntime().maxMemory(), nanos);
+  }
+
+  GradientBuffer(long limit, long maxHeap, LongSupplier nanos) {
     this.limit = limit;
+    this.heapLimit = maxHeap / HELD_SHARE;
+    this.droppedLimit = maxHeap / DROPPED_SHARE;
     this.nanos = nanos;
   }
 
@@ -133,11 +159,46 @@ final class GradientBuffer {
     } finally {
       Refusal replaced = new Refusal(Reason.UNAVAILABLE, "the push was sent again");
       former.forEach(one -> one.done().completeExceptionally(replaced));
+      trimDropped().forEach(GradientBuffer::turnAway);
     }
   }
 
+  /** Removes and returns the dropped pushes that exceed their limit. */
+  private synchronized List<ClientPush> trimDropped() {
+    long excess = -droppedLimit;
+    for (SendPosition place : dropped.keySet()) {
+      excess += GradientHeap.droppedBytes(place);
+    }
+    if (excess <= 0) {
+      return List.of();
+    }
+    Map<Long, Long> byModel = new HashMap<>();
+    dropped
+        .keySet()
+        .forEach(one -> byModel.merge(one.model(), GradientHeap.droppedBytes(one), Long::sum));
+    List<ClientPush> removed = new ArrayList<>();
+    while (excess > 0) {
+      long model = Collections.max(byModel.entrySet(), Map.Entry.comparingByValue()).getKey();
+      SendPosition last = dropped.lowerKey(SendPosition.first(model + 1));
+      removed.add(dropped.remove(last).push);
+      byModel.merge(model, -GradientHeap.droppedBytes(last), Long::sum);
+      excess -= GradientHeap.droppedBytes(last);
+    }
+    return removed;
+  }
+
+  private static void turnAway(ClientPush push) {
+    push.done()
+        .completeExceptionally(
+            new Refusal(
+                    Reason.UNAVAILABLE,
+                    "too many gradients wait for other ranks: retry, or give the server more heap (TENSORHOLD_HEAP)")
+                .with("limit-name", "bsp-heap"));
+  }
+
   private synchronized boolean take(ClientPush push, Holder holder, List<ClientPush> former) {
-    long bytes = push.push().heldBytes();
+    Held incoming =
+        new Held(payload(push), push.push().heldBytes(), GradientHeap.Share.of(push), holder);
     ClientPush.Step of = push.ofStep();
     SendPosition place =
         new SendPosition(
@@ -149,7 +210,7 @@ final class GradientBuffer {
             of.message().part(),
             ++lastId,
             push.rank(),
-            new HashSet<>(BspStep.keys(push)));
+            new BlockSet(BspStep.keys(push)));
     dropped
         .entrySet()
         .removeIf(
@@ -157,21 +218,27 @@ final class GradientBuffer {
                 other.getKey().compareMessage(place) == 0
                     && other.getValue().push.rank() == push.rank()
                     && former.add(other.getValue().push));
-    makeSpace(place, bytes);
-    boolean fits = taken + bytes <= limit;
+    makeSpace(place, incoming);
+    boolean fits = fits(incoming);
     if (fits && !overtakes(place, push)) {
-      taken += bytes;
-      held.put(place, new Held(payload(push), bytes, holder));
+      taken += incoming.bytes;
+      heap.add(incoming.heap);
+      held.put(place, incoming);
       waiting.add(place);
       places.put(payload(push), place);
       return true;
     }
     if (!fits && isFilledByPartners(place)) {
-      throw full(bytes);
+      throw taken + incoming.bytes > limit ? full(incoming.bytes) : heapFull(incoming);
     }
     push.push().release();
-    dropped.put(place, new Dropped(push));
+    dropped.put(place, new Dropped(push, heap.needed(incoming.heap)));
     return false;
+  }
+
+  private boolean fits(Held incoming) {
+    return taken + incoming.bytes <= limit
+        && heap.taken() + heap.needed(incoming.heap) <= heapLimit;
   }
 
   /** Whether all that is held has to be here at the same time as a push. */
@@ -197,13 +264,16 @@ final class GradientBuffer {
   }
 
   /** Drops gradients that can wait longer than a push, until that fits or there are none. */
-  private void makeSpace(SendPosition place, long bytes) {
-    if (taken + bytes > limit) {
+  private void makeSpace(SendPosition place, Held incoming) {
+    if (!fits(incoming)) {
       Predicate<SendPosition> urgent = urgent(place);
-      drop(bytes, true, urgent.negate());
+      drop(incoming, true, urgent.negate());
       boolean isFirst = isFirst(place) || isWithHead(place);
-      drop(bytes, false, candidate -> !urgent.test(candidate) && yields(candidate, place, isFirst));
-      drop(bytes, false, displacedBy(place, urgent));
+      drop(
+          incoming,
+          false,
+          candidate -> !urgent.test(candidate) && yields(candidate, place, isFirst));
+      drop(incoming, false, displacedBy(place, urgent));
     }
   }
 
@@ -301,9 +371,9 @@ final class GradientBuffer {
     return next != 0 || model == 0 ? next : next(0);
   }
 
-  private void drop(long bytes, boolean answered, Predicate<SendPosition> condition) {
+  private void drop(Held incoming, boolean answered, Predicate<SendPosition> condition) {
     SendPosition next = held.isEmpty() ? null : held.lastKey();
-    while (next != null && taken + bytes > limit) {
+    while (next != null && !fits(incoming)) {
       SendPosition candidate = next;
       next = held.lowerKey(candidate);
       Held gradients = held.get(candidate);
@@ -313,7 +383,7 @@ final class GradientBuffer {
           remove(gradients.payload);
           push.push().release();
           if (!answered) {
-            dropped.put(candidate, new Dropped(push));
+            dropped.put(candidate, new Dropped(push, heap.needed(gradients.heap)));
           }
         }
       }
@@ -341,17 +411,25 @@ final class GradientBuffer {
   private void remove(RefCountedMemory payload) {
     SendPosition place = places.remove(payload);
     if (place != null) {
-      long bytes = held.remove(place).bytes;
-      taken -= bytes;
-      measured -= waiting.remove(place) ? 0 : bytes;
+      Held gone = held.remove(place);
+      taken -= gone.bytes;
+      heap.remove(gone.heap);
+      if (!waiting.remove(place)) {
+        countMeasured(gone, -1);
+      }
     }
+  }
+
+  private void countMeasured(Held push, int sign) {
+    measured += sign * push.bytes;
+    measuredHeap += sign * push.heap.ownBytes();
   }
 
   /** Notes that a push was sent again, and waits for the others. */
   synchronized void waits(ClientPush push) {
     SendPosition place = places.get(payload(push));
     if (place != null && waiting.add(place)) {
-      measured -= held.get(place).bytes;
+      countMeasured(held.get(place), -1);
     }
   }
 
@@ -360,7 +438,7 @@ final class GradientBuffer {
     synchronized (this) {
       SendPosition place = places.get(payload(push));
       if (place != null && waiting.remove(place)) {
-        measured += held.get(place).bytes;
+        countMeasured(held.get(place), 1);
       }
     }
     sendAgain();
@@ -374,6 +452,14 @@ final class GradientBuffer {
         .with("limit-name", "bsp-buffer")
         .with("value", taken + bytes)
         .with("limit", limit);
+  }
+
+  private Refusal heapFull(Held incoming) {
+    return Refusal.limit(
+        "bsp-heap",
+        heap.taken() + heap.needed(incoming.heap),
+        heapLimit,
+        "bytes of heap for the gradients that all ranks have of one part of a step: value=%d limit=%d; give the server more (TENSORHOLD_HEAP)");
   }
 
   /** Releases the payload of a push and its memory, and has those sent again that fit now. */
@@ -391,15 +477,23 @@ final class GradientBuffer {
     List<ClientPush> wanted = new ArrayList<>();
     synchronized (this) {
       long now = nanos.getAsLong();
-      long free = limit - taken + measured - reserved(now);
+      long free = limit - taken + measured;
+      long freeHeap = heapLimit - heap.taken() + measuredHeap;
+      for (Dropped push : dropped.values()) {
+        if (push.isOnItsWay(now)) { // its memory is reserved
+          free -= push.bytes;
+          freeHeap -= push.heapBytes;
+        }
+      }
       for (Map.Entry<SendPosition, Dropped> next : dropped.entrySet()) {
         SendPosition place = next.getKey();
         Dropped push = next.getValue();
         if (push.asked) {
           continue;
         }
-        free -= push.bytes();
-        if (free >= 0 || getsSpace(place)) {
+        free -= push.bytes;
+        freeHeap -= push.heapBytes;
+        if ((free >= 0 && freeHeap >= 0) || getsSpace(place)) {
           push.asked = true;
           push.askedAt = now;
           wanted.add(push.push);
@@ -432,14 +526,6 @@ final class GradientBuffer {
         || held.keySet().stream()
             .anyMatch(
                 one -> displaced.test(one) || (!urgent.test(one) && yields(one, place, true)));
-  }
-
-  /** Bytes of the pushes that were asked for and are on their way. */
-  private long reserved(long now) {
-    return dropped.values().stream()
-        .filter(one -> one.isOnItsWay(now))
-        .mapToLong(Dropped::bytes)
-        .sum();
   }
 
   /** Bytes that are taken now. */

@@ -1,8 +1,5 @@
 package io.tensorhold.server.training;
 
-import io.tensorhold.server.base.BlockKey;
-import java.util.Collections;
-import java.util.Set;
 
 /**
  * The place of a push in the order in which steps are sent.
@@ -22,11 +19,11 @@ record SendPosition(
     int part,
     long id,
     int rank,
-    Set<BlockKey> content)
+    BlockSet content)
     implements Comparable<SendPosition> {
   /** Before all places of a model. */
   static SendPosition first(long model) {
-    return new SendPosition(model, 0, 0, 0, 0, 0, 0, 0, Set.of());
+    return new SendPosition(model, 0, 0, 0, 0, 0, 0, 0, BlockSet.EMPTY);
   }
 
   @Override
@@ -49,6 +46,6 @@ record SendPosition(
     return rank != other.rank
         && step == other.step
         && shard == other.shard
-        && !Collections.disjoint(content, other.content);
+        && content.intersects(other.content);
   }
 }

@@ -3,6 +3,7 @@ package io.tensorhold.server.rpc.push;
 import com.google.protobuf.Message;
 import io.grpc.MethodDescriptor;
 import io.grpc.stub.StreamObserver;
+import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.base.DurationHistogram;
@@ -16,8 +17,10 @@ import io.tensorhold.server.training.ClientPush;
 import io.tensorhold.server.training.PushAck;
 import io.tensorhold.wire.WireLimits;
 import io.tensorhold.wire.frame.Frame;
+import java.util.Arrays;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -99,7 +102,8 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   /**
    * Sends the acknowledgement of a push, then calls {@link #acknowledged}.
    *
-   * @param checked null if the push was refused
+   * @param push only its {@link #compact} fields, if it has waited for other ranks
+   * @param checked null if the push was refused; without content if it has waited
    */
   abstract void acknowledge(
       PushResponse ack, PushHeader push, @Nullable ClientPush checked, long bytes);
@@ -137,10 +141,13 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     } catch (RuntimeException e) {
       done = CompletableFuture.failedFuture(e);
     }
-    ClientPush applied = checked;
-    if (applied != null && applied.waitsForRanks()) {
+    boolean waits = checked != null && checked.waitsForRanks();
+    if (waits) {
       allowStepOf(push.getParts());
     }
+    // Only the barrier may keep the content of a waiting push: it counts that, and can drop it.
+    ClientPush applied = waits ? checked.withoutContent() : checked;
+    Supplier<PushHeader> kept = waits ? compact(push) : () -> push;
     // Other ranks may wait for what follows; the memory for waiting gradients has its own limit.
     CompletableFuture<?> outside = leavesWindow(applied);
     if (outside != null) {
@@ -158,15 +165,39 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
               if (outside != null && outside.isDone()) {
                 count(bytes);
               }
+              PushHeader header = kept.get();
               acknowledge(
                   ack == null
-                      ? refusal(push, Objects.requireNonNull(failure))
-                      : response(push, Objects.requireNonNull(applied), ack),
-                  push,
+                      ? refusal(header, Objects.requireNonNull(failure))
+                      : response(header, Objects.requireNonNull(applied), ack),
+                  header,
                   ack == null ? null : applied,
                   bytes);
             });
     requestNext();
+  }
+
+  /** The fields of a header that its acknowledgement needs, kept in 12 bytes for each block. */
+  private static Supplier<PushHeader> compact(PushHeader push) {
+    PushHeader bare =
+        PushHeader.newBuilder()
+            .setSession(push.getSession())
+            .setSeq(push.getSeq())
+            .setShard(push.getShard())
+            .setPullCodecValue(push.getPullCodecValue())
+            .build();
+    long[] parameters = new long[push.getBlocksCount()];
+    int[] blocks = new int[parameters.length];
+    Arrays.setAll(parameters, i -> push.getBlocks(i).getParameterId());
+    Arrays.setAll(blocks, i -> push.getBlocks(i).getBlock());
+    return () -> {
+      PushHeader.Builder header = bare.toBuilder();
+      for (int i = 0; i < blocks.length; i++) {
+        header.addBlocks(
+            BlockHeader.newBuilder().setParameterId(parameters[i]).setBlock(blocks[i]));
+      }
+      return header.build();
+    };
   }
 
   /** Completes, before the push is answered, when it only waits for other ranks; null: never. */
