@@ -312,6 +312,7 @@ def test_ids_behind_the_last_offset_are_refused(client, name):
         bag(torch.tensor([0, 1, 2, 3, 3]), torch.tensor([0, 2, 3]))
 
 
+@pytest.mark.long
 def test_a_compiled_module_pulls_its_rows(client, name):
     rows = RemoteEmbedding(client, table(client, name))
     net = torch.nn.Sequential(rows, torch.nn.Linear(4, 1))

@@ -144,6 +144,7 @@ def test_a_server_that_has_forgotten_the_memory_gets_another(server, name):
         assert slots_of(client, server.address)._memory is not memory
 
 
+@pytest.mark.long
 def test_a_cancelled_pull_writes_to_no_array(spare_server, name):
     with tensorhold.connect(spare_server.address, deadline=60) as client:
         model = client.create_model(name, values(0))

@@ -131,6 +131,7 @@ def test_views_that_are_not_contiguous_are_copied(client, name):
     assert torch.equal(into["w"], w.t())
 
 
+@pytest.mark.long
 def test_pictures_are_drawn(client, name):
     pytest.importorskip("matplotlib").use("Agg")
     model = create_from_module(client, name, nn.Linear(3, 4), optimizer="sgd")

@@ -220,6 +220,7 @@ class ArchiveTest {
   }
 
   @Test
+  @Tag("long")
   void interruptedCheckpointIsNone() throws Exception {
     ModelHandle model = client.create(TrainedModel.spec("cut", Consistency.ASP).build());
     TrainedModel.ids(client, model);

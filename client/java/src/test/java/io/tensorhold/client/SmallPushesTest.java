@@ -24,6 +24,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 
@@ -45,6 +46,7 @@ class SmallPushesTest {
   }
 
   @Test
+  @Tag("long")
   void windowHoldsFewerThanAShardRemembers() throws Exception {
     ClientOptions options = new ClientOptions(List.of("127.0.0.1:" + server.start().getPort()));
     try (TensorholdClient client =

@@ -222,6 +222,7 @@ class ParquetFormatTest {
 
   /** Whatever is changed in a file, it is read or refused, and nothing else happens. */
   @Test
+  @Tag("long")
   void damagedFilesAreRefused() throws IOException {
     long seed = System.nanoTime();
     Random random = new Random(seed);

@@ -22,6 +22,7 @@ import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 class UnsentLimitTest {
@@ -56,6 +57,7 @@ class UnsentLimitTest {
   }
 
   @Test
+  @Tag("long")
   void onlyTheConnectionThatReadsNothingIsClosed() throws Exception {
     Server server =
         ChannelSettings.server(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0))

@@ -36,6 +36,7 @@ import java.nio.file.Path;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -51,6 +52,7 @@ class ReversibleStepsTest {
    * earlier release: it compares the checksum that is in the log with its own.
    */
   @Test
+  @Tag("long")
   void messagesHaveTheChecksumsOfEarlierReleases(@TempDir Path folder) throws Exception {
     int port = FreePort.find();
     String[] flags = {

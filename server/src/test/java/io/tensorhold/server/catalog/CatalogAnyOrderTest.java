@@ -19,6 +19,7 @@ import java.util.Random;
 import java.util.Set;
 import org.junit.jupiter.api.RepeatedTest;
 import org.junit.jupiter.api.RepetitionInfo;
+import org.junit.jupiter.api.Tag;
 
 /**
  * Commands of all kinds in any order, with any content. What can't be applied is refused, alike on
@@ -32,6 +33,7 @@ class CatalogAnyOrderTest {
   private final Set<CommandCase> applied = EnumSet.noneOf(CommandCase.class);
 
   @RepeatedTest(5)
+  @Tag("long")
   void noCommandEndsTheLog(RepetitionInfo repetition) {
     long seed = repetition.getCurrentRepetition();
     random = new Random(seed);

@@ -17,6 +17,7 @@ import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import java.lang.management.ManagementFactory;
 import java.lang.management.ThreadMXBean;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 class CatalogStateTest {
@@ -207,6 +208,7 @@ class CatalogStateTest {
 
   /** Each pair of tables was looked at: 16 times as long for four times as many. */
   @Test
+  @Tag("long")
   void timeToLookAtAModelGrowsWithItsTables() {
     long few = nanosOfTables(4000);
     assertThat(nanosOfTables(16_000)).isLessThan(9 * few);

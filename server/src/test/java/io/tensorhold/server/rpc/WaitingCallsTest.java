@@ -253,6 +253,7 @@ class WaitingCallsTest {
   }
 
   @Test
+  @Tag("long")
   void aLargePullKeepsItsConnection() throws Exception {
     UnknownFieldSet.Builder large = UnknownFieldSet.newBuilder();
     large.mergeLengthDelimitedField(100, ByteString.copyFrom(new byte[7 << 20]));

@@ -13,6 +13,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
 import org.assertj.core.api.AbstractStringAssert;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -262,6 +263,7 @@ class OnnxRefusalTest {
   }
 
   @Test
+  @Tag("long")
   void truncationOfTheGoldenModelNeverPasses() throws IOException {
     write(outer, "models/typed.bin", golden("typed.bin"));
     byte[] whole = golden("typed.onnx");

@@ -199,6 +199,7 @@ class ManifestFileTest {
   }
 
   @Test
+  @Tag("long")
   void damageUnderARightChecksumIsRefusedOrHarmless() throws IOException {
     byte[] message = manifest().build().toByteArray();
     Random random = new Random(7);

@@ -20,6 +20,7 @@ import java.util.HexFormat;
 import java.util.List;
 import java.util.Random;
 import java.util.stream.LongStream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 class ParsedSizeTest {
@@ -37,6 +38,7 @@ class ParsedSizeTest {
   }
 
   @Test
+  @Tag("long")
   void theLargestModelFits() {
     ModelSpec.Builder model = ModelSpec.newBuilder().setName("m");
     for (int i = 0; i < Limits.PARAMETERS; i++) {
