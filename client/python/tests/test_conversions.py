@@ -12,6 +12,7 @@ from tensorhold import InvalidError, TableSpec
 from tensorhold.torch import RemoteEmbedding, create_from_module, pull_state_dict, push_state_dict
 
 
+@pytest.mark.long
 def test_a_pushed_state_dict_is_converted(client, name):
     stored = {"a": torch.float32, "b": torch.float64, "c": torch.bfloat16, "d": torch.uint8}
     given = {"a": torch.float64, "b": torch.bfloat16, "c": torch.float8_e5m2, "d": torch.int64}

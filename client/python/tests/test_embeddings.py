@@ -273,6 +273,7 @@ def test_a_workers_step_has_one_gradient_for_a_row(client, name):
     torch.testing.assert_close(weights(client, rows), theirs.weight.detach(), atol=1e-5, rtol=0)
 
 
+@pytest.mark.long
 def test_a_state_dict_has_the_rows_or_says_that_it_lacks_them(client, name):
     rows = table(client, name)
     client.push_rows(rows, [5, -7], np.arange(8, dtype=np.float32).reshape(2, 4))

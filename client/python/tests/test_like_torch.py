@@ -17,6 +17,8 @@ from tensorhold.torch import (
     pull_state_dict,
 )
 
+pytestmark = pytest.mark.long
+
 ALONE = {"consistency": "bsp", "workers": 1}
 OUTER = Optimizer("sgd", {"lr": 0.7, "momentum": 0.9})
 

@@ -12,6 +12,8 @@ from torch import nn
 from tensorhold import Optimizer
 from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
 
+pytestmark = pytest.mark.long
+
 ALONE = {"optimizer": Optimizer("sgd", {"lr": 0.5}), "consistency": "bsp", "workers": 1}
 
 

@@ -15,6 +15,8 @@ from tensorhold.torch import (
     push_state_dict,
 )
 
+pytestmark = pytest.mark.long
+
 
 class Counting(nn.Linear):
     def __init__(self, seen: int = 0) -> None:

@@ -13,6 +13,8 @@ from torch.optim import SGD
 
 from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module, pull_state_dict
 
+pytestmark = pytest.mark.long
+
 
 class Cloned(nn.Linear):
     def state_dict(self, **options):

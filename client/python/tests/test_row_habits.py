@@ -22,6 +22,8 @@ from tensorhold.torch import (
     pull_state_dict,
 )
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("way", ["copy", "state dict", "seal"])
 def test_who_reads_through_the_client_sees_the_last_backward_pass(client, name, way):

@@ -8,6 +8,8 @@ from test_habits import BSP, assert_stored, momentum, network, train
 
 from tensorhold.torch import RemoteOptimizer, create_from_module
 
+pytestmark = pytest.mark.long
+
 
 def begin_anew(net, optimizer) -> None:
     optimizer.param_groups.clear()
@@ -45,7 +47,6 @@ def reset_another_after_adding(net, optimizer) -> None:
 @pytest.mark.parametrize(
     "change", [begin_anew, leave_out_for_a_while, set_before_adding, reset_another_after_adding]
 )
-@pytest.mark.long
 def test_a_state_is_changed_together_with_the_groups(client, name, change):
     def run(net, optimizer) -> None:
         train(net, optimizer)

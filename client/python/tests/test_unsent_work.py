@@ -12,6 +12,8 @@ from torch.optim import SGD
 from tensorhold import InvalidError, TableSpec
 from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
+pytestmark = pytest.mark.long
+
 
 def refused(net, worker) -> DiLoCo:
     outer = DiLoCo(net, SGD(net.parameters(), lr=0.1), worker, 100)

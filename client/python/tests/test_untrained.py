@@ -13,6 +13,8 @@ from torch.nn.utils import prune
 
 from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict, push_state_dict
 
+pytestmark = pytest.mark.long
+
 VALUES = torch.tensor([1.0, 2.0, 0.5, -3.0])
 
 

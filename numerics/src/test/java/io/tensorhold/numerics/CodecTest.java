@@ -139,6 +139,7 @@ class CodecTest {
   }
 
   @Test
+  @Tag("long")
   void f16RoundsAsTheJdkDoes() {
     int[] lows = {0, 1, 0xfff, 0x1000, 0x1001, 0x1fff, 0x2000, 0x3000, 0x7fff, 0xffff};
     int[] bits = new int[lows.length << 16];

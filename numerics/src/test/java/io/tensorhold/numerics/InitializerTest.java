@@ -59,6 +59,7 @@ class InitializerTest {
   private static final double[] NORMAL = {-0.0561386780, 0.0344478925, 0.0669320081, -0.0571084600};
 
   @Test
+  @Tag("long")
   void uniformHasItsMeanAndVarianceAndStaysInside() {
     float[] x =
         fill(
@@ -88,6 +89,7 @@ class InitializerTest {
   }
 
   @Test
+  @Tag("long")
   void normalHasTheMomentsAndTailsOfANormalDistribution() {
     float[] z =
         fill(
@@ -138,6 +140,7 @@ class InitializerTest {
   }
 
   @Test
+  @Tag("long")
   void truncatedNormalStaysWithinTwoStandardDeviations() {
     float[] z =
         fill(

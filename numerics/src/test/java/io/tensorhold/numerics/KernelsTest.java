@@ -10,6 +10,7 @@ import java.util.Random;
 import java.util.function.Consumer;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
@@ -156,6 +157,7 @@ class KernelsTest {
 
   @ParameterizedTest
   @MethodSource("optimizers")
+  @Tag("long")
   void optimizerStepsAreBitEqual(Optimizer optimizer) {
     atEveryLength(
         n -> {

@@ -105,6 +105,7 @@ class ReferenceTest {
 
   @ParameterizedTest
   @ValueSource(strings = {"f16", "bf16", "q8_0", "fp8_e4m3", "q4_0", "nf4", "q8_linear"})
+  @Tag("long")
   void newValuesAreTheReferencesBytesToo(String label, @TempDir Path folder) throws Exception {
     String python = python();
     long seed = new Random().nextLong();

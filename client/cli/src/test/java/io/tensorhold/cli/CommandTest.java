@@ -205,6 +205,7 @@ class CommandTest {
   }
 
   @Test
+  @Tag("long")
   void modelThatIsBeingLoadedIsNotTakenOver() throws IOException {
     Path first = checkpoint(1);
     Path second = checkpoint(2);

@@ -9,6 +9,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Map;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** Exports to folders that are not there yet, or have an earlier export. */
@@ -29,6 +30,7 @@ class ExportedFoldersTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void noWeightsOfAnEarlierExportStayForReadersToPrefer() throws Exception {
     String name = created("team/exported-again");
     hub.commit(name, model(1)).json();

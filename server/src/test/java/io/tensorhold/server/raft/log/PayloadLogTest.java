@@ -122,6 +122,7 @@ class PayloadLogTest {
   }
 
   @Test
+  @Tag("long")
   void writesThatQueuedUpBehindASlowDiskAreKeptHoweverManySegmentsTheyFill() throws IOException {
     CompletableFuture<Void> forcing = new CompletableFuture<>();
     CompletableFuture<Void> go = new CompletableFuture<>();
