@@ -22,7 +22,7 @@ from tensorhold.torch import (
     push_state_dict,
 )
 
-pytestmark = pytest.mark.filterwarnings("ignore:torch.distributed is disabled")
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:torch.distributed is disabled")]
 
 
 def test_what_is_pushed_is_not_undone_by_earlier_changes_of_the_module(client, name):
