@@ -38,15 +38,13 @@ public final class PayloadRecovery {
     Entry missing = null;
     String fault = null;
     long lastIndex = -1;
-    SyncMark mark = SyncMark.read(log);
-    long markedIndex = -1;
+    SyncMark mark = null;
+    boolean marked = false; // the missing entry, or a later one
     Location lastWhole = null;
     for (RatisSegment segment : RatisSegment.list(log)) {
       for (Entry entry : segment.entries()) {
         lastIndex = entry.index();
-        if (mark != null && mark.covers(entry)) {
-          markedIndex = entry.index();
-        }
+        marked |= mark != null && mark.covers(entry);
         PayloadReference reference = entry.reference();
         if (reference == null || entry.index() <= databaseIndex) {
           continue;
@@ -57,6 +55,8 @@ public final class PayloadRecovery {
         } else if (missing == null) {
           missing = entry;
           fault = here;
+          mark = SyncMark.read(log); // only now: a whole log starts with an unreadable one
+          marked = mark != null && mark.covers(entry);
         } else if (here == null
             && payloads.completeIndex(entry.term(), entry.index()) >= missing.index()) {
           throw lost(fault);
@@ -68,7 +68,7 @@ public final class PayloadRecovery {
         throw lost(log.payloads() + " is gone");
       }
       Location at = payloads.find(missing.term(), missing.index());
-      if (mark != null && missing.index() <= markedIndex && (at == null || !mark.precedes(at))) {
+      if (mark != null && marked && (at == null || !mark.precedes(at))) {
         throw lost(fault);
       }
       logger.warn(
@@ -84,6 +84,9 @@ public final class PayloadRecovery {
       try (SyncMark.Writer writer = new SyncMark.Writer(log)) {
         writer.set(lastWhole); // the scan has fsynced it
       }
+    } else if (lastIndex < 0) {
+      // The database may be an older copy: entries come again whose records were recycled.
+      Files.deleteIfExists(log.syncMark());
     }
   }
 

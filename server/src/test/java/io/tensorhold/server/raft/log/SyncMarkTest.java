@@ -106,6 +106,26 @@ class SyncMarkTest {
   }
 
   @Test
+  void wholeLogStartsWithAnUnreadableMark() throws IOException {
+    Files.createDirectories(log.syncMark());
+    write(FsyncPolicy.ALWAYS, 1, 2);
+    assertThat(recover()).isEqualTo(3);
+  }
+
+  @Test
+  void markDoesNotOutliveAnEmptiedLog() throws IOException {
+    write(FsyncPolicy.ALWAYS, 1, 2);
+    write(FsyncPolicy.ALWAYS, 4);
+    Files.move(log.payloadSegment(1), log.spare(1));
+    Files.delete(log.openSegment(1));
+    PayloadRecovery.run(log, 0);
+
+    writeEntries(log.directory()); // received again, and killed before the first payload
+    PayloadRecovery.run(log, 0);
+    assertThat(RatisSegment.list(log)).isEmpty();
+  }
+
+  @Test
   void markOfAReplacedEntryProvesNothing() throws IOException {
     write(FsyncPolicy.ALWAYS, PayloadLog.Forcer.DISK, 1, 1, 2);
     write(FsyncPolicy.NEVER, 1);
