@@ -5,6 +5,7 @@ import java.util.Arrays;
 import java.util.Iterator;
 import java.util.List;
 import java.util.stream.IntStream;
+import org.jspecify.annotations.Nullable;
 
 /** An immutable set of live blocks, in sorted arrays of 12 bytes for each. */
 final class BlockSet implements Iterable<BlockKey> {
@@ -12,6 +13,7 @@ final class BlockSet implements Iterable<BlockKey> {
 
   private final long[] parameters;
   private final int[] blocks;
+  private final int hash;
 
   BlockSet(List<BlockKey> keys) {
     BlockKey[] sorted = keys.toArray(BlockKey[]::new);
@@ -20,6 +22,7 @@ final class BlockSet implements Iterable<BlockKey> {
     blocks = new int[sorted.length];
     Arrays.setAll(parameters, i -> sorted[i].parameter());
     Arrays.setAll(blocks, i -> sorted[i].block());
+    hash = 31 * Arrays.hashCode(parameters) + Arrays.hashCode(blocks);
   }
 
   int size() {
@@ -58,6 +61,18 @@ final class BlockSet implements Iterable<BlockKey> {
   private int compare(int at, long parameter, int block) {
     int order = Long.compareUnsigned(parameters[at], parameter);
     return order != 0 ? order : Integer.compareUnsigned(blocks[at], block);
+  }
+
+  @Override
+  public boolean equals(@Nullable Object other) {
+    return other instanceof BlockSet set
+        && Arrays.equals(parameters, set.parameters)
+        && Arrays.equals(blocks, set.blocks);
+  }
+
+  @Override
+  public int hashCode() {
+    return hash;
   }
 
   @Override

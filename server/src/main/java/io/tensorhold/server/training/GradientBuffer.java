@@ -19,6 +19,8 @@ import java.util.function.LongSupplier;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * The memory for gradients that wait for those of other ranks, all shards together.
@@ -36,10 +38,16 @@ import org.jspecify.annotations.Nullable;
  * the pushes with the next one are <em>urgent</em>, and take the memory of all others of the model.
  *
  * <p>Memory is short if either the payloads or the {@link GradientHeap heap} of the pushes are at
- * their limit. The records of dropped pushes have a limit too. Past it, the last ones of the model
- * with the most are refused, and their clients retry by themselves.
+ * their limit. The records of dropped pushes have a part of the heap too, and all that held pushes
+ * leave of theirs. Past that, the last ones of the model with the most are refused. This is a last
+ * resort: their clients send the whole step again, and nothing behind them is accepted.
  */
 final class GradientBuffer {
+  private static final Logger logger = LoggerFactory.getLogger(GradientBuffer.class);
+
+  private static final String TOO_MANY =
+      "too many gradients wait for other ranks, and steps are sent again: give the server more heap (TENSORHOLD_HEAP)";
+
   /** A model's turn lasts until it has made something and so long, or until it has made nothing. */
   private static final long TURN_NANOS = TimeUnit.SECONDS.toNanos(1);
 
@@ -99,7 +107,7 @@ final class GradientBuffer {
 
   private final long limit;
   private final long heapLimit;
-  private final long droppedLimit;
+  private final long totalHeapLimit;
   private final GradientHeap heap = new GradientHeap();
   private final LongSupplier nanos;
   private long taken;
@@ -120,6 +128,12 @@ final class GradientBuffer {
 
   private final TreeMap<SendPosition, Dropped> dropped = new TreeMap<>();
 
+  /** Heap of the records in {@link #dropped}. */
+  private long droppedHeap;
+
+  /** Whether their excess was logged since there were none. */
+  private boolean warned;
+
   /** The model whose turn it is, since when, and whether it has made something since. */
   private long turn;
 
@@ -133,7 +147,7 @@ final class GradientBuffer {
   GradientBuffer(long limit, long maxHeap, LongSupplier nanos) {
     this.limit = limit;
     this.heapLimit = maxHeap / HELD_SHARE;
-    this.droppedLimit = maxHeap / DROPPED_SHARE;
+    this.totalHeapLimit = heapLimit + maxHeap / DROPPED_SHARE;
     this.nanos = nanos;
   }
 
@@ -165,12 +179,13 @@ final class GradientBuffer {
 
   /** Removes and returns the dropped pushes that exceed their limit. */
   private synchronized List<ClientPush> trimDropped() {
-    long excess = -droppedLimit;
-    for (SendPosition place : dropped.keySet()) {
-      excess += GradientHeap.droppedBytes(place);
-    }
+    long excess = heap.taken() + droppedHeap - totalHeapLimit;
     if (excess <= 0) {
       return List.of();
+    }
+    if (!warned) {
+      warned = true;
+      logger.warn(TOO_MANY);
     }
     Map<Long, Long> byModel = new HashMap<>();
     dropped
@@ -180,25 +195,33 @@ final class GradientBuffer {
     while (excess > 0) {
       long model = Collections.max(byModel.entrySet(), Map.Entry.comparingByValue()).getKey();
       SendPosition last = dropped.lowerKey(SendPosition.first(model + 1));
-      removed.add(dropped.remove(last).push);
+      removed.add(dropped.get(last).push);
+      removeDropped(last);
       byModel.merge(model, -GradientHeap.droppedBytes(last), Long::sum);
       excess -= GradientHeap.droppedBytes(last);
     }
     return removed;
   }
 
+  private void addDropped(SendPosition place, ClientPush push, Held gradients) {
+    dropped.put(place, new Dropped(push, heap.needed(gradients.heap)));
+    droppedHeap += GradientHeap.droppedBytes(place);
+  }
+
+  private void removeDropped(SendPosition place) {
+    if (dropped.remove(place) != null) {
+      droppedHeap -= GradientHeap.droppedBytes(place);
+      warned &= !dropped.isEmpty();
+    }
+  }
+
   private static void turnAway(ClientPush push) {
     push.done()
         .completeExceptionally(
-            new Refusal(
-                    Reason.UNAVAILABLE,
-                    "too many gradients wait for other ranks: retry, or give the server more heap (TENSORHOLD_HEAP)")
-                .with("limit-name", "bsp-heap"));
+            new Refusal(Reason.UNAVAILABLE, TOO_MANY).with("limit-name", "bsp-heap"));
   }
 
   private synchronized boolean take(ClientPush push, Holder holder, List<ClientPush> former) {
-    Held incoming =
-        new Held(payload(push), push.push().heldBytes(), GradientHeap.Share.of(push), holder);
     ClientPush.Step of = push.ofStep();
     SendPosition place =
         new SendPosition(
@@ -211,13 +234,18 @@ final class GradientBuffer {
             ++lastId,
             push.rank(),
             new BlockSet(BspStep.keys(push)));
-    dropped
-        .entrySet()
-        .removeIf(
-            other ->
-                other.getKey().compareMessage(place) == 0
-                    && other.getValue().push.rank() == push.rank()
-                    && former.add(other.getValue().push));
+    Held incoming =
+        new Held(
+            payload(push), push.push().heldBytes(), GradientHeap.Share.of(push, place), holder);
+    // Its id is the highest, so the records of the same message are right before it.
+    for (SendPosition other = dropped.lowerKey(place);
+        other != null && other.compareMessage(place) == 0;
+        other = dropped.lowerKey(other)) {
+      if (other.rank() == place.rank()) {
+        former.add(dropped.get(other).push);
+        removeDropped(other);
+      }
+    }
     makeSpace(place, incoming);
     boolean fits = fits(incoming);
     if (fits && !overtakes(place, push)) {
@@ -232,7 +260,7 @@ final class GradientBuffer {
       throw taken + incoming.bytes > limit ? full(incoming.bytes) : heapFull(incoming);
     }
     push.push().release();
-    dropped.put(place, new Dropped(push, heap.needed(incoming.heap)));
+    addDropped(place, push, incoming);
     return false;
   }
 
@@ -383,7 +411,7 @@ final class GradientBuffer {
           remove(gradients.payload);
           push.push().release();
           if (!answered) {
-            dropped.put(candidate, new Dropped(push, heap.needed(gradients.heap)));
+            addDropped(candidate, push, gradients);
           }
         }
       }
@@ -545,7 +573,7 @@ final class GradientBuffer {
     // Outside of the lock, since the condition may take others.
     over.values().removeIf(one -> !ended.test(one.push));
     synchronized (this) {
-      dropped.keySet().removeAll(over.keySet());
+      over.keySet().forEach(this::removeDropped);
     }
     over.values().forEach(one -> askFor(one.push));
   }

@@ -4,6 +4,7 @@ import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.RowPush;
+import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.Map;
 
@@ -15,10 +16,16 @@ final class GradientHeap {
   /** Of a push that is held, with a step of its own, and of one that was dropped. */
   private static final long PUSH_BYTES = 2048;
 
-  private static final long DROPPED_PUSH_BYTES = 1024;
+  private static final long DROPPED_PUSH_BYTES = 1280;
 
-  /** Of a block or a slice of rows, likewise. */
-  private static final long ITEM_BYTES = 352;
+  /** Of a rank's gradient of a block, of a slice of rows, and of each tensor in a push. */
+  private static final long BLOCK_BYTES = 224;
+
+  private static final long SLICE_BYTES = 192;
+  private static final long TENSOR_BYTES = 48;
+
+  /** Of a block or a slice in its step, for all ranks; and in a push that was dropped. */
+  private static final long ITEM_BYTES = 160;
 
   private static final long DROPPED_ITEM_BYTES = 24;
 
@@ -28,28 +35,38 @@ final class GradientHeap {
   /** Hyper-parameters count once, since the pushes of a step usually share them. */
   private final IdentityHashMap<ModelHyper, Integer> users = new IdentityHashMap<>();
 
+  /** So do the items of pushes that ranks have cut alike. */
+  private final Map<Items, Integer> senders = new HashMap<>();
+
   private long taken;
 
-  /** The heap of a push: its own, and the hyper-parameters that it refers to. */
-  record Share(long ownBytes, ModelHyper hyper) {
-    static Share of(ClientPush push) {
+  /** The {@link BspStep.Item items} that a push has gradients of. */
+  record Items(long step, int shard, BlockSet keys) {}
+
+  /** The heap of a push: its own, and the hyper-parameters and items that it refers to. */
+  record Share(long ownBytes, ModelHyper hyper, Items items) {
+    static Share of(ClientPush push, SendPosition place) {
       long content =
           switch (push.push()) {
-            case BlockPush blocks -> bytes(blocks);
+            case BlockPush blocks -> bytes(blocks) + TENSOR_BYTES * push.parameters().size();
             case RowPush rows ->
-                ITEM_BYTES * push.pieces().ranges().size() + (long) Long.BYTES * rows.keys().length;
+                SLICE_BYTES * push.pieces().ranges().size()
+                    + (long) Long.BYTES * rows.keys().length;
           };
       // Counted ahead: a retry adds the trust ratios to the push that is held.
       long trust = push.needs().trust() ? (long) Float.BYTES * push.spec().getParametersCount() : 0;
       long partBits = push.ofStep().message().part() / Byte.SIZE;
-      return new Share(PUSH_BYTES + content + trust + partBits, push.ofStep().hyper());
+      return new Share(
+          PUSH_BYTES + content + trust + partBits,
+          push.ofStep().hyper(),
+          new Items(place.step(), place.shard(), place.content()));
     }
 
     private static long bytes(BlockPush push) {
       long bytes = 0;
       IdentityHashMap<Map<String, Double>, Boolean> seen = new IdentityHashMap<>();
       for (Part part : push.parts()) {
-        bytes += ITEM_BYTES + (long) Integer.BYTES * part.runs().length;
+        bytes += BLOCK_BYTES + (long) Integer.BYTES * part.runs().length;
         if (!part.hyper().isEmpty() && seen.put(part.hyper(), true) == null) {
           bytes += ENTRY_BYTES * (1 + part.hyper().size());
         }
@@ -70,17 +87,23 @@ final class GradientHeap {
 
   /** Bytes that another push would add now. */
   long needed(Share share) {
-    return share.ownBytes + (users.containsKey(share.hyper) ? 0 : share.hyper.stepHeapBytes());
+    return share.ownBytes
+        + (users.containsKey(share.hyper) ? 0 : share.hyper.stepHeapBytes())
+        + (senders.containsKey(share.items) ? 0 : ITEM_BYTES * share.items.keys.size());
   }
 
   void add(Share share) {
     taken += needed(share);
     users.merge(share.hyper, 1, Integer::sum);
+    senders.merge(share.items, 1, Integer::sum);
   }
 
   void remove(Share share) {
     if (users.merge(share.hyper, -1, Integer::sum) == 0) {
       users.remove(share.hyper);
+    }
+    if (senders.merge(share.items, -1, Integer::sum) == 0) {
+      senders.remove(share.items);
     }
     taken -= needed(share);
   }

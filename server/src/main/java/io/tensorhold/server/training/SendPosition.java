@@ -1,6 +1,5 @@
 package io.tensorhold.server.training;
 
-
 /**
  * The place of a push in the order in which steps are sent.
  *

@@ -63,11 +63,15 @@ class ShortHeapTest {
   @BeforeEach
   void start(@TempDir Path folder) {
     shard = new SimulatedShard(folder, (stepPart, push) -> {});
-    barrier = new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> 0, () -> false);
+    use(buffer);
     for (int rank = 0; rank < RANKS; rank++) {
       shard.live.put(rank, WorkerSession.newBuilder().setSession(rank + 1).build());
       shard.command(EntryFormat.claim(1, rank, rank + 1, true, 0));
     }
+  }
+
+  private void use(GradientBuffer memory) {
+    barrier = new BspBarrier(memory, Kernels.scalar(), shard, shard, () -> 0, () -> false);
   }
 
   @AfterEach
@@ -80,13 +84,17 @@ class ShortHeapTest {
   private CompletableFuture<PushAck> push(int rank, int part, int block, int runs) {
     int[] everyOther = new int[2 * runs];
     Arrays.fill(everyOther, 1);
-    RefCountedMemory memory = RefCountedMemory.allocate(0, 4L * runs);
-    memory.content().fill((byte) 0);
     List<Part> parts = List.of(new Part(1, block, Codec.F32, 4 * runs, everyOther));
-    BlockPush push =
-        new BlockPush(List.of(new Tag(rank + 1, part + 1, 1)), Operation.GRADIENT, parts, memory);
+    return push(1, new Message(rank, part, BLOCKS, part), parts, 4L * runs);
+  }
+
+  private CompletableFuture<PushAck> push(int step, Message message, List<Part> parts, long bytes) {
+    RefCountedMemory memory = RefCountedMemory.allocate(0, bytes);
+    memory.content().fill((byte) 0);
+    Tag tag = new Tag(message.rank() + 1, step + message.part(), 1);
+    BlockPush push = new BlockPush(List.of(tag), Operation.GRADIENT, parts, memory);
     try {
-      return barrier.contribute(PUSHES.of(push, 1, new Message(rank, part, BLOCKS, part)), 1);
+      return barrier.contribute(PUSHES.of(push, step, message), 1);
     } finally {
       push.release();
     }
@@ -101,6 +109,28 @@ class ShortHeapTest {
         .allMatch(one -> ((BlockPush) one.push()).parts().isEmpty());
     assertThat(answers.getFirst()).isNotDone();
     assertThat(((Refusal) answers.getLast().exceptionNow()).reason()).isEqualTo(Reason.UNAVAILABLE);
+  }
+
+  @Test
+  void droppedPushesUseTheHeapThatHeldOnesLeave() {
+    use(new GradientBuffer(4L * RANKS, HEAP, () -> 0));
+    for (int attempt = 0; attempt < 3; attempt++) { // a record that is replaced frees its heap
+      assertThat(IntStream.range(0, BLOCKS).mapToObj(i -> push(0, i, i, 1)).toList())
+          .noneMatch(CompletableFuture::isDone);
+    }
+  }
+
+  @Test
+  void whatRanksShareOfABlockCountsOnce() {
+    use(new GradientBuffer(1 << 30, 84 << 10, () -> 0));
+    List<Part> parts = IntStream.range(0, BLOCKS).mapToObj(i -> Part.absent(1, i)).toList();
+    for (int step = 1; step <= 3; step++) {
+      for (int rank = 0; rank < RANKS; rank++) {
+        assertThat(push(step, new Message(rank, 0, 1, 0), parts, 0)).isNotDone();
+      }
+      shard.commit(true);
+      assertThat(shard.closedStep(1)).isEqualTo(step);
+    }
   }
 
   @Test
