@@ -139,11 +139,12 @@ final class PullCommand implements Callable<Integer> {
     }
   }
 
-  private void pull(TensorholdClient client, TensorAt named) throws IOException {
-    if (named.isTable()) {
-      rows(client, named);
+  private void pull(TensorholdClient client, TensorAt given) throws IOException {
+    if (given.isTable()) {
+      rows(client, given);
       return;
     }
+    TensorAt named = given.fixed(client);
     try (Arena arena = Arena.ofShared()) {
       Parameter parameter = named.parameter();
       Slice part = named.slice(parameter);

@@ -54,7 +54,7 @@ final class StatCommand implements Callable<Integer> {
   @Override
   public Integer call() throws IOException {
     try (TensorholdClient client = globals.connect()) {
-      TensorAt named = TensorAt.of(client, what);
+      TensorAt named = TensorAt.of(client, what).fixed(client);
       if (named.isTable()) {
         throw new CliFailure(
             "%s is a table: tensorhold count %s %1$s --histogram"

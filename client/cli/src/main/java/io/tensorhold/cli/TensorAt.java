@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
@@ -28,8 +29,11 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
     String rest = text.substring(model.name().length());
     String version = null;
     if (rest.startsWith("@")) {
-      Stream<String> versions = client.versions(model).list().stream().map(Version::getName);
-      version = beginning(rest.substring(1), versions, "/");
+      ModelVersions versions = client.versions(model);
+      Stream<String> names =
+          Stream.concat(
+              versions.list().stream().map(Version::getName), versions.tags().keySet().stream());
+      version = beginning(rest.substring(1), names, "/");
       rest = rest.substring(1 + version.length());
     }
     ModelAt at = version == null ? new ModelAt(model, null) : ModelAt.at(client, model, version);
@@ -86,6 +90,11 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
         .filter(name -> name.equals(text) || ends.indexOf(text.charAt(name.length())) >= 0)
         .max(Comparator.comparingInt(String::length))
         .orElse(text);
+  }
+
+  /** The same in the version that a tag points to now: another may have other tensors. */
+  TensorAt fixed(TensorholdClient client) {
+    return new TensorAt(at.fixed(client), name, part);
   }
 
   boolean isTable() {
