@@ -136,7 +136,11 @@ final class ExportCommand implements Callable<Integer> {
       ModelExporter.requireFolder(model, file);
       long most =
           shardSize == null ? 0 : Math.max(1, ByteSize.of("--shard-size", shardSize).bytes());
-      if (target.endsWith("/") && !onnx) {
+      boolean toFolder = target.endsWith("/") || most > 0 || !model.tables().isEmpty();
+      if (toFolder && !onnx) {
+        if (Files.isRegularFile(file)) {
+          throw new CliFailure(file + " is a file, and this export writes a folder: name another");
+        }
         Files.createDirectories(file);
       }
       double seconds;

@@ -116,7 +116,7 @@ final class ModelDifference {
         }
         float x = mine.getFloat(i);
         float y = theirs.getFloat(i);
-        norm += (double) x * x;
+        norm += Float.isFinite(x) ? (double) x * x : 0;
         if (x != y && !(Float.isNaN(x) && Float.isNaN(y))) {
           double change = Math.abs((double) y - x);
           changed++;

@@ -10,6 +10,7 @@ import io.tensorhold.client.archive.Archive;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.DType;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -87,7 +88,7 @@ final class VerifyCommand implements Callable<Integer> {
         }
       }
       try (TensorholdClient client = globals.connect()) {
-        ModelAt stored = ModelAt.of(client, model);
+        ModelAt stored = ModelAt.of(client, model).fixed(client);
         Reader reader = stored.reader(client, Duration.ZERO);
         ModelSource right = ModelSource.of(stored.model(), reader, p -> comparedIn(p, left));
         return report(digests(left), digests(right));
@@ -190,7 +191,9 @@ final class VerifyCommand implements Callable<Integer> {
       sha.update(source.chunk(i));
     }
     TensorEntry tensor = source.entry();
-    String type = tensor.dtype() + " " + tensor.shape();
+    // GGUF does not record the dtype that blocks were quantized from: they are read as F32.
+    boolean quantized = tensor.codec() == Codec.Q8_0 || tensor.codec() == Codec.Q4_0;
+    String type = (quantized ? DType.F32 : tensor.dtype()) + " " + tensor.shape();
     String as =
         tensor.codec() == Codec.nativeOf(tensor.dtype()) ? "" : " as " + tensor.codec().label();
     return HexFormat.of().formatHex(sha.digest()) + " " + type + as;
