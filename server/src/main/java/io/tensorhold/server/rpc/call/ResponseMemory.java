@@ -20,8 +20,11 @@ import org.jspecify.annotations.Nullable;
  * Memory of responses that clients have yet to read, bounded for each connection and in total.
  *
  * <p>A {@link SendWindow} claims the bytes that it is about to send, and keeps the claim until it
- * has nothing more to send. So a client that reads several responses one after another always makes
- * progress with the one that it reads. A claim past a bound is queued; it blocks no thread.
+ * has nothing more to send. So a client that reads several responses one after another does not
+ * lose the memory of the one that it reads. A claim past a bound is queued; it blocks no thread.
+ *
+ * <p>No window holds memory while it is queued, or all could wait for each other. One whose next
+ * message is larger gives its claim back, and goes to the front of the queue.
  *
  * <p>A client may read its responses in any order, and the one that it reads first may be queued.
  * So while claims of a connection are queued, its bound grows each second, up to twice its size.
@@ -121,9 +124,12 @@ public final class ResponseMemory {
   /**
    * Claims memory for a window that has nothing unsent; false: the claim is queued, and {@link
    * SendWindow#granted} is called later.
+   *
+   * @param former its smaller claim, which ends either way; 0: none
    */
-  synchronized boolean claim(SendWindow<?> window, long bytes) {
+  synchronized boolean claim(SendWindow<?> window, long bytes, long former) {
     Share share = window.share();
+    take(window, -former);
     if (share.waiting.isEmpty()
         && contending.isEmpty()
         && share.bytes + bytes <= bounds.connection
@@ -131,9 +137,19 @@ public final class ResponseMemory {
       take(window, bytes);
       return true;
     }
-    share.waiting.add(new Waiter(window, bytes));
+    if (former > 0) {
+      share.waiting.addFirst(new Waiter(window, bytes));
+      contending.addFirst(share);
+    } else {
+      share.waiting.add(new Waiter(window, bytes));
+    }
     grant(share);
     return false;
+  }
+
+  /** Whether claims wait for memory of the total. */
+  synchronized boolean contested() {
+    return !contending.isEmpty();
   }
 
   /** Claims memory for sending ahead of the client; refused while memory is scarce. */

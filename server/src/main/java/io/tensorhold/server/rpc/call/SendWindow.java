@@ -139,7 +139,11 @@ public class SendWindow<M> {
     }
     idle = false;
     forgetCopied();
-    if (call.mustWait(this::wake) || !fits(bytes)) {
+    boolean throttled = call.mustWait(this::wake);
+    if (throttled && memory.contested()) {
+      freeClaim(); // or other callers would wait for this one's rate
+    }
+    if (throttled || !fits(bytes)) {
       wanted = true;
       return false;
     }
@@ -165,7 +169,8 @@ public class SendWindow<M> {
     if (unsent > 0) { // something will be released, and call for the next message
       granted = memory.claimAhead(this, after - claimed);
     } else {
-      granted = memory.claim(this, after - claimed);
+      granted = memory.claim(this, after, claimed);
+      claimed = 0;
       queued = !granted;
     }
     claimed += granted ? after - claimed : 0;

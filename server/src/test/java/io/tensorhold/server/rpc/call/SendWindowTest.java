@@ -30,10 +30,13 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
@@ -55,7 +58,9 @@ class SendWindowTest {
   private final ExecutorService pool = Executors.newCachedThreadPool();
   private final BoundedExecutor threads = new BoundedExecutor(pool);
   private final ResponseMemory memory = new ResponseMemory(threads, BOUNDS, now::get);
+  private final BlockingQueue<SendWindow<?>> manual = new LinkedBlockingQueue<>();
   private final List<ManagedChannel> channels = new ArrayList<>();
+  private volatile CallerLimits limits;
   private Server server;
 
   @BeforeEach
@@ -86,8 +91,15 @@ class SendWindowTest {
     pool.shutdown();
   }
 
-  /** Sends as many blocks as the request's id says. */
+  /** Sends as many blocks as the request's id says; with 0, the test uses the window. */
   private void answer(PullRequest request, StreamObserver<Frame<PullHeader>> out) {
+    Connections.Call.current().setLimits(limits);
+    if (request.getId() == 0) {
+      manual.add(
+          new FrameWindow<>(
+              out, memory, new Errors("", id -> null, new TrafficCounters()), () -> {}, () -> {}));
+      return;
+    }
     new Blocks(request.getId(), (ServerCallStreamObserver<Frame<PullHeader>>) out).resume();
   }
 
@@ -180,6 +192,52 @@ class SendWindowTest {
   private void pass(Duration time) {
     now.addAndGet(time.toNanos());
     memory.sweep();
+  }
+
+  private SendWindow<?> window() throws InterruptedException {
+    new Reader(client(), 0);
+    return manual.take();
+  }
+
+  /** Windows that have claimed all memory, and whose clients have read everything. */
+  private List<SendWindow<?>> claimAll() throws InterruptedException {
+    List<SendWindow<?>> windows = List.of(window(), window(), window(), window());
+    assertThat(windows).allMatch(window -> window.hasSpace(3 * MIB));
+    return windows;
+  }
+
+  @Test
+  void answersWhoseMessagesGrowDoNotWaitForEachOther() throws Exception {
+    List<SendWindow<?>> begun = claimAll();
+    SendWindow<?> later = window();
+    assertThat(later.hasSpace(4 * MIB)).isFalse();
+    until(
+        "three of four to go on",
+        () -> begun.stream().filter(window -> window.hasSpace(4 * MIB)).count() == 3);
+    assertThat(later.hasSpace(4 * MIB)).isFalse();
+    assertThat(memory.claimed()).isLessThanOrEqualTo(BOUNDS.all());
+  }
+
+  @Test
+  void answerThatWaitsForItsRateLeavesScarceMemoryToOthers() throws Exception {
+    SendWindow<?> other = window();
+    AtomicBoolean beyondRate = new AtomicBoolean();
+    limits =
+        new CallerLimits() {
+          @Override
+          public void addInFlight(long more) {}
+
+          @Override
+          public boolean mustWait(Runnable then) {
+            return beyondRate.get();
+          }
+        };
+    List<SendWindow<?>> throttled = claimAll();
+    beyondRate.set(true);
+    assertThat(other.hasSpace(MIB)).isFalse();
+    assertThat(throttled).noneMatch(window -> window.hasSpace(3 * MIB));
+    assertThat(memory.claimed()).as("one gave way").isEqualTo(10 * MIB);
+    until("the other to go on", () -> other.hasSpace(MIB));
   }
 
   @Test
