@@ -30,7 +30,7 @@ import org.jspecify.annotations.Nullable;
 /**
  * A stream of pushes of blocks whose acknowledgements carry the blocks as they are then.
  * Acknowledgements are queued until the client has read those before them; their blocks are read
- * only then.
+ * only then, from the replica that applied the push: one that has replaced it may be older.
  */
 public final class PushPullStream extends PushStream<PushHeader> {
   private final ServiceContext server;
@@ -40,9 +40,12 @@ public final class PushPullStream extends PushStream<PushHeader> {
   /** Queued or being sent. The only sender starts when this leaves 0, and stops when it is 0. */
   private final AtomicInteger unsent = new AtomicInteger();
 
-  /** An acknowledgement to be sent; without blocks if {@code cached} is null. */
+  /** An acknowledgement to be sent; without blocks if {@code source} is null. */
   private record Queued(
-      PushResponse ack, @Nullable CachedModel cached, PushHeader push, long inFlightBytes) {}
+      PushResponse ack, @Nullable Source source, PushHeader push, long inFlightBytes) {}
+
+  /** Where blocks are read. A replica refuses that once it is closed. */
+  private record Source(CachedModel model, ShardState replica) {}
 
   private PushPullStream(
       ServiceContext server, BlockChecks checks, StreamObserver<Frame<PushPullHeader>> out) {
@@ -86,8 +89,15 @@ public final class PushPullStream extends PushStream<PushHeader> {
 
   @Override
   void acknowledge(PushResponse ack, PushHeader push, @Nullable ClientPush checked, long bytes) {
-    CachedModel cached = checked == null || ack.hasSums() ? null : checked.model();
-    queue.add(new Queued(ack, cached, push, bytes));
+    try {
+      Source source =
+          checked == null || ack.hasSums()
+              ? null
+              : new Source(checked.model(), server.node().shard(push.getShard()).state());
+      queue.add(new Queued(ack, source, push, bytes));
+    } catch (RuntimeException noReplica) {
+      queue.add(new Queued(failed(ack, noReplica), null, push, bytes));
+    }
     if (unsent.getAndIncrement() == 0) {
       resume();
     }
@@ -110,7 +120,7 @@ public final class PushPullStream extends PushStream<PushHeader> {
   /** Sends the next acknowledgement; false: it was the last, or the window is full. */
   private boolean step() {
     Queued next = queue.element();
-    long bytes = next.cached == null ? 0 : bytes(next.cached, next.push, codec(next.push));
+    long bytes = next.source == null ? 0 : bytes(next.source.model, next.push, codec(next.push));
     if (!window.reserve(bytes)) {
       return false;
     }
@@ -124,24 +134,26 @@ public final class PushPullStream extends PushStream<PushHeader> {
 
   private Response<PushPullHeader> answer(Queued next) {
     PushPullHeader.Builder header = PushPullHeader.newBuilder().setAck(next.ack);
-    if (next.cached == null) {
+    if (next.source == null) {
       return Response.of(header.build());
     }
     BlockBatch blocks = new BlockBatch(PullRequest.getDefaultInstance());
     try {
-      ShardState replica = server.node().shard(next.push.getShard()).state();
       Codec codec = codec(next.push);
       for (BlockHeader block : next.push.getBlocksList()) {
-        ParameterRecord parameter = next.cached.record(block.getParameterId());
-        blocks.add(replica, parameter, block.getBlock(), codec);
+        ParameterRecord parameter = next.source.model.record(block.getParameterId());
+        blocks.add(next.source.replica, parameter, block.getBlock(), codec);
       }
     } catch (RuntimeException | Error e) {
       blocks.release();
-      return Response.of(
-          header.setAck(next.ack.toBuilder().setError(server.errors().status(e))).build());
+      return Response.of(header.setAck(failed(next.ack, e)).build());
     }
     server.traffic().addPulled(blocks.bytes(), false);
     return new Response<>(
         header.addAllBlocks(blocks.headers()).build(), blocks.pieces(), blocks::release);
+  }
+
+  private PushResponse failed(PushResponse ack, Throwable why) {
+    return ack.toBuilder().setError(server.errors().status(why)).build();
   }
 }

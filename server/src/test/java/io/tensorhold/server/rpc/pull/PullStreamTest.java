@@ -3,16 +3,15 @@ package io.tensorhold.server.rpc.pull;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import com.google.rpc.Status;
-import io.grpc.stub.ServerCallStreamObserver;
 import io.tensorhold.proto.v1.PullHeader;
 import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.FrameWindow.Response;
 import io.tensorhold.server.rpc.call.ManualExecutor;
+import io.tensorhold.server.rpc.call.ReadyCall;
 import io.tensorhold.server.rpc.call.ResponseMemory;
 import io.tensorhold.server.rpc.call.SendWindow;
-import io.tensorhold.wire.frame.Frame;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.List;
@@ -40,7 +39,7 @@ class PullStreamTest {
           new ResponseMemory(new ManualExecutor(others)),
           (id, alone) -> new TestPull(id),
           durations,
-          new Out(answered));
+          new ReadyCall<>(answer -> answered.add(answer.header().getId())));
 
   @Test
   void afterASlowResponseOtherThreadsAnswerForAWhile() {
@@ -133,61 +132,5 @@ class PullStreamTest {
     public PullHeader refusal(Status why) {
       throw new AssertionError(why.getMessage());
     }
-  }
-
-  /** A call that is always ready, and notes the ids of answers. */
-  private static final class Out extends ServerCallStreamObserver<Frame<PullHeader>> {
-    private final List<Long> answered;
-
-    Out(List<Long> answered) {
-      this.answered = answered;
-    }
-
-    @Override
-    public void onNext(Frame<PullHeader> answer) {
-      answered.add(answer.header().getId());
-    }
-
-    @Override
-    public boolean isReady() {
-      return true;
-    }
-
-    @Override
-    public boolean isCancelled() {
-      return false;
-    }
-
-    @Override
-    public void onError(Throwable failure) {
-      throw new AssertionError(failure);
-    }
-
-    @Override
-    public void onCompleted() {}
-
-    @Override
-    public void request(int count) {}
-
-    @Override
-    public void setOnReadyHandler(Runnable handler) {}
-
-    @Override
-    public void setOnCancelHandler(Runnable handler) {}
-
-    @Override
-    public void setOnCloseHandler(Runnable handler) {}
-
-    @Override
-    public void setCompression(String name) {}
-
-    @Override
-    public void setMessageCompression(boolean on) {}
-
-    @Override
-    public void disableAutoInboundFlowControl() {}
-
-    @Override
-    public void disableAutoRequest() {}
   }
 }
