@@ -89,10 +89,9 @@ public final class SealCoordinator {
       try {
         each(executor, leaders, leader -> leader.prepare(version));
         // One that leaves while this goes on has made its step, or it is made without it.
-        boolean deserted =
-            node.catalog().state().workers(model.getId()).values().stream()
-                .allMatch(WorkerSession::getAlone);
+        boolean deserted = isDeserted(model);
         List<Steps> steps = hold(leaders, model, version);
+        deserted &= isDeserted(model); // one that has joined meanwhile may have begun a step
         long begun = steps.stream().mapToLong(Steps::begun).max().orElse(0);
         long closed =
             steps.stream().flatMapToLong(one -> one.closed().stream()).min().orElse(begun);
@@ -117,6 +116,12 @@ public final class SealCoordinator {
     } finally {
       channels.values().forEach(ManagedChannel::shutdownNow);
     }
+  }
+
+  /** Whether a model has no worker that could complete a step. */
+  private boolean isDeserted(Model model) {
+    return node.catalog().state().workers(model.getId()).values().stream()
+        .allMatch(WorkerSession::getAlone);
   }
 
   /**
