@@ -7,6 +7,8 @@ import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * An executor that runs at most a fixed number of tasks at once on a shared pool. A task may wait
@@ -17,6 +19,7 @@ import java.util.function.BooleanSupplier;
  * pool takes the one that has been idle longest, which costs a pull a tenth of its speed.
  */
 public class BoundedExecutor implements Executor {
+  private static final Logger log = LoggerFactory.getLogger(BoundedExecutor.class);
   private static final int ANSWERS = Math.max(16, 4 * Runtime.getRuntime().availableProcessors());
   private static final int REPORTS = 2;
   private static final long TURN_NANOS = TimeUnit.MILLISECONDS.toNanos(5);
@@ -75,6 +78,9 @@ public class BoundedExecutor implements Executor {
           pool.execute(this::run);
         } catch (RejectedExecutionException stopped) {
           busy.decrementAndGet(); // the server has stopped
+        } catch (OutOfMemoryError noThread) {
+          busy.decrementAndGet();
+          log.warn("tasks wait for the next thread: {}", noThread.getMessage());
         }
         return;
       }

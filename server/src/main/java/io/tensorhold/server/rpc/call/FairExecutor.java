@@ -70,7 +70,14 @@ public final class FairExecutor {
         }
         begin();
       }
-      threads.execute(() -> work(new Work(this, task)));
+      try {
+        threads.execute(() -> work(new Work(this, task)));
+      } catch (RuntimeException | OutOfMemoryError noThread) {
+        synchronized (FairExecutor.this) {
+          end();
+        }
+        throw noThread;
+      }
     }
 
     private boolean mayRun() {
@@ -80,6 +87,11 @@ public final class FairExecutor {
     private void begin() {
       running++;
       FairExecutor.this.running++;
+    }
+
+    private void end() {
+      running--;
+      FairExecutor.this.running--;
     }
   }
 
@@ -96,8 +108,7 @@ public final class FairExecutor {
   }
 
   private synchronized @Nullable Work next(Share done) {
-    done.running--;
-    running--;
+    done.end();
     for (int i = waiting.size(); i > 0; i--) {
       Share share = waiting.remove();
       Runnable task = share.mayRun() ? share.tasks.remove() : null;

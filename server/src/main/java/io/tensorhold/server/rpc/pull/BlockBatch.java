@@ -129,8 +129,11 @@ public final class BlockBatch {
     BlockDelta delta = null;
     if (width > 0) {
       BlockBuffer before = state.read(parameter, block, asked.getSince());
-      delta = BlockDelta.of(BlockLayout.weights(before.memory()), weights, width);
-      before.release();
+      try {
+        delta = BlockDelta.of(BlockLayout.weights(before.memory()), weights, width);
+      } finally {
+        before.release();
+      }
     }
     if (delta != null && delta.isEmpty()) { // it changed, and changed back
       add(header.setUnchanged(true).build());
@@ -154,19 +157,21 @@ public final class BlockBatch {
   private static MemorySegment encode(
       ParameterRecord parameter, int block, MemorySegment weights, Codec codec) {
     int elements = parameter.elementsIn(block);
-    MemorySegment encoded = OffHeap.allocate(codec.bytes(parameter.dtype(), elements));
+    long bytes = codec.bytes(parameter.dtype(), elements);
     if (codec == Codec.F32) {
+      MemorySegment encoded = OffHeap.allocate(bytes);
       parameter.codec().decode(Kernels.best(), weights, 0, encoded, 0, elements);
       return encoded;
     }
     MemorySegment values = OffHeap.allocate(4L * elements);
     try {
       parameter.codec().decode(Kernels.best(), weights, 0, values, 0, elements);
+      MemorySegment encoded = OffHeap.allocate(bytes);
       codec.encode(Kernels.best(), values, 0, encoded, 0, elements);
+      return encoded;
     } finally {
       OffHeap.free(values);
     }
-    return encoded;
   }
 
   public List<BlockHeader> headers() {

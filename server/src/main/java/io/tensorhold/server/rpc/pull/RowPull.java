@@ -119,7 +119,7 @@ final class RowPull implements Pull<PullRowsHeader> {
       server.traffic().addPulled(bytes, false);
       List<MemorySegment> pieces = bytes == 0 ? List.of() : List.of(rows.asSlice(0, bytes));
       return new Response<>(header.build(), pieces, () -> OffHeap.free(rows));
-    } catch (RuntimeException e) {
+    } catch (RuntimeException | Error e) {
       OffHeap.free(rows);
       throw e;
     }

@@ -1,6 +1,7 @@
 package io.tensorhold.server.rpc.call;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatCode;
 
 import java.util.ArrayDeque;
 import java.util.Queue;
@@ -22,5 +23,23 @@ class BoundedExecutorTest {
     threads.execute(() -> served.set(true));
     started.remove().run();
     assertThat(later).hasValue(3);
+  }
+
+  @Test
+  void threadsThatCouldNotStartAreNotBusy() {
+    AtomicInteger failures = new AtomicInteger(2);
+    BoundedExecutor threads =
+        BoundedExecutor.forReports(
+            thread -> {
+              if (failures.getAndDecrement() > 0) {
+                throw new OutOfMemoryError("unable to create native thread");
+              }
+              thread.run();
+            });
+    AtomicInteger ran = new AtomicInteger();
+    for (int i = 0; i < 3; i++) {
+      assertThatCode(() -> threads.execute(ran::incrementAndGet)).doesNotThrowAnyException();
+    }
+    assertThat(ran).hasValue(3);
   }
 }
