@@ -121,6 +121,7 @@ final class OverlayCheckpoint {
       PutRows put = state.overlay().frozenRows(term, table.id(), keys, first, end);
       bytes += put.rows().byteSize();
       long touched = (long) put.keys().length * table.rowBytes();
+      queue.requireLead(term);
       await(queue.command(EntryFormat.putRows(put), Set.of(table), touched));
     }
     state.overlay().rowsLogged(term, table.id());
