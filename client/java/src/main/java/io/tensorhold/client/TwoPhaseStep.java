@@ -116,12 +116,20 @@ final class TwoPhaseStep {
     try {
       Set<ShardPart> wanted = wantedAgain();
       for (int i = 0; i < answers.length; i++) {
-        if (isLost(i, wanted)) {
-          var _ = again(i, null, true);
+        PushResponse answer = measured(i);
+        if (answer != null && isLost(messages.get(i), answer, wanted)) {
+          measureAgain(i, answer);
         }
       }
     } finally {
       renewing.set(false);
+    }
+  }
+
+  /** Not if the step has gone on while the servers were asked: it may have ended. */
+  private synchronized void measureAgain(int i, PushResponse lost) {
+    if (lost.equals(measured(i))) {
+      var _ = again(i, null, true);
     }
   }
 
@@ -165,12 +173,9 @@ final class TwoPhaseStep {
   }
 
   /** Whether a part was answered with sums by a leader that needs it again, or has a successor. */
-  private boolean isLost(int i, Set<ShardPart> wanted) {
-    PushResponse answer = measured(i);
-    PushMessage message = messages.get(i);
-    return answer != null
-        && (wanted.contains(new ShardPart(message.shard, message.part()))
-            || cluster.cachedMap().hasLaterTerm(message.shard, answer.getTerm()));
+  private boolean isLost(PushMessage message, PushResponse answer, Set<ShardPart> wanted) {
+    return wanted.contains(new ShardPart(message.shard, message.part()))
+        || cluster.cachedMap().hasLaterTerm(message.shard, answer.getTerm());
   }
 
   /** Adds a message to the step, and notes when it is answered. */
