@@ -75,7 +75,7 @@ final class OverlayCheckpoint {
       logBlocks();
       tables.forEach(this::logRows);
       queue.requireLead(term); // frozen rows end with the term: their pushes must not count
-      pushes.forEach(entry -> await(queue.command(entry, Set.of(), 0)));
+      pushes.forEach(entry -> await(queue.command(term, LogEntry.of(entry), Set.of(), 0)));
       state.overlay().blocksLogged(blocks);
       return new Checkpointed(lastIndex, blocks.size(), bytes);
     } finally {
@@ -108,8 +108,7 @@ final class OverlayCheckpoint {
   private CompletableFuture<PushAck> put(BlockKey key, MemorySegment block) {
     ParameterRecord parameter = Objects.requireNonNull(parameters.get(key.parameter()));
     long touched = Math.min(block.byteSize(), Limits.TOUCHED_BYTES);
-    queue.requireLead(term);
-    return queue.command(LogEntry.put(key, block), Set.of(parameter), touched);
+    return queue.command(term, LogEntry.put(key, block), Set.of(parameter), touched);
   }
 
   /** Logs the frozen rows of a table, one command after another. */
@@ -121,8 +120,7 @@ final class OverlayCheckpoint {
       PutRows put = state.overlay().frozenRows(term, table.id(), keys, first, end);
       bytes += put.rows().byteSize();
       long touched = (long) put.keys().length * table.rowBytes();
-      queue.requireLead(term);
-      await(queue.command(EntryFormat.putRows(put), Set.of(table), touched));
+      await(queue.command(term, LogEntry.of(EntryFormat.putRows(put)), Set.of(table), touched));
     }
     state.overlay().rowsLogged(term, table.id());
   }

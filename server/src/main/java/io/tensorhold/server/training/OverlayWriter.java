@@ -10,6 +10,7 @@ import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
+import io.tensorhold.server.shard.command.LogEntry;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
@@ -340,10 +341,8 @@ final class OverlayWriter implements PushSink {
     queue.requireLead(term);
     OverlayCheckpoint now =
         new OverlayCheckpoint(queue, term, parameters, version.first(), version.last());
-    return inTurn(
-        () ->
-            now.log()
-                .thenCompose(logged -> queue.command(EntryFormat.version(version), Set.of(), 0)));
+    LogEntry seal = LogEntry.of(EntryFormat.version(version));
+    return inTurn(() -> now.log().thenCompose(logged -> queue.command(term, seal, Set.of(), 0)));
   }
 
   /**

@@ -55,6 +55,8 @@ final class PushQueue implements PushSink {
   /** Bytes of an entry past which no further push joins it. */
   static final int JOINED_BYTES = 4 << 20;
 
+  private static final long ANY_TERM = -1;
+
   private final ShardLog log;
 
   /** Its lock guards the queue. */
@@ -79,10 +81,12 @@ final class PushQueue implements PushSink {
   /**
    * A command that is not in the log yet.
    *
+   * @param term the only one in which it may be appended, or {@link #ANY_TERM}
    * @param stepPart the part of a step that the push is; null: none
    */
   private record Waiting(
       PushQueue queue,
+      long term,
       LogEntry command,
       Set<ParameterRecord> parameters,
       long touched,
@@ -150,7 +154,7 @@ final class PushQueue implements PushSink {
           case BlockPush blocks -> touched(blocks, parameters);
           case RowPush rows -> (long) rows.keys().length * parameters.iterator().next().rowBytes();
         };
-    return command(LogEntry.of(stepPart, push), parameters, touched, stepPart);
+    return command(ANY_TERM, LogEntry.of(stepPart, push), parameters, touched, stepPart);
   }
 
   private static long touched(BlockPush push, Set<ParameterRecord> parameters) {
@@ -168,22 +172,26 @@ final class PushQueue implements PushSink {
   /** Queues an entry of one command; it may be joined with others. */
   CompletableFuture<PushAck> command(
       byte[] command, Set<ParameterRecord> parameters, long touched) {
-    return command(LogEntry.of(command), parameters, touched);
+    return command(ANY_TERM, LogEntry.of(command), parameters, touched);
   }
 
-  /** Queues an entry of one command, which it takes over; it may be joined with others. */
+  /**
+   * Queues an entry of one command, which it takes over. It fails if its turn comes in another
+   * term: what an overlay had must not be logged over the pushes of later leaders.
+   */
   CompletableFuture<PushAck> command(
-      LogEntry command, Set<ParameterRecord> parameters, long touched) {
-    return command(command, parameters, touched, null);
+      long term, LogEntry command, Set<ParameterRecord> parameters, long touched) {
+    return command(term, command, parameters, touched, null);
   }
 
   private CompletableFuture<PushAck> command(
+      long term,
       LogEntry command,
       Set<ParameterRecord> parameters,
       long touched,
       @Nullable StepPart stepPart) {
     Waiting push =
-        new Waiting(this, command, parameters, touched, stepPart, new CompletableFuture<>());
+        new Waiting(this, term, command, parameters, touched, stepPart, new CompletableFuture<>());
     if (command.size() > Limits.ENTRY_BYTES) { // here, where it fails alone
       command.release();
       push.done.completeExceptionally(tooLarge(command.size()));
@@ -214,7 +222,7 @@ final class PushQueue implements PushSink {
   long hold(VersionChange version, boolean together) {
     LogEntry command = LogEntry.of(EntryFormat.version(version));
     CompletableFuture<PushAck> sealed = new CompletableFuture<>();
-    Waiting seal = new Waiting(this, command, Set.of(), 0, null, sealed);
+    Waiting seal = new Waiting(this, ANY_TERM, command, Set.of(), 0, null, sealed);
     synchronized (gate) {
       long begun = together ? latestStep(version.first()) : 0;
       gate.hold(version, together, begun, seal, sealed);
@@ -323,9 +331,18 @@ final class PushQueue implements PushSink {
       commands.addFirst(LogEntry.of(EntryFormat.register(parameter)));
     }
     LogEntry entry = LogEntry.join(commands);
-    if (entry.size() > Limits.ENTRY_BYTES) {
+    try {
+      if (entry.size() > Limits.ENTRY_BYTES) {
+        throw tooLarge(entry.size());
+      }
+      for (Waiting push : batch) {
+        if (push.term != ANY_TERM) {
+          requireLead(push.term);
+        }
+      }
+    } catch (Refusal refused) {
       entry.release();
-      throw tooLarge(entry.size());
+      throw refused;
     }
     int registers = unknown.size();
     return log.append(entry).thenApply(done -> skip(done, registers));

@@ -341,6 +341,21 @@ class PushQueueTest {
   }
 
   @Test
+  void queuedRowsOfACheckpointAreNotLoggedInALaterTerm() {
+    for (int i = 0; i < 4; i++) {
+      var _ = command(10);
+    }
+    addRow(1);
+    var checkpoint = new OverlayCheckpoint(queue, 1, RECORDS, 1, 2).log();
+    SingleServerNode.until("the rows wait", () -> queue.length() == 1);
+    shard.term++;
+    answer(1);
+    SingleServerNode.until("their turn", () -> checkpoint.isDone() || commands.size() > 4);
+    assertThat(commands).hasSize(4);
+    assertThat(checkpoint).isCompletedExceptionally();
+  }
+
+  @Test
   void checkpointMakesRoomForTheStepThatAVersionWaitsFor() {
     OverlayWriter overlay = new OverlayWriter(new Log(), queue, () -> shard.nanos, () -> {});
     BlockPush nothing =
