@@ -1,12 +1,16 @@
 package io.tensorhold.server.rpc.call;
 
+import java.util.List;
 import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executor;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
+import java.util.function.Supplier;
+import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -50,6 +54,27 @@ public class BoundedExecutor implements Executor {
     begin();
   }
 
+  /** Runs work whose result somebody waits for; that fails if the pool has stopped. */
+  public <T extends @Nullable Object> CompletableFuture<T> submit(Supplier<T> work) {
+    CompletableFuture<T> result = new CompletableFuture<>();
+    return result.completeAsync(work, task -> execute(new Awaited(task, result)));
+  }
+
+  private record Awaited(Runnable task, CompletableFuture<?> result) implements Runnable {
+    @Override
+    public void run() {
+      task.run();
+    }
+  }
+
+  private void failAwaited(RejectedExecutionException stopped) {
+    for (Runnable task : List.copyOf(tasks)) {
+      if (task instanceof Awaited awaited && tasks.remove(task)) {
+        awaited.result.completeExceptionally(stopped);
+      }
+    }
+  }
+
   /**
    * Repeats a step until it returns false. If other tasks wait for a thread, it goes to the end of
    * the queue every few milliseconds.
@@ -78,6 +103,7 @@ public class BoundedExecutor implements Executor {
           pool.execute(this::run);
         } catch (RejectedExecutionException stopped) {
           busy.decrementAndGet(); // the server has stopped
+          failAwaited(stopped);
         } catch (OutOfMemoryError noThread) {
           busy.decrementAndGet();
           log.warn("tasks wait for the next thread: {}", noThread.getMessage());

@@ -85,11 +85,11 @@ public final class CallGuard {
             errors.close(call, why);
             return new ServerCall.Listener<>() {};
           }
+          GuardedCall<Q, A> guarded = new GuardedCall<>(call, plain, errors, caller);
           ServerCall.Listener<ReceivedRequest<Q>> requests =
-              new GuardedCall<>(call, plain, errors, caller)
-                  .start(method.getServerCallHandler(), headers);
+              guarded.start(method.getServerCallHandler(), headers);
           return onLoop
-              ? new LargeRequests<>(requests, threadsOf(call), caller::mayWait)
+              ? new LargeRequests<>(requests, threadsOf(call), caller::mayWait, guarded::refuse)
               : requests;
         });
   }

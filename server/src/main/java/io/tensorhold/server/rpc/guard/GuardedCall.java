@@ -76,7 +76,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
   }
 
   /** Ends the call; other threads may be sending. */
-  private synchronized void refuse(Refusal why) {
+  synchronized void refuse(Throwable why) {
     refused = true;
     if (!closed) {
       closed = true;

@@ -1,9 +1,12 @@
 package io.tensorhold.server.rpc.guard;
 
 import io.grpc.ServerCall;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
 import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
@@ -16,6 +19,7 @@ final class LargeRequests<Q> extends ServerCall.Listener<ReceivedRequest<Q>> {
   private final ServerCall.Listener<ReceivedRequest<Q>> listener;
   private final Executor threads;
   private final Predicate<@Nullable Q> waits;
+  private final Consumer<Throwable> fail;
 
   /** Completes when the last event that was given to other threads has run. */
   private final AtomicReference<CompletableFuture<?>> last =
@@ -25,11 +29,14 @@ final class LargeRequests<Q> extends ServerCall.Listener<ReceivedRequest<Q>> {
    * A listener in front of another.
    *
    * @param waits whether the handling of a request may have to wait, as that of a large one does
+   * @param fail ends the call: the transport does not see what fails on other threads
    */
   LargeRequests(
       ServerCall.Listener<ReceivedRequest<Q>> listener,
       Executor threads,
-      Predicate<@Nullable Q> waits) {
+      Predicate<@Nullable Q> waits,
+      Consumer<Throwable> fail) {
+    this.fail = fail;
     this.listener = listener;
     this.waits = waits;
     this.threads = threads;
@@ -50,12 +57,22 @@ final class LargeRequests<Q> extends ServerCall.Listener<ReceivedRequest<Q>> {
         () -> {
           try {
             event.run();
+          } catch (RuntimeException | Error e) {
+            fail.accept(e);
           } finally {
             done.complete(null);
           }
         };
-    // getNow throws a rejection to the transport, which then ends the call.
-    last.getAndSet(done).thenRun(() -> threads.execute(task)).getNow(null);
+    var _ = last.getAndSet(done).thenRun(() -> start(task));
+  }
+
+  private void start(Runnable task) {
+    try {
+      threads.execute(task);
+    } catch (RuntimeException | OutOfMemoryError noThread) {
+      fail.accept(new Refusal(Reason.UNAVAILABLE, "there is no thread for the request: try again"));
+      task.run(); // the events of a call that has ended wait for nothing
+    }
   }
 
   @Override

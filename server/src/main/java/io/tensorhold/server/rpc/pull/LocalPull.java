@@ -5,7 +5,6 @@ import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.BlockChecks;
 import io.tensorhold.wire.frame.Frame;
-import java.util.concurrent.CompletableFuture;
 import org.jspecify.annotations.Nullable;
 
 /** Pulls within this process: the blocks are read where they lie, and not copied. */
@@ -29,7 +28,7 @@ public final class LocalPull {
       RequestedBlocks asked = new RequestedBlocks(server, checks, request);
       asked.fresh(() -> false).join();
       // On a thread that may wait for the disk.
-      return CompletableFuture.supplyAsync(() -> read(asked), server.responses().threads()).join();
+      return server.responses().threads().submit(() -> read(asked)).join();
     } catch (RuntimeException refused) {
       return null;
     }

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatCode;
 
 import java.util.ArrayDeque;
 import java.util.Queue;
+import java.util.concurrent.Executors;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
@@ -23,6 +24,14 @@ class BoundedExecutorTest {
     threads.execute(() -> served.set(true));
     started.remove().run();
     assertThat(later).hasValue(3);
+  }
+
+  @Test
+  void submittedWorkFailsOnceThePoolHasStopped() {
+    var pool = Executors.newCachedThreadPool();
+    assertThat(new BoundedExecutor(pool).submit(() -> 1).join()).isOne();
+    pool.close();
+    assertThat(new BoundedExecutor(pool).submit(() -> 1)).isCompletedExceptionally();
   }
 
   @Test

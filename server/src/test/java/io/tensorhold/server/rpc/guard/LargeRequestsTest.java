@@ -1,13 +1,13 @@
 package io.tensorhold.server.rpc.guard;
 
 import static org.assertj.core.api.Assertions.assertThat;
-import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.grpc.ServerCall;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Queue;
+import java.util.concurrent.RejectedExecutionException;
 import org.junit.jupiter.api.Test;
 
 /** The order of a call's events, and which of them leave the event loop. */
@@ -15,7 +15,15 @@ class LargeRequestsTest {
   private final Queue<Runnable> tasks = new ArrayDeque<>();
   private final List<String> events = new ArrayList<>();
   private final LargeRequests<String> call =
-      new LargeRequests<>(new Recorder(), tasks::add, "waits"::equals);
+      new LargeRequests<>(new Recorder(), this::execute, "waits"::equals, _ -> events.add("fail"));
+  private boolean stopped;
+
+  private void execute(Runnable task) {
+    if (stopped) {
+      throw new RejectedExecutionException();
+    }
+    tasks.add(task);
+  }
 
   private final class Recorder extends ServerCall.Listener<ReceivedRequest<String>> {
     @Override
@@ -49,15 +57,24 @@ class LargeRequestsTest {
   }
 
   @Test
-  void laterEventsRunAfterAnError() {
+  void errorFailsTheCallAndLaterEventsRun() {
     call.onMessage(
         ReceivedRequest.unread(
             () -> {
               throw new StackOverflowError("of the test");
             }));
     call.onCancel();
-    assertThatThrownBy(tasks.remove()::run).isInstanceOf(StackOverflowError.class);
     tasks.remove().run();
-    assertThat(events).containsExactly("cancel");
+    tasks.remove().run();
+    assertThat(events).containsExactly("fail", "cancel");
+  }
+
+  @Test
+  void eventWithoutAThreadFailsTheCallAndIsNotLost() {
+    call.onMessage(parsed("waits"));
+    call.onCancel();
+    stopped = true;
+    tasks.remove().run();
+    assertThat(events).containsExactly("waits", "fail", "cancel");
   }
 }
