@@ -123,12 +123,21 @@ public final class BlockBatch {
       return;
     }
     BlockBuffer now = read(state, parameter, block, asked.getVersion());
-    releases.add(now::release);
+    try {
+      addChanged(state, parameter, header, now);
+    } finally {
+      now.release();
+    }
+  }
+
+  /** Retains the block only if it is sent whole: nothing but payloads counts as response memory. */
+  private void addChanged(
+      ShardState state, ParameterRecord parameter, BlockHeader.Builder header, BlockBuffer now) {
     MemorySegment weights = BlockLayout.weights(now.memory());
     int width = BlockDelta.width(parameter.codec());
     BlockDelta delta = null;
     if (width > 0) {
-      BlockBuffer before = state.read(parameter, block, asked.getSince());
+      BlockBuffer before = state.read(parameter, header.getBlock(), asked.getSince());
       try {
         delta = BlockDelta.of(BlockLayout.weights(before.memory()), weights, width);
       } finally {
@@ -145,6 +154,7 @@ public final class BlockBatch {
         .setCrc32C(now.weightsChecksum())
         .setHasCrc(true);
     if (delta == null) {
+      releases.add(now.retain()::release);
       add(header, weights);
     } else {
       MemorySegment values = delta.values(weights);

@@ -114,7 +114,7 @@ public final class RequestedBlocks {
         long joining =
             Math.min(
                 Math.min(count, WireLimits.PULL_BLOCKS - blocks),
-                1 + (most - bytes) / Math.max(1, each));
+                Math.ceilDiv(most - bytes, Math.max(1, each)));
         bytes += joining * each;
         blocks += joining;
       }
