@@ -37,6 +37,12 @@ import java.util.concurrent.Executor;
  * has to give up its {@link ScanSlots slot} starts again behind the last key that was sent.
  */
 public final class RowScanStream {
+  /**
+   * Time after which a message is sent with the rows that it has, even none. A scan may skip rows
+   * for minutes, while its client has a deadline for each message, or has gone.
+   */
+  static final long MESSAGE_NANOS = 250_000_000;
+
   private final ScanRowsRequest request;
   private final ShardLog log;
   private final ParameterRecord table;
@@ -51,7 +57,7 @@ public final class RowScanStream {
   private boolean finished;
   private long version = -1;
 
-  private RowScanStream(
+  RowScanStream(
       ServiceContext server,
       ScanRowsRequest request,
       CheckedPull checked,
@@ -83,11 +89,14 @@ public final class RowScanStream {
       ScanSlots slots,
       StreamObserver<Frame<ScanRowsHeader>> out) {
     try {
-      RowScanStream stream = new RowScanStream(server, request, checks.check(request), slots, out);
-      stream.out.start(stream::sendAll);
+      new RowScanStream(server, request, checks.check(request), slots, out).start();
     } catch (RuntimeException e) {
       out.onError(server.errors().exception(e));
     }
+  }
+
+  void start() {
+    out.start(this::sendAll);
   }
 
   private void sendAll() {
@@ -114,7 +123,7 @@ public final class RowScanStream {
         requireUnchanged(replica, term);
         runAsync(() -> send(next(rows, sums)), platformThreads).join();
         out.await(() -> finished || slots.contended() || hasSpace());
-      } while (!finished && !turn.isOver() && hasSpace());
+      } while (!finished && !(turn.isOver() && rows.isAmortized()) && hasSpace());
     }
   }
 
@@ -155,6 +164,7 @@ public final class RowScanStream {
   }
 
   private Response<ScanRowsHeader> next(RowScan rows, RowHistograms summary) {
+    long began = slots.now();
     int most = rows();
     MemorySegment values = OffHeap.allocate((long) (most + rows.most()) * rowBytes);
     ScanRowsHeader.Builder header =
@@ -163,11 +173,10 @@ public final class RowScanStream {
             .setRowBytes(rowBytes)
             .setVersion(version);
     long taken = 0;
-    int count = 1;
     summary.clear();
     try {
-      for (int met = 0; met < most && count > 0; met += count) {
-        count = rows.next();
+      do {
+        int count = rows.nextPage();
         for (int i = 0; i < count; i++) {
           if (rows.evicted(i)) {
             header.addEvicted(rows.key(i));
@@ -176,8 +185,10 @@ public final class RowScanStream {
             taken++;
           }
         }
-        header.setLast(count > 0 ? rows.key(count - 1) : Long.MAX_VALUE);
-      }
+        header.setLast(rows.visited());
+      } while (header.getLast() != Long.MAX_VALUE
+          && taken + header.getEvictedCount() < most
+          && slots.now() - began < MESSAGE_NANOS);
     } catch (RuntimeException | Error e) {
       OffHeap.free(values);
       throw e;

@@ -71,6 +71,10 @@ public final class ScanSlots {
     return turn;
   }
 
+  long now() {
+    return nanoTime.getAsLong();
+  }
+
   /** Whether scans wait for a slot. */
   synchronized boolean contended() {
     return !waiting.isEmpty();

@@ -54,6 +54,8 @@ public final class RowScan implements AutoCloseable {
   private final List<RowKeys> sources = new ArrayList<>();
   private long from;
   private boolean ended;
+  private long sortedKeys;
+  private long visitedRows;
   private final long[] keys = new long[RowReads.MOST];
   private final @Nullable MemorySegment[] storedRows = new MemorySegment[RowReads.MOST];
   private final MemorySegment page;
@@ -87,10 +89,12 @@ public final class RowScan implements AutoCloseable {
               .distinct()
               .toArray();
       sources.add(new RowKeys(rows.store, table.id(), unflushed));
+      sortedKeys = unflushed.length;
       if (since < 0 && since != OWN) {
         for (ParameterRecord parent : rows.caches.inherited.sources(table)) {
           unflushed = rows.caches.of(parent).unflushedKeys();
           sources.add(new RowKeys(rows.store, parent.id(), unflushed));
+          sortedKeys += unflushed.length;
         }
       }
     }
@@ -116,6 +120,14 @@ public final class RowScan implements AutoCloseable {
   public int next() {
     int count = 0;
     while (count == 0 && !ended) {
+      count = nextPage();
+    }
+    return count;
+  }
+
+  /** As {@link #next}, but visits no more than {@link #most} rows, and may skip them all. */
+  public int nextPage() {
+    while (!ended) {
       int flushes = rows.caches.flushes();
       // Parents first: the rows of a deleted one go only when the fork's copies are on disk.
       sources.reversed().forEach(source -> source.readStored(from, most));
@@ -129,14 +141,28 @@ public final class RowScan implements AutoCloseable {
         }
         var _ = rows.indexOf(table, ofVersion);
         int candidates = candidates();
+        visitedRows += candidates;
         ended = candidates < most || keys[candidates - 1] == Long.MAX_VALUE;
         if (!ended) {
           from = keys[candidates - 1] + 1;
         }
-        count = take(candidates);
+        return take(candidates);
       }
     }
-    return count;
+    return 0;
+  }
+
+  /**
+   * Whether it has visited half as many rows as it has sorted dirty keys at its beginning, under
+   * the shard's lock. Scans that begin anew sooner spend most of their time on that.
+   */
+  public boolean isAmortized() {
+    return 2 * visitedRows >= sortedKeys;
+  }
+
+  /** The key up to which the pages so far have visited all rows; at the end, the largest long. */
+  public long visited() {
+    return ended ? Long.MAX_VALUE : from - 1;
   }
 
   /** The next keys of rows of the table, and of those that it may inherit. */
