@@ -1,9 +1,10 @@
 package io.tensorhold.cli;
 
-import com.fasterxml.jackson.core.JsonProcessingException;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.SerializationFeature;
 import io.tensorhold.wire.VisibleText;
+import java.io.IOException;
+import java.io.Writer;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
@@ -28,6 +29,38 @@ final class Output {
         new ObjectMapper().enable(SerializationFeature.INDENT_OUTPUT);
   }
 
+  /** Prints a document as it is written, with its lines escaped: it may be larger than the heap. */
+  private static final class VisibleLines extends Writer {
+    private final StringBuilder line = new StringBuilder();
+
+    @Override
+    public void write(char[] text, int offset, int length) {
+      StringBuilder whole = new StringBuilder();
+      for (int i = offset; i < offset + length; i++) {
+        if (text[i] == '\n') {
+          whole.append(VisibleText.of(line.toString())).append('\n');
+          line.setLength(0);
+        } else {
+          line.append(text[i]);
+        }
+      }
+      // An array of numbers is one line. The halves of a surrogate pair are escaped together.
+      if (!line.isEmpty() && !Character.isHighSurrogate(line.charAt(line.length() - 1))) {
+        whole.append(VisibleText.of(line.toString()));
+        line.setLength(0);
+      }
+      System.out.print(whole);
+    }
+
+    @Override
+    public void flush() {}
+
+    @Override
+    public void close() {
+      System.out.println(VisibleText.of(line.toString()));
+    }
+  }
+
   private final boolean json;
 
   Output(boolean json) {
@@ -42,12 +75,8 @@ final class Output {
   void print(Object document, Runnable text) {
     if (json) {
       try {
-        Json.MAPPER
-            .writeValueAsString(document)
-            .lines()
-            .map(VisibleText::of)
-            .forEach(System.out::println);
-      } catch (JsonProcessingException e) {
+        Json.MAPPER.writeValue(new VisibleLines(), document);
+      } catch (IOException e) {
         throw new IllegalStateException(e);
       }
     } else {
@@ -82,14 +111,17 @@ final class Output {
         widths[i] = Math.max(widths[i], row.get(i).length());
       }
     }
+    boolean[] right = new boolean[widths.length];
+    for (int i = 1; i < right.length; i++) {
+      right[i] = numeric(rows, i);
+    }
     for (List<String> row : all) {
       StringBuilder text = new StringBuilder();
       for (int i = 0; i < widths.length; i++) {
         String cell = row.get(i);
-        boolean right = i > 0 && numeric(rows, i);
         String pad = " ".repeat(widths[i] - cell.length());
         String shown = ALARMS.contains(cell) ? Terminal.red(cell) : cell;
-        text.append(right ? pad + shown : shown + pad).append("  ");
+        text.append(right[i] ? pad + shown : shown + pad).append("  ");
       }
       String line = text.toString().stripTrailing();
       System.out.println(row.equals(head) ? Terminal.bold(line) : line);

@@ -16,12 +16,13 @@ import java.nio.channels.WritableByteChannel;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.Callable;
+import java.util.function.LongFunction;
+import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 import picocli.CommandLine.Command;
 import picocli.CommandLine.Mixin;
@@ -195,7 +196,6 @@ final class PullCommand implements Callable<Integer> {
     document.put("codec", parameter.codec().label());
     document.put("shape", part.shape().dims());
     document.put("bytes", values.byteSize());
-    List<Float> all = new ArrayList<>();
     double sum = 0;
     float smallest = Float.POSITIVE_INFINITY;
     float largest = Float.NEGATIVE_INFINITY;
@@ -205,12 +205,11 @@ final class PullCommand implements Callable<Integer> {
       sum += value;
       smallest = Math.min(smallest, value);
       largest = Math.max(largest, value);
-      if (globals.json) {
-        all.add(value);
-      }
     }
-    if (numbers) {
-      document.put("values", all);
+    LongFunction<?> elements =
+        numbers ? i -> values.get(f32, 4 * i) : TensorText.rawElements(parameter.dtype(), values);
+    if (out == null && elements != null) {
+      document.put("values", LongStream.range(0, part.elements()).mapToObj(elements).iterator());
     }
     double mean = sum / Math.max(1, part.elements());
     float low = smallest;
@@ -232,7 +231,6 @@ final class PullCommand implements Callable<Integer> {
                 TensorText.lines(part.shape(), i -> values.get(f32, 4 * i))
                     .forEach(line -> Output.line("%s", line));
               } else if (out == null && part.elements() > 0) {
-                var elements = TensorText.rawElements(parameter.dtype(), values);
                 if (elements == null) {
                   Output.line(
                       "values of %s are not shown; --out FILE writes their bytes",
