@@ -6,6 +6,7 @@ import com.google.protobuf.ByteString;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
+import io.tensorhold.client.Table;
 import io.tensorhold.client.checkpoint.FolderLayout;
 import io.tensorhold.client.checkpoint.SafetensorsFiles;
 import io.tensorhold.client.checkpoint.TensorSpec;
@@ -63,6 +64,27 @@ final class FolderExport {
   void writeAttachments() throws IOException {
     try (Batch batch = new Batch()) {
       addAttachments(batch);
+      batch.rename();
+    }
+  }
+
+  /** Replaces the files of the weights, or fails and leaves them as they are. */
+  interface Weights {
+    void write() throws IOException;
+  }
+
+  /**
+   * Writes attachments, tables and weights. The folder stays as it is until all have been fetched.
+   *
+   * @param tables as {@link ModelTables#names} gives them
+   */
+  void writeAllWith(Map<String, String> tables, Weights tensors) throws IOException {
+    try (Batch batch = new Batch()) {
+      addAttachments(batch);
+      for (Table table : model.tables()) {
+        batch.add(tables.get(ModelTables.ENTRY + table.name()), table);
+      }
+      tensors.write();
       batch.rename();
     }
   }
@@ -229,7 +251,15 @@ final class FolderExport {
 
   /** Deletes what processes that were killed have begun to write to a folder. */
   static void deleteUnfinished(Path folder) throws IOException {
-    try (DirectoryStream<Path> left = Files.newDirectoryStream(folder, TEMPORARY.formatted("*"))) {
+    deleteMatching(folder, TEMPORARY.formatted("*"));
+    Path tables = folder.resolve(ModelTables.FOLDER);
+    if (Files.isDirectory(tables)) {
+      deleteMatching(tables, TEMPORARY.formatted("*") + ".*");
+    }
+  }
+
+  private static void deleteMatching(Path folder, String glob) throws IOException {
+    try (DirectoryStream<Path> left = Files.newDirectoryStream(folder, glob)) {
       for (Path file : left) {
         Files.deleteIfExists(file);
       }
@@ -291,6 +321,15 @@ final class FolderExport {
         }
         out.force(false);
       }
+    }
+
+    void add(String name, Table table) throws IOException {
+      Path file = folder.resolve(name);
+      String ending = name.substring(name.lastIndexOf('.')); // which says the format
+      Path temporary = file.resolveSibling(TEMPORARY.formatted(UUID.randomUUID()) + ending);
+      Files.createDirectories(file.resolveSibling("."));
+      temporaries.put(temporary, file);
+      new TableExport(reader, table, false, null).write(temporary);
     }
 
     void rename() throws IOException {

@@ -120,13 +120,13 @@ final class ModelExporter {
       if (FolderExport.isUploaded(model) && specs.isEmpty()) {
         throw noTensors();
       }
-      folder.writeAttachments();
       Map<String, String> tables = ModelTables.names(model, ending);
-      ModelTables.write(reader, model, target, tables);
       metadata.putAll(tables);
       long most = shardBytes == 0 ? Long.MAX_VALUE : shardBytes;
       FolderLayout layout = FolderLayout.of(metadata, model.attachments().keySet());
-      copy(ShardedSafetensorsWriter.create(target, most, specs, aliases, layout));
+      folder.writeAllWith(
+          tables,
+          () -> copy(ShardedSafetensorsWriter.create(target, most, specs, aliases, layout)));
     } else if (FolderExport.isUploaded(model) && specs.isEmpty()) {
       throw noTensors();
     } else if (name.endsWith(".safetensors")) {

@@ -57,16 +57,6 @@ final class ModelTables {
     return names;
   }
 
-  /** Writes the tables under these names. */
-  static void write(Reader reader, ModelHandle model, Path folder, Map<String, String> names)
-      throws IOException {
-    for (Table table : model.tables()) {
-      Path file = folder.resolve(names.get(ENTRY + table.name()));
-      Files.createDirectories(file.resolveSibling("."));
-      new TableExport(reader, table, false, null).write(file);
-    }
-  }
-
   /**
    * The tables that belong to a file of tensors, to be written again.
    *
