@@ -3,8 +3,6 @@ package io.tensorhold.cli;
 import io.tensorhold.cli.ModelSource.Part;
 import io.tensorhold.cli.ModelSource.Rows;
 import io.tensorhold.cli.ModelSource.Tensor;
-import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
 import io.tensorhold.client.checkpoint.Checkpoint;
@@ -80,20 +78,9 @@ final class VerifyCommand implements Callable<Integer> {
     if ((files.size() == 2) == (model != null)) {
       throw new CliFailure("verify takes two files, one file and --model NAME, or an archive");
     }
-    try (Checkpoint first = Checkpoint.open(files.getFirst())) {
-      ModelSource left = ModelSource.of(files.getFirst(), first);
-      if (model == null) {
-        try (Checkpoint second = Checkpoint.open(files.get(1))) {
-          return report(digests(left), digests(ModelSource.of(files.get(1), second)));
-        }
-      }
-      try (TensorholdClient client = globals.connect()) {
-        ModelAt stored = ModelAt.of(client, model).fixed(client);
-        Reader reader = stored.reader(client, Duration.ZERO);
-        ModelSource right = ModelSource.of(stored.model(), reader, p -> comparedIn(p, left));
-        return report(digests(left), digests(right));
-      }
-    }
+    Map<String, Codec> codecs = new HashMap<>();
+    Map<String, String> left = digests(files.getFirst(), codecs);
+    return report(left, model == null ? digests(files.get(1), codecs) : digests(model, codecs));
   }
 
   private int archive(String where) throws IOException {
@@ -163,12 +150,30 @@ final class VerifyCommand implements Callable<Integer> {
     return equal ? 0 : 1;
   }
 
-  /** A tensor's stored codec if the file has it in the same, else its dtype. */
-  private static Codec comparedIn(Parameter stored, ModelSource file) {
-    return file.parts().get(stored.name()) instanceof Tensor same
-            && same.entry().codec() == stored.codec()
-        ? stored.codec()
-        : Codec.nativeOf(stored.dtype());
+  /**
+   * Digests of a file. It is closed before the other side is opened: the description of one can
+   * take most of the heap.
+   *
+   * @param codecs receives the codec of each tensor
+   */
+  private static Map<String, String> digests(Path file, Map<String, Codec> codecs)
+      throws IOException {
+    try (Checkpoint checkpoint = Checkpoint.open(file)) {
+      checkpoint.tensors().forEach(tensor -> codecs.put(tensor.name(), tensor.codec()));
+      return digests(ModelSource.of(file, checkpoint));
+    }
+  }
+
+  /** Digests of a model: of each tensor as stored if the file has that codec, else in its dtype. */
+  private Map<String, String> digests(String name, Map<String, Codec> codecs) throws IOException {
+    try (TensorholdClient client = globals.connect()) {
+      ModelAt stored = ModelAt.of(client, name).fixed(client);
+      return digests(
+          ModelSource.of(
+              stored.model(),
+              stored.reader(client, Duration.ZERO),
+              p -> p.codec() == codecs.get(p.name()) ? p.codec() : Codec.nativeOf(p.dtype())));
+    }
   }
 
   private static Map<String, String> digests(ModelSource source) throws IOException {
