@@ -187,6 +187,8 @@ final class TableFile {
     return whole.toBuilder()
         .clearParameters()
         .addParameters(alone)
+        .clearAliases()
+        .clearFiles()
         .clearMetadata()
         .clearMadeSteps() // of a fork or a restored model
         .build();
@@ -204,7 +206,8 @@ final class TableFile {
         throw new BadTable(
             "its metadata %s is of no single table: export it again".formatted(SPEC));
       }
-      ModelSpec.Builder named = spec.toBuilder().setName(name).clearMadeSteps();
+      // Files of earlier releases have the aliases of the whole model.
+      ModelSpec.Builder named = spec.toBuilder().setName(name).clearMadeSteps().clearAliases();
       return hasTexts(file)
           ? named.addParameters(KeyTexts.spec(spec.getParameters(0).getName())).build()
           : named.build();
