@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.TrainingView;
 import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.plan.Plan;
@@ -50,7 +51,7 @@ final class DescribeCommand implements Callable<Integer> {
   @Override
   public Integer call() {
     try (TensorholdClient client = globals.connect()) {
-      ModelHandle model = loading ? client.loadingModel(name) : client.model(name);
+      ModelHandle model = loading ? client.loadingModel(name) : model(client);
       ClusterMap map = client.map();
       int replicas = map.getShards(0).getReplicasCount();
       Map<String, MeasureModelResponse> byServer = client.measure(model);
@@ -70,6 +71,21 @@ final class DescribeCommand implements Callable<Integer> {
               });
     }
     return 0;
+  }
+
+  private ModelHandle model(TensorholdClient client) {
+    try {
+      return client.model(name);
+    } catch (TensorholdException e) {
+      String meant = e.reason().equals("MODEL_UNKNOWN") ? ModelAt.lookalike(client, name) : null;
+      if (meant == null) {
+        throw e;
+      }
+      throw new TensorholdException(
+          e.reason(),
+          "describe takes a model without a version: tensorhold describe %s, or tensorhold stat %s"
+              .formatted(meant, name));
+    }
   }
 
   private static Measured sum(Iterable<MeasureModelResponse> parts) {

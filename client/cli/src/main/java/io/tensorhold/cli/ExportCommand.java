@@ -8,11 +8,13 @@ import io.tensorhold.client.checkpoint.OnnxTemplate;
 import io.tensorhold.client.checkpoint.SelectedCheckpoint.Rename;
 import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.internal.copy.StoredTensor;
+import io.tensorhold.numerics.Shape;
 import io.tensorhold.server.base.ByteSize;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -141,6 +143,11 @@ final class ExportCommand implements Callable<Integer> {
         if (Files.isRegularFile(file)) {
           throw new CliFailure(file + " is a file, and this export writes a folder: name another");
         }
+        if (target.matches(ModelExporter.FILES)) {
+          Output.error(
+              "--shard-size makes %s a folder of safetensors files: leave it out for one file"
+                  .formatted(file));
+        }
         Files.createDirectories(file);
       }
       double seconds;
@@ -232,11 +239,23 @@ final class ExportCommand implements Callable<Integer> {
     }
   }
 
+  /** Whether two shapes have the same dimensions in another order, apart from those of 1. */
+  static boolean isTransposed(Shape one, Shape other) {
+    long[] first = Arrays.stream(one.dims()).filter(dim -> dim != 1).toArray();
+    long[] second = Arrays.stream(other.dims()).filter(dim -> dim != 1).toArray();
+    boolean inOrder = Arrays.equals(first, second);
+    Arrays.sort(first);
+    Arrays.sort(second);
+    return !inOrder && Arrays.equals(first, second);
+  }
+
   /** Refuses a tensor whose bytes would mean other values in the template. A reshape does not. */
   private static void requireFitting(Parameter stored, TensorEntry wanted) {
-    if (stored.dtype() != wanted.dtype() || stored.elements() != wanted.shape().elements()) {
+    if (stored.dtype() != wanted.dtype()
+        || stored.elements() != wanted.shape().elements()
+        || isTransposed(stored.shape(), wanted.shape())) {
       throw new CliFailure(
-          "%s is %s%s in the model, and %s%s in the template: name a template with the model's dtypes and sizes"
+          "%s is %s%s in the model, and %s%s in the template: name a template with the model's dtypes and shapes"
               .formatted(
                   wanted.name(), stored.dtype(), stored.shape(), wanted.dtype(), wanted.shape()));
     }
