@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
@@ -10,6 +11,7 @@ import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Shape;
 import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.Version;
@@ -17,8 +19,10 @@ import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.LongConsumer;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -94,6 +98,79 @@ class ModelReadsTest {
     create("misplaced", 1);
     Path file = Files.createFile(folder.resolve("taken"));
     assertThat(run("export", "misplaced", file + "/").err()).contains("is a file");
+  }
+
+  @Test
+  void failedExportLeavesFilesAndTablesOfTheFolder() throws IOException {
+    NewModel described = new NewModel("cut-short").tensor("w", 2).table("rows", 2);
+    described
+        .spec()
+        .addParametersBuilder()
+        .setName("config.json")
+        .setDtypeValue(DType.U8.id())
+        .addDims(2)
+        .setAttachment(true);
+    ModelHandle model = client.create(described);
+    Path config = Files.writeString(folder.resolve("config.json"), "former");
+    LongConsumer failing =
+        _ -> {
+          throw new CliFailure("cut short");
+        };
+    ModelExporter exporter = new ModelExporter(client.reader(Duration.ZERO), model, failing);
+    assertThatThrownBy(() -> exporter.write(folder, 0)).hasMessage("cut short");
+    assertThat(config).hasContent("former");
+    try (Stream<Path> files = Files.walk(folder)) {
+      assertThat(files.filter(Files::isRegularFile)).containsExactly(config);
+    }
+  }
+
+  @Test
+  void tableOfAModelWithTiedTensorsIsImportedAlone() {
+    NewModel described = new NewModel("tied-rows").tensor("w", 2).table("rows", 2);
+    described.spec().addAliasesBuilder().setName("head").setOf("w").addDims(2);
+    ModelHandle model = client.create(described);
+    String file = folder.resolve("rows.safetensors").toString();
+    printed("export", "tied-rows/rows", file);
+    printed("import-table", file, "tied-rows-alone");
+    assertThat(TableFile.alone(model.table("rows")).getAliasesList()).isEmpty();
+  }
+
+  @Test
+  void jsonHasTheValuesOfIntegers() {
+    client.create(new NewModel("integers").tensor("w", DType.I64, Codec.RAW, 2));
+    assertThat(printed("pull", "integers/w", "--json")).contains("\"values\" : [ 0, 0 ]");
+  }
+
+  @Test
+  void equalFilesInBlocksOfOtherSizesAreTheSame() {
+    for (int block : new int[] {256, 512}) {
+      NewModel described = new NewModel("blocks-" + block).tensor("w", 1);
+      described
+          .spec()
+          .addParametersBuilder()
+          .setName("vocab.txt")
+          .setDtypeValue(DType.U8.id())
+          .addDims(600)
+          .setBlockElements(block)
+          .setAttachment(true);
+      client.create(described);
+    }
+    assertThat(printed("diff", "blocks-256", "blocks-512")).contains("are the same");
+  }
+
+  @Test
+  void reshapeIsNoTransposition() {
+    assertThat(ExportCommand.isTransposed(Shape.of(2, 3), Shape.of(3, 2))).isTrue();
+    assertThat(ExportCommand.isTransposed(Shape.of(1, 6), Shape.of(6, 1))).isFalse();
+    assertThat(ExportCommand.isTransposed(Shape.of(2, 3), Shape.of(6))).isFalse();
+  }
+
+  @Test
+  void misplacedShardSizeAndVersionAreExplained() {
+    create("mistaken", 1);
+    String file = folder.resolve("z.gguf").toString();
+    assertThat(run("export", "mistaken", file, "--shard-size=1GB").err()).contains("a folder");
+    assertThat(run("describe", "mistaken@main").err()).contains("without a version");
   }
 
   private ModelHandle create(String name, float... values) {
