@@ -3,14 +3,12 @@ package io.tensorhold.server.rpc.push;
 import io.grpc.stub.StreamObserver;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.BlockHeader;
-import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.CachedModel;
-import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.rpc.call.FrameWindow;
 import io.tensorhold.server.rpc.call.FrameWindow.Response;
 import io.tensorhold.server.rpc.call.SendWindow;
@@ -146,7 +144,6 @@ public final class PushPullStream extends PushStream<PushHeader> {
         ParameterRecord parameter = next.source.model.record(block.getParameterId());
         blocks.add(next.source.replica, parameter, block.getBlock(), codec);
       }
-      requireOverlay(next.source.model, next.ack);
     } catch (RuntimeException | Error e) {
       blocks.release();
       return Response.of(header.setAck(failed(next.ack, e)).build());
@@ -154,19 +151,6 @@ public final class PushPullStream extends PushStream<PushHeader> {
     server.traffic().addPulled(blocks.bytes(), false);
     return new Response<>(
         header.addAllBlocks(blocks.headers()).build(), blocks.pieces(), blocks::release);
-  }
-
-  /**
-   * Refuses blocks that may have been read after the overlay with their push was lost. The retry
-   * learns from the next leader what has survived.
-   */
-  private void requireOverlay(CachedModel cached, PushResponse ack) {
-    if (cached.model().getSpec().getDurability() == Durability.CHECKPOINTED) {
-      Leadership now = server.node().shard(ack.getShard()).leadership();
-      if (now.term() != ack.getTerm()) {
-        throw now.notLeader();
-      }
-    }
   }
 
   private PushResponse failed(PushResponse ack, Throwable why) {

@@ -7,7 +7,6 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.BlockHeader;
-import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushPullHeader;
@@ -16,8 +15,8 @@ import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.raft.ClusterLogs;
+import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.rpc.call.Errors;
-import io.tensorhold.server.rpc.call.LeadingNode;
 import io.tensorhold.server.rpc.call.ManualExecutor;
 import io.tensorhold.server.rpc.call.ReadyCall;
 import io.tensorhold.server.rpc.call.ResponseMemory;
@@ -28,6 +27,7 @@ import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.training.ClientPush;
 import io.tensorhold.wire.StepNeeds;
+import java.lang.reflect.Proxy;
 import java.nio.file.Path;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -35,6 +35,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
+import java.util.function.Supplier;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -43,10 +44,16 @@ class PushPullStreamTest {
   private final Queue<Runnable> tasks = new ArrayDeque<>();
   private final List<PushPullHeader> answers = new ArrayList<>();
   private ShardState replica;
-  private long term;
 
-  private void acknowledge(Durability durability) {
-    ClusterLogs node = LeadingNode.of(() -> replica, () -> term);
+  /** An object whose methods all have the same result. */
+  private static <T> T stub(Class<T> type, Supplier<?> result) {
+    return type.cast(
+        Proxy.newProxyInstance(
+            type.getClassLoader(), new Class<?>[] {type}, (_, _, _) -> result.get()));
+  }
+
+  private void acknowledge() {
+    ClusterLogs node = stub(ClusterLogs.class, () -> stub(ShardLog.class, () -> replica));
     var traffic = new TrafficCounters();
     var errors = new Errors("", id -> null, traffic);
     var memory = new ResponseMemory(new ManualExecutor(tasks));
@@ -54,9 +61,8 @@ class PushPullStreamTest {
     var stream =
         PushPullStream.begin(server, null, new ReadyCall<>(one -> answers.add(one.header())));
     var records = Map.of(1L, new ParameterRecord(1, DType.F32, Codec.F32, 4, 256, null));
-    var stored = Model.newBuilder();
-    stored.getSpecBuilder().setDurability(durability);
-    var model = new CachedModel(stored.build(), records, StepNeeds.NONE, ModelHyper.NONE);
+    var model =
+        new CachedModel(Model.getDefaultInstance(), records, StepNeeds.NONE, ModelHyper.NONE);
     ((PushPullStream) stream)
         .acknowledge(
             PushResponse.getDefaultInstance(),
@@ -66,30 +72,13 @@ class PushPullStreamTest {
   }
 
   @Test
-  void blocksOfAnOverlayComeOnlyInTheTermOfThePush(@TempDir Path folder) {
-    try (var rocks = new RocksDbResources(1 << 20);
-        var store = new ShardStore(folder.resolve("db"), folder.resolve("staging"), rocks);
-        var state = new ShardState(0, store, () -> 1 << 20, Kernels.best())) {
-      replica = state;
-      acknowledge(Durability.CHECKPOINTED);
-      acknowledge(Durability.CHECKPOINTED);
-      acknowledge(Durability.LOGGED);
-      tasks.remove().run();
-      term++;
-      tasks.forEach(Runnable::run);
-    }
-    assertThat(answers).map(PushPullHeader::getBlocksCount).containsExactly(1, 0, 1);
-    assertThat(answers.get(1).getAck().hasError()).isTrue();
-  }
-
-  @Test
   void blocksDoNotComeFromAReplicaThatReplacedTheOneWithThePush(@TempDir Path folder) {
     try (var rocks = new RocksDbResources(1 << 20);
         var store = new ShardStore(folder.resolve("db"), folder.resolve("staging"), rocks);
         var empty = new ShardState(0, store, () -> 1 << 20, Kernels.best())) {
       try (var applied = new ShardState(0, store, () -> 1 << 20, Kernels.best())) {
         replica = applied;
-        acknowledge(Durability.LOGGED);
+        acknowledge();
       }
       replica = empty;
       tasks.remove().run();
