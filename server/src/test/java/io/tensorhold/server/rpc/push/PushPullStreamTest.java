@@ -15,8 +15,8 @@ import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.raft.ClusterLogs;
-import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.rpc.call.Errors;
+import io.tensorhold.server.rpc.call.LeadingNode;
 import io.tensorhold.server.rpc.call.ManualExecutor;
 import io.tensorhold.server.rpc.call.ReadyCall;
 import io.tensorhold.server.rpc.call.ResponseMemory;
@@ -27,7 +27,6 @@ import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.training.ClientPush;
 import io.tensorhold.wire.StepNeeds;
-import java.lang.reflect.Proxy;
 import java.nio.file.Path;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -35,7 +34,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
-import java.util.function.Supplier;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -45,15 +43,8 @@ class PushPullStreamTest {
   private final List<PushPullHeader> answers = new ArrayList<>();
   private ShardState replica;
 
-  /** An object whose methods all have the same result. */
-  private static <T> T stub(Class<T> type, Supplier<?> result) {
-    return type.cast(
-        Proxy.newProxyInstance(
-            type.getClassLoader(), new Class<?>[] {type}, (_, _, _) -> result.get()));
-  }
-
   private void acknowledge() {
-    ClusterLogs node = stub(ClusterLogs.class, () -> stub(ShardLog.class, () -> replica));
+    ClusterLogs node = LeadingNode.of(() -> replica, () -> 0);
     var traffic = new TrafficCounters();
     var errors = new Errors("", id -> null, traffic);
     var memory = new ResponseMemory(new ManualExecutor(tasks));
