@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import report
 import results
+from against import against
 from processes import CLASSES, ROOT, Failed
 from workloads import MENU, SCRIPTS, Options, quick, script
 
@@ -18,11 +19,12 @@ def arguments() -> argparse.Namespace:
         prog="tensorhold bench",
         description="Measures a workload beside what it is held against, and notes it in results.jsonl.",
         epilog=f"workloads:\n{menu}\n  {'quick':20} pull, push and small pulls in half a minute, beside the last recorded"
+        f"\n  {'against':20} {against.__doc__}"
         f"\n  {'report':20} writes docs/performance.md out of the last results",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     default = Options()
-    parser.add_argument("workload", nargs="?", choices=[*MENU, *SCRIPTS, "quick", "report"], metavar="WORKLOAD")
+    parser.add_argument("workload", nargs="?", choices=[*MENU, *SCRIPTS, "quick", "against", "report"], metavar="WORKLOAD")
     parser.add_argument("--seconds", type=float, default=default.seconds, help="of a repetition (%(default)s)")
     parser.add_argument("--repetitions", type=int, default=default.repetitions, help="(%(default)s)")
     parser.add_argument(
@@ -41,7 +43,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--budget", default=default.budget, help="the server's memory, for the same (%(default)s)")
     parser.add_argument("--no-record", action="store_true", help="leave results.jsonl as it is")
     chosen, rest = parser.parse_known_args()
-    if rest and chosen.workload not in SCRIPTS:
+    if rest and chosen.workload not in (*SCRIPTS, "against"):
         parser.error(f"unknown arguments: {' '.join(rest)}")
     chosen.rest = rest
     if chosen.workload is None:
@@ -62,6 +64,9 @@ def main() -> int:
         Options(),
         **{name: getattr(chosen, name) for name in Options.__dataclass_fields__ if hasattr(chosen, name)},
     )
+    if chosen.workload == "against":
+        against(options, *chosen.rest)
+        return 0
     if chosen.workload == "quick":
         line = quick()
         before = next(results.recorded("quick"), None)

@@ -12,7 +12,6 @@ from pathlib import Path
 from shutil import rmtree
 
 ROOT = Path(__file__).resolve().parents[2]
-LIBRARIES = ROOT / "client/cli/target"
 CLASSES = ROOT / "bench/target/classes"
 START_SECONDS = 120
 
@@ -50,8 +49,9 @@ def java_home() -> str:
     return found.stdout.strip()
 
 
-def java(main: str, *arguments: object, heap: str = "512m") -> list[str]:
-    """The command that runs a class of the benches."""
+def java(main: str, *arguments: object, heap: str = "512m", tree: Path = ROOT) -> list[str]:
+    """The command that runs a class of the benches, with the SDK of a built checkout."""
+    libraries = tree / "client/cli/target"
     return [
         f"{java_home()}/bin/java",
         "--add-modules=jdk.incubator.vector",
@@ -60,7 +60,7 @@ def java(main: str, *arguments: object, heap: str = "512m") -> list[str]:
         "-XX:+UseParallelGC",
         f"-Xmx{heap}",
         "-cp",
-        f"{CLASSES}:{LIBRARIES}/classes:{LIBRARIES}/lib/*",
+        f"{CLASSES}:{libraries}/classes:{libraries}/lib/*",
         f"io.tensorhold.bench.{main}",
         *map(str, arguments),
     ]
@@ -135,9 +135,9 @@ class Running:
         self.stop()
 
 
-def server(work: Path, address: str, *flags: str, budget: str = "4GiB") -> Running:
+def server(work: Path, address: str, *flags: str, budget: str = "4GiB", tree: Path = ROOT) -> Running:
     """A server that serves; its data stay in the folder."""
-    command = [f"{ROOT}/tensorhold", "server", "--data-dir", f"{work}/data", "--listen", address]
+    command = [f"{tree}/tensorhold", "server", "--data-dir", f"{work}/data", "--listen", address]
     command += ["--raft.listen", f"127.0.0.1:{free_port()}", "--memory.budget", budget, *flags]
     return Running(command, work / "server.log", "serves on")
 

@@ -6,7 +6,9 @@ import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.client.Worker;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
@@ -18,6 +20,7 @@ import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -33,6 +36,7 @@ import org.jspecify.annotations.Nullable;
 public final class BlocksBench {
   private static final long IN_FLIGHT_BYTES = 32L << 20;
   private static final long CALL_BYTES = 8L << 20;
+  private static final int BSP_RANKS = 2;
   private static final float VALUE = 0.5f;
   private static final String SHARED_MODEL = "bench-hot";
 
@@ -69,8 +73,9 @@ public final class BlocksBench {
    * repetitions; MiB of the model; then what is measured: {@code pull}, {@code state} the same into
    * memory of the caller, {@code push-state} all of it from there, {@code hot}, {@code push} with
    * one block in a call, {@code push-many} with as many as make 8 MiB, {@code gradient}, {@code
-   * push-pull}, {@code checkpoint}, {@code mixed}, {@code small}, each with {@code :} and the KiB
-   * of its blocks, and {@code :logged} behind that where every push shall be in the log.
+   * push-pull}, {@code bsp}, {@code checkpoint}, {@code mixed}, {@code small}, each with {@code :}
+   * and the KiB of its blocks, and {@code :logged} behind that where every push shall be in the
+   * log.
    */
   public static void main(String[] args) throws Exception {
     ClientOptions options =
@@ -121,8 +126,9 @@ public final class BlocksBench {
       hot(name, block);
       return;
     }
-    Parameter parameter =
-        model(modelName, logged ? Durability.LOGGED : Durability.CHECKPOINTED, block.byteSize());
+    Durability durability = logged ? Durability.LOGGED : Durability.CHECKPOINTED;
+    int ranks = words[0].equals("bsp") ? BSP_RANKS : 0;
+    Parameter parameter = model(modelName, durability, block.byteSize(), ranks);
     switch (words[0]) {
       case "pull" -> {
         pushAll(parameter, block); // so that there is something
@@ -154,6 +160,7 @@ public final class BlocksBench {
       case "gradient" ->
           gauge.measure(name, time -> push(parameter, Operation.GRADIENT, block, time));
       case "push-pull" -> pushPull(name, parameter);
+      case "bsp" -> bsp(name);
       case "checkpoint" -> checkpoint(name, parameter, block);
       case "mixed" -> mixed(parameter, block);
       case "small" -> small();
@@ -162,8 +169,11 @@ public final class BlocksBench {
     client.delete(modelName, false);
   }
 
-  private Parameter model(String name, Durability durability, long blockBytes) {
+  private Parameter model(String name, Durability durability, long blockBytes, int bspRanks) {
     ModelSpec.Builder spec = ModelSpec.newBuilder().setName(name).setDurability(durability);
+    if (bspRanks > 0) {
+      spec.setConsistency(Consistency.BSP).setWorkers(bspRanks);
+    }
     spec.getOptimizerBuilder().setKind("sgd").putHyper("lr", 1e-3);
     spec.addParameters(
         ParameterSpec.newBuilder()
@@ -279,11 +289,42 @@ public final class BlocksBench {
     }
   }
 
+  /** The same with ranks that wait for each other. */
+  private void bsp(String name) {
+    try (Arena arena = Arena.ofShared()) {
+      MemorySegment gradient = arena.allocate(modelBytes);
+      Map<Worker, MemorySegment> updated = new LinkedHashMap<>();
+      for (int rank = 0; rank < BSP_RANKS; rank++) {
+        updated.put(client.joinModel(modelName, rank, BSP_RANKS), arena.allocate(modelBytes));
+      }
+      long[] step = {0};
+      gauge.measure(
+          name,
+          time -> {
+            long started = System.nanoTime();
+            long first = step[0];
+            while (elapsed(started) < time) {
+              step[0]++;
+              List<CompletableFuture<?>> made = new ArrayList<>();
+              updated.forEach(
+                  (worker, values) -> {
+                    Parameter own = worker.model().parameter("w");
+                    made.add(
+                        worker.stepAndPull(step[0], Map.of(own, gradient), Map.of(own, values)));
+                  });
+              made.forEach(CompletableFuture::join);
+            }
+            return (step[0] - first) * BSP_RANKS * 2 * modelBytes;
+          });
+      updated.keySet().forEach(Worker::close);
+    }
+  }
+
   /** One block of one shard, for every process that measures now; its model stays. */
   private void hot(String name, MemorySegment block) {
     Parameter parameter;
     try {
-      parameter = model(SHARED_MODEL, Durability.CHECKPOINTED, block.byteSize());
+      parameter = model(SHARED_MODEL, Durability.CHECKPOINTED, block.byteSize(), 0);
     } catch (TensorholdException e) {
       if (!e.reason().equals("MODEL_EXISTS")) {
         throw e;

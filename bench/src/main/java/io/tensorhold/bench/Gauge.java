@@ -41,6 +41,7 @@ final class Gauge implements AutoCloseable {
    * @param pids of the servers, with commas between; a dash: they can't be measured from here
    * @param seconds of each repetition
    * @param warmup seconds before the first
+   * @param repetitions 0: work is done in {@link Turns}
    */
   @SuppressWarnings("BanJNDI") // the address is that of a process of ours on this machine
   Gauge(String pids, double seconds, double warmup, int repetitions) throws IOException {
@@ -74,6 +75,10 @@ final class Gauge implements AutoCloseable {
   }
 
   void measure(String name, Work work) {
+    if (repetitions == 0) {
+      Turns.take(work::run);
+      return;
+    }
     work.run(warmup);
     for (int i = 0; i < repetitions; i++) {
       double cpu = cpuSeconds();

@@ -152,6 +152,10 @@ public final class RowsBench {
     if (!only.matcher(name).matches()) {
       return;
     }
+    if (repetitions == 0) {
+      Turns.take(time -> run(time, inFlight, work));
+      return;
+    }
     run(inFlight == 1 && !what.startsWith("redis") ? warmup : seconds, inFlight, work);
     for (int i = 0; i < repetitions; i++) {
       long started = System.nanoTime();
