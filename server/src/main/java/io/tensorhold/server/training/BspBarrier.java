@@ -363,10 +363,14 @@ final class BspBarrier implements GradientBuffer.Holder {
       steps.removeIfEmpty(step);
     }
     failed.forEach((arrival, why) -> refuse(arrival.push, why));
-    measured.keySet().forEach(arrival -> buffer.measured(arrival.push));
+    buffer.measured(pushes(measured.keySet()));
     measured.forEach((arrival, sums) -> arrival.push.done().complete(sums));
-    nonFinite.forEach(arrival -> buffer.release(arrival.push));
+    buffer.release(pushes(nonFinite));
     batches.forEach(this::send);
+  }
+
+  private static List<ClientPush> pushes(Collection<Arrival> arrivals) {
+    return arrivals.isEmpty() ? List.of() : arrivals.stream().map(one -> one.push).toList();
   }
 
   /** Marks complete items as sent; null if they can't be sent now. */
@@ -479,10 +483,8 @@ final class BspBarrier implements GradientBuffer.Holder {
       step.deferred = false;
       steps.removeIfEmpty(step);
     }
-    for (Arrival arrival : over) {
-      arrival.push.done().complete(done);
-      buffer.release(arrival.push);
-    }
+    over.forEach(arrival -> arrival.push.done().complete(done));
+    buffer.release(pushes(over));
     for (Arrival arrival : refused) {
       arrival.refused = false;
       if (failure == null || PushRefusals.ofOneRank(failure)) {
@@ -522,7 +524,7 @@ final class BspBarrier implements GradientBuffer.Holder {
     }
     refuseAll(step -> !now.leads() || step.key.term() != now.term(), refusal);
     if (!now.leads()) {
-      buffer.forget(push -> push.shard() == shard); // they are sent to the next leader
+      buffer.forget(shard, _ -> true); // they are sent to the next leader
     }
   }
 
@@ -540,18 +542,18 @@ final class BspBarrier implements GradientBuffer.Holder {
   private void freeUnused() {
     locked(() -> steps.remove(_ -> true, push -> roster.ended(push.session())))
         .forEach(push -> refuse(push, PushRefusals.ended(push.session())));
-    locked(steps::removeAbandoned).forEach(buffer::release);
+    buffer.release(locked(steps::removeAbandoned));
     synchronized (this) {
       memory.forget(steps.keys());
     }
     Map<Long, ClientPush> latest = locked(steps::latestPushes);
     buffer.forget(
+        shard,
         push ->
-            push.shard() == shard
-                && (roster.ended(push.session())
-                    || (push.done().isDone()
-                        && sink.closedStep(push.stepModel()) >= push.ofStep().number())
-                    || latest.getOrDefault(push.session(), push).givesUp(push.ofStep().number())));
+            roster.ended(push.session())
+                || (push.done().isDone()
+                    && sink.closedStep(push.stepModel()) >= push.ofStep().number())
+                || latest.getOrDefault(push.session(), push).givesUp(push.ofStep().number()));
   }
 
   /** Applies straggler policies to the steps whose ranks are late. */

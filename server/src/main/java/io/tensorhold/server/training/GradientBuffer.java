@@ -4,12 +4,12 @@ import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.training.DroppedPushes.Dropped;
 import java.util.ArrayList;
-import java.util.Collections;
-import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.NavigableSet;
 import java.util.Objects;
 import java.util.Set;
 import java.util.TreeMap;
@@ -53,9 +53,6 @@ final class GradientBuffer {
 
   private static final long IDLE_TURN_NANOS = TimeUnit.SECONDS.toNanos(10);
 
-  /** How long memory is reserved for a push that was asked for: its client may have given it up. */
-  private static final long RESERVED_NANOS = TimeUnit.SECONDS.toNanos(10);
-
   /** Parts of the heap for pushes that are held, and for the records of dropped ones. */
   private static final int HELD_SHARE = 2;
 
@@ -79,32 +76,6 @@ final class GradientBuffer {
   private record Held(
       RefCountedMemory payload, long bytes, GradientHeap.Share heap, Holder holder) {}
 
-  /** A push whose payload was dropped, until it has come again. */
-  private static final class Dropped {
-    final ClientPush push;
-
-    /** What it will take when it has come again. */
-    final long bytes;
-
-    final long heapBytes;
-
-    /** Whether its client was asked to send it again, and when. */
-    boolean asked;
-
-    long askedAt;
-
-    Dropped(ClientPush push, long heapBytes) {
-      this.push = push.withoutContent();
-      this.bytes = push.push().heldBytes();
-      this.heapBytes = heapBytes;
-    }
-
-    /** Whether it was asked for, and is still expected. */
-    boolean isOnItsWay(long now) {
-      return asked && now - askedAt < RESERVED_NANOS;
-    }
-  }
-
   private final long limit;
   private final long heapLimit;
   private final long totalHeapLimit;
@@ -113,7 +84,7 @@ final class GradientBuffer {
   private long taken;
 
   /** Of {@link #taken}, what was measured. */
-  private long measured;
+  private long measuredBytes;
 
   /** The same of {@link #heap}. */
   private long measuredHeap;
@@ -121,15 +92,14 @@ final class GradientBuffer {
   private long lastId;
   private final TreeMap<SendPosition, Held> held = new TreeMap<>();
 
-  /** Those of {@link #held} that wait for others; the rest was measured, and can be sent again. */
+  /** Those of {@link #held} that wait for others. */
   private final TreeSet<SendPosition> waiting = new TreeSet<>();
 
+  /** The rest: they were measured, and can be sent again. */
+  private final TreeSet<SendPosition> measured = new TreeSet<>();
+
   private final IdentityHashMap<RefCountedMemory, SendPosition> places = new IdentityHashMap<>();
-
-  private final TreeMap<SendPosition, Dropped> dropped = new TreeMap<>();
-
-  /** Heap of the records in {@link #dropped}. */
-  private long droppedHeap;
+  private final DroppedPushes dropped;
 
   /** Whether their excess was logged since there were none. */
   private boolean warned;
@@ -149,6 +119,7 @@ final class GradientBuffer {
     this.heapLimit = maxHeap / HELD_SHARE;
     this.totalHeapLimit = heapLimit + maxHeap / DROPPED_SHARE;
     this.nanos = nanos;
+    this.dropped = new DroppedPushes(nanos);
   }
 
   private static RefCountedMemory payload(ClientPush push) {
@@ -179,40 +150,15 @@ final class GradientBuffer {
 
   /** Removes and returns the dropped pushes that exceed their limit. */
   private synchronized List<ClientPush> trimDropped() {
-    long excess = heap.taken() + droppedHeap - totalHeapLimit;
-    if (excess <= 0) {
-      return List.of();
+    List<ClientPush> removed = new ArrayList<>();
+    while (heap.taken() + dropped.heap() > totalHeapLimit) {
+      removed.add(dropped.removeLast());
     }
-    if (!warned) {
-      warned = true;
+    if (!removed.isEmpty() && !warned) {
       logger.warn(TOO_MANY);
     }
-    Map<Long, Long> byModel = new HashMap<>();
-    dropped
-        .keySet()
-        .forEach(one -> byModel.merge(one.model(), GradientHeap.droppedBytes(one), Long::sum));
-    List<ClientPush> removed = new ArrayList<>();
-    while (excess > 0) {
-      long model = Collections.max(byModel.entrySet(), Map.Entry.comparingByValue()).getKey();
-      SendPosition last = dropped.lowerKey(SendPosition.first(model + 1));
-      removed.add(dropped.get(last).push);
-      removeDropped(last);
-      byModel.merge(model, -GradientHeap.droppedBytes(last), Long::sum);
-      excess -= GradientHeap.droppedBytes(last);
-    }
+    warned = !removed.isEmpty() || (warned && dropped.heap() > 0);
     return removed;
-  }
-
-  private void addDropped(SendPosition place, ClientPush push, Held gradients) {
-    dropped.put(place, new Dropped(push, heap.needed(gradients.heap)));
-    droppedHeap += GradientHeap.droppedBytes(place);
-  }
-
-  private void removeDropped(SendPosition place) {
-    if (dropped.remove(place) != null) {
-      droppedHeap -= GradientHeap.droppedBytes(place);
-      warned &= !dropped.isEmpty();
-    }
   }
 
   private static void turnAway(ClientPush push) {
@@ -237,15 +183,7 @@ final class GradientBuffer {
     Held incoming =
         new Held(
             payload(push), push.push().heldBytes(), GradientHeap.Share.of(push, place), holder);
-    // Its id is the highest, so the records of the same message are right before it.
-    for (SendPosition other = dropped.lowerKey(place);
-        other != null && other.compareMessage(place) == 0;
-        other = dropped.lowerKey(other)) {
-      if (other.rank() == place.rank()) {
-        former.add(dropped.get(other).push);
-        removeDropped(other);
-      }
-    }
+    former.addAll(dropped.removeRepeatedBy(place));
     makeSpace(place, incoming);
     boolean fits = fits(incoming);
     if (fits && !overtakes(place, push)) {
@@ -260,7 +198,7 @@ final class GradientBuffer {
       throw taken + incoming.bytes > limit ? full(incoming.bytes) : heapFull(incoming);
     }
     push.push().release();
-    addDropped(place, push, incoming);
+    dropped.add(place, push, heap.needed(incoming.heap));
     return false;
   }
 
@@ -282,13 +220,11 @@ final class GradientBuffer {
 
   /** Whether its session still has to send a part of an earlier step again. */
   private boolean overtakes(SendPosition place, ClientPush push) {
-    return dropped.subMap(SendPosition.first(place.model()), place).entrySet().stream()
+    return dropped
+        .ofEarlierSteps(place)
+        .map(Dropped::push)
         .anyMatch(
-            one ->
-                one.getKey().step() < place.step()
-                    && one.getKey().shard() == place.shard()
-                    && one.getValue().push.session() == push.session()
-                    && one.getValue().push.tag().seq() >= push.tag().ackedBelow());
+            one -> one.session() == push.session() && one.tag().seq() >= push.tag().ackedBelow());
   }
 
   /** Drops gradients that can wait longer than a push, until that fits or there are none. */
@@ -356,8 +292,7 @@ final class GradientBuffer {
 
   /** Whether no earlier gradients of the model wait or are on their way. */
   private boolean leads(SendPosition place) {
-    long now = nanos.getAsLong();
-    return isFirst(place) && isFirst(place, droppedFrom(place.model(), one -> one.isOnItsWay(now)));
+    return isFirst(place) && place.isFirstOf(dropped.expected());
   }
 
   private static boolean isWith(SendPosition head, SendPosition place) {
@@ -391,7 +326,7 @@ final class GradientBuffer {
     long next =
         Stream.of(
                 held.ceilingKey(SendPosition.first(model)),
-                dropped.ceilingKey(SendPosition.first(model)))
+                dropped.all().ceiling(SendPosition.first(model)))
             .filter(Objects::nonNull)
             .map(SendPosition::model)
             .min(Long::compareUnsigned)
@@ -400,18 +335,19 @@ final class GradientBuffer {
   }
 
   private void drop(Held incoming, boolean answered, Predicate<SendPosition> condition) {
-    SendPosition next = held.isEmpty() ? null : held.lastKey();
+    NavigableSet<SendPosition> candidates = answered ? measured : held.navigableKeySet();
+    SendPosition next = candidates.isEmpty() ? null : candidates.last();
     while (next != null && !fits(incoming)) {
       SendPosition candidate = next;
-      next = held.lowerKey(candidate);
-      Held gradients = held.get(candidate);
+      next = candidates.lower(candidate);
       if (condition.test(candidate)) {
+        Held gradients = held.get(candidate);
         ClientPush push = gradients.holder.giveBack(gradients.payload, answered);
         if (push != null) {
           remove(gradients.payload);
           push.push().release();
           if (!answered) {
-            addDropped(candidate, push, gradients);
+            dropped.add(candidate, push, heap.needed(gradients.heap));
           }
         }
       }
@@ -420,20 +356,7 @@ final class GradientBuffer {
 
   /** Whether no earlier gradients of the model wait, but those that may wait for these. */
   private boolean isFirst(SendPosition place) {
-    return isFirst(place, waiting.tailSet(SendPosition.first(place.model())).stream())
-        && isFirst(place, droppedFrom(place.model(), one -> !one.asked));
-  }
-
-  /** The places of some dropped pushes, in order, from those of a model on. */
-  private Stream<SendPosition> droppedFrom(long model, Predicate<Dropped> which) {
-    return dropped.tailMap(SendPosition.first(model)).entrySet().stream()
-        .filter(one -> which.test(one.getValue()))
-        .map(Map.Entry::getKey);
-  }
-
-  private static boolean isFirst(SendPosition place, Stream<SendPosition> all) {
-    return all.takeWhile(other -> other.compareMessage(place) < 0)
-        .allMatch(other -> other.meets(place));
+    return place.isFirstOf(waiting) && place.isFirstOf(dropped.unasked());
   }
 
   private void remove(RefCountedMemory payload) {
@@ -442,31 +365,39 @@ final class GradientBuffer {
       Held gone = held.remove(place);
       taken -= gone.bytes;
       heap.remove(gone.heap);
-      if (!waiting.remove(place)) {
+      waiting.remove(place);
+      if (measured.remove(place)) {
         countMeasured(gone, -1);
       }
     }
   }
 
   private void countMeasured(Held push, int sign) {
-    measured += sign * push.bytes;
+    measuredBytes += sign * push.bytes;
     measuredHeap += sign * push.heap.ownBytes();
   }
 
   /** Notes that a push was sent again, and waits for the others. */
   synchronized void waits(ClientPush push) {
     SendPosition place = places.get(payload(push));
-    if (place != null && waiting.add(place)) {
+    if (place != null && measured.remove(place)) {
+      waiting.add(place);
       countMeasured(held.get(place), -1);
     }
   }
 
-  /** Notes that the norms of a push are answered: its memory is free for others from now on. */
-  void measured(ClientPush push) {
+  /** Notes that the norms of pushes are answered: their memory is free for others from now on. */
+  void measured(List<ClientPush> pushes) {
+    if (pushes.isEmpty()) {
+      return;
+    }
     synchronized (this) {
-      SendPosition place = places.get(payload(push));
-      if (place != null && waiting.remove(place)) {
-        countMeasured(held.get(place), 1);
+      for (ClientPush push : pushes) {
+        SendPosition place = places.get(payload(push));
+        if (place != null && waiting.remove(place)) {
+          measured.add(place);
+          countMeasured(held.get(place), 1);
+        }
       }
     }
     sendAgain();
@@ -492,11 +423,21 @@ final class GradientBuffer {
 
   /** Releases the payload of a push and its memory, and has those sent again that fit now. */
   void release(ClientPush push) {
-    synchronized (this) {
-      turnUsed |= push.stepModel() == turn;
-      remove(payload(push));
+    release(List.of(push));
+  }
+
+  /** The same of several, such as those of all ranks. */
+  void release(List<ClientPush> pushes) {
+    if (pushes.isEmpty()) {
+      return;
     }
-    push.push().release();
+    synchronized (this) {
+      for (ClientPush push : pushes) {
+        turnUsed |= push.stepModel() == turn;
+        remove(payload(push));
+      }
+    }
+    pushes.forEach(push -> push.push().release());
     sendAgain();
   }
 
@@ -504,27 +445,20 @@ final class GradientBuffer {
   void sendAgain() {
     List<ClientPush> wanted = new ArrayList<>();
     synchronized (this) {
-      long now = nanos.getAsLong();
-      long free = limit - taken + measured;
+      long free = limit - taken + measuredBytes;
       long freeHeap = heapLimit - heap.taken() + measuredHeap;
-      for (Dropped push : dropped.values()) {
-        if (push.isOnItsWay(now)) { // its memory is reserved
-          free -= push.bytes;
-          freeHeap -= push.heapBytes;
-        }
+      for (SendPosition place : dropped.expected()) {
+        free -= dropped.get(place).bytes();
+        freeHeap -= dropped.get(place).heapBytes();
       }
-      for (Map.Entry<SendPosition, Dropped> next : dropped.entrySet()) {
-        SendPosition place = next.getKey();
-        Dropped push = next.getValue();
-        if (push.asked) {
-          continue;
+      for (SendPosition place : List.copyOf(dropped.unasked())) {
+        if (free >= 0 && freeHeap >= 0) {
+          free -= dropped.get(place).bytes();
+          freeHeap -= dropped.get(place).heapBytes();
         }
-        free -= push.bytes;
-        freeHeap -= push.heapBytes;
         if ((free >= 0 && freeHeap >= 0) || getsSpace(place)) {
-          push.asked = true;
-          push.askedAt = now;
-          wanted.add(push.push);
+          dropped.expect(place);
+          wanted.add(dropped.get(place).push());
         }
       }
     }
@@ -562,44 +496,45 @@ final class GradientBuffer {
   }
 
   /**
-   * Forgets dropped pushes that are not expected again, so that no memory is reserved for them.
-   * Those without an answer are asked for: a client that still waits then learns what became of it.
+   * Forgets dropped pushes of a shard that are not expected again, so that no memory is reserved
+   * for them. Those without an answer are asked for: a client that still waits then learns what
+   * became of it.
    */
-  void forget(Predicate<ClientPush> ended) {
+  void forget(int shard, Predicate<ClientPush> ended) {
     Map<SendPosition, Dropped> over;
     synchronized (this) {
-      over = new TreeMap<>(dropped);
+      over = new TreeMap<>(dropped.of(shard));
     }
     // Outside of the lock, since the condition may take others.
-    over.values().removeIf(one -> !ended.test(one.push));
+    over.values().removeIf(one -> !ended.test(one.push()));
     synchronized (this) {
-      over.keySet().forEach(this::removeDropped);
+      over.keySet().forEach(dropped::remove);
     }
-    over.values().forEach(one -> askFor(one.push));
+    over.values().forEach(one -> askFor(one.push()));
   }
 
   /** By place, a shard's pushes that have come, and wait for memory to come again. */
   synchronized Map<SendPosition, ClientPush> deferred(int shard) {
-    long now = nanos.getAsLong();
     Map<SendPosition, ClientPush> pushes = new TreeMap<>();
-    dropped.forEach(
-        (place, one) -> {
-          if (place.shard() == shard && (!one.asked || one.isOnItsWay(now))) {
-            pushes.put(place, one.push);
-          }
-        });
+    dropped
+        .of(shard)
+        .forEach(
+            (place, one) -> {
+              if (dropped.unasked().contains(place) || dropped.expected().contains(place)) {
+                pushes.put(place, one.push());
+              }
+            });
     return pushes;
   }
 
   /** By step of a model, the ranks whose gradients for a shard are to be sent again. */
   synchronized Map<Long, Set<Integer>> dropped(long model, int shard) {
     Map<Long, Set<Integer>> ranks = new TreeMap<>();
-    dropped.forEach(
-        (place, one) -> {
-          if (place.model() == model && place.shard() == shard) {
-            ranks.computeIfAbsent(place.step(), step -> new TreeSet<>()).add(one.push.rank());
-          }
-        });
+    for (SendPosition place : dropped.of(shard).keySet()) {
+      if (place.model() == model) {
+        ranks.computeIfAbsent(place.step(), step -> new TreeSet<>()).add(place.rank());
+      }
+    }
     return ranks;
   }
 }

@@ -1,5 +1,7 @@
 package io.tensorhold.server.training;
 
+import java.util.NavigableSet;
+
 /**
  * The place of a push in the order in which steps are sent.
  *
@@ -22,7 +24,12 @@ record SendPosition(
     implements Comparable<SendPosition> {
   /** Before all places of a model. */
   static SendPosition first(long model) {
-    return new SendPosition(model, 0, 0, 0, 0, 0, 0, 0, BlockSet.EMPTY);
+    return first(model, 0);
+  }
+
+  /** Before all places of a step. */
+  static SendPosition first(long model, long step) {
+    return new SendPosition(model, step, Integer.MIN_VALUE, 0, 0, 0, 0, 0, BlockSet.EMPTY);
   }
 
   @Override
@@ -38,6 +45,18 @@ record SendPosition(
     order = order != 0 ? order : Integer.compare(shard, other.shard);
     order = order != 0 ? order : Integer.compare(slice, other.slice);
     return order != 0 ? order : Integer.compare(part, other.part);
+  }
+
+  /** Whether all earlier places of its model among some may wait for it. */
+  boolean isFirstOf(NavigableSet<SendPosition> places) {
+    for (SendPosition other : places.tailSet(first(model))) {
+      if (other.compareMessage(this) >= 0) {
+        break;
+      } else if (!other.meets(this)) {
+        return false;
+      }
+    }
+    return true;
   }
 
   /** Whether the two may wait for each other. */

@@ -6,6 +6,7 @@ import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.training.BspStep.Arrival;
 import java.util.ArrayList;
 import java.util.Collection;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -53,9 +54,21 @@ final class WaitingSteps {
     return steps.keySet();
   }
 
-  /** Notes the pushes that wait for memory. */
+  /** Notes the pushes that wait for memory: the latest of those that give up the same steps. */
   void setDropped(Collection<ClientPush> pushes) {
-    dropped = pushes.stream().filter(push -> !roster.ended(push.session())).toList();
+    record Alike(long session, long step, long open, boolean first) {}
+    Map<Alike, ClientPush> latest = new LinkedHashMap<>();
+    for (ClientPush push : pushes) {
+      ClientPush.Step step = push.ofStep();
+      boolean first = push.tag().ackedBelow() == push.tag().seq();
+      latest.merge(
+          new Alike(push.session(), step.number(), step.open(), first), push, WaitingSteps::later);
+    }
+    dropped = latest.values().stream().filter(push -> !roster.ended(push.session())).toList();
+  }
+
+  private static ClientPush later(ClientPush one, ClientPush other) {
+    return one.tag().seq() > other.tag().seq() ? one : other;
   }
 
   /** The lowest step of a model that has pushes here; null if there is none. */
@@ -129,11 +142,7 @@ final class WaitingSteps {
     Stream<ClientPush> waiting =
         steps.values().stream().flatMap(step -> step.arrivals.stream()).map(one -> one.push);
     return Stream.concat(waiting, dropped.stream())
-        .collect(
-            Collectors.toMap(
-                ClientPush::session,
-                push -> push,
-                (one, other) -> one.tag().seq() > other.tag().seq() ? one : other));
+        .collect(Collectors.toMap(ClientPush::session, push -> push, WaitingSteps::later));
   }
 
   void removeIfEmpty(BspStep step) {
