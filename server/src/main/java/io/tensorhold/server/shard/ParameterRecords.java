@@ -17,6 +17,7 @@ import io.tensorhold.server.catalog.StaleGradientCheck;
 import io.tensorhold.server.catalog.TableCheck;
 import io.tensorhold.server.shard.command.Admission;
 import io.tensorhold.server.shard.command.ForkParent;
+import io.tensorhold.server.shard.command.ParameterKind;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RoundRule;
 import io.tensorhold.server.shard.command.TableSettings;
@@ -55,7 +56,7 @@ public final class ParameterRecords {
               ModelSizes.elements(spec),
               spec.getBlockElements(),
               updates,
-              settings(spec),
+              kind(spec),
               spec.getParentsList().stream()
                   .map(p -> new ForkParent(p.getParameterId(), p.getVersion(), p.getWeightsOnly()))
                   .toList(),
@@ -71,9 +72,9 @@ public final class ParameterRecords {
         : null;
   }
 
-  private static @Nullable TableSettings settings(ParameterSpec spec) {
+  private static ParameterKind kind(ParameterSpec spec) {
     if (!spec.hasTable()) {
-      return null;
+      return ParameterKind.Tensor.DENSE;
     }
     InitializerSpec initializer = spec.getTable().getInitializer();
     return new TableSettings(

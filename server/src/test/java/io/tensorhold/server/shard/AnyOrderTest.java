@@ -20,6 +20,7 @@ import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ForkParent;
 import io.tensorhold.server.shard.command.LogEntry;
 import io.tensorhold.server.shard.command.Outcome;
+import io.tensorhold.server.shard.command.ParameterKind;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Push.Tag;
@@ -182,7 +183,8 @@ class AnyOrderTest {
 
   private static ParameterRecord tensor(long id, String optimizer, List<ForkParent> parents) {
     UpdateRule rule = rule(optimizer);
-    return new ParameterRecord(id, DType.F32, Codec.F32, 3 * BLOCK, BLOCK, rule, null, parents);
+    return new ParameterRecord(
+        id, DType.F32, Codec.F32, 3 * BLOCK, BLOCK, rule, ParameterKind.Tensor.DENSE, parents);
   }
 
   private static ParameterRecord table(long id, String optimizer, List<ForkParent> parents) {

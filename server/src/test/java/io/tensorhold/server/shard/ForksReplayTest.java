@@ -14,6 +14,7 @@ import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.Command.VersionChange.Kind;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ForkParent;
+import io.tensorhold.server.shard.command.ParameterKind;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Push.Tag;
@@ -286,12 +287,14 @@ class ForksReplayTest {
   }
 
   private void register(List<ForkParent> parents, float[] values) {
-    TableSettings rows =
-        tables ? new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 1) : null;
+    ParameterKind kind =
+        tables
+            ? new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 1)
+            : ParameterKind.Tensor.DENSE;
     long elements = tables ? 0 : BLOCK * BLOCKS;
     ParameterRecord record =
         new ParameterRecord(
-            ++lastParameter, DType.F32, Codec.F32, elements, BLOCK, null, rows, parents);
+            ++lastParameter, DType.F32, Codec.F32, elements, BLOCK, null, kind, parents);
     records.put(record.id(), record);
     live.put(record.id(), values);
     log.add(EntryFormat.register(record));

@@ -60,7 +60,7 @@ class LostRowsTest {
           0,
           262_144,
           null,
-          TABLE.table(),
+          TABLE.kind(),
           List.of(new ForkParent(TABLE.id(), 1, false)));
 
   @TempDir private Path folder;

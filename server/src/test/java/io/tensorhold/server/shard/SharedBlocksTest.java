@@ -12,6 +12,7 @@ import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ForkParent;
+import io.tensorhold.server.shard.command.ParameterKind;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Push.Tag;
@@ -59,7 +60,15 @@ class SharedBlocksTest {
     UpdateRule rule = UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0, "momentum", 0.5)));
     rule = delaySteps == 0 ? rule : rule.with(new DelayCompensation(0.1, delaySteps));
     ParameterRecord tensor =
-        new ParameterRecord(id, DType.F32, codec, ELEMENTS, ELEMENTS, rule, null, List.of(parents));
+        new ParameterRecord(
+            id,
+            DType.F32,
+            codec,
+            ELEMENTS,
+            ELEMENTS,
+            rule,
+            ParameterKind.Tensor.DENSE,
+            List.of(parents));
     apply(EntryFormat.register(tensor));
     return tensor;
   }

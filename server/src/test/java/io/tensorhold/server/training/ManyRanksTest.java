@@ -49,8 +49,7 @@ class ManyRanksTest {
           Codec.F32,
           BLOCKS * BLOCK,
           BLOCK,
-          UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0))),
-          null);
+          UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0))));
   private static final ClientPushes PUSHES =
       new ClientPushes(
           ModelSpec.newBuilder().setConsistency(Consistency.BSP).setWorkers(RANKS).build(),

@@ -53,8 +53,7 @@ class ShortBufferTest {
           Codec.F32,
           BLOCKS * BYTES / 4,
           BYTES / 4,
-          UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0))),
-          null);
+          UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0))));
 
   private record Sent(long step, Message message, List<Integer> blocks) {}
 

@@ -52,8 +52,7 @@ class ShortHeapTest {
               Codec.F32,
               BLOCKS * BLOCK,
               BLOCK,
-              UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0))),
-              null),
+              UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0)))),
           new StepNeeds(false, false));
 
   private final GradientBuffer buffer = new GradientBuffer(1 << 30, HEAP, () -> 0);

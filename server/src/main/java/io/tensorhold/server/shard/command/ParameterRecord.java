@@ -41,7 +41,7 @@ import org.jspecify.annotations.Nullable;
  * @param id unique in the cluster, never reused
  * @param elements of the whole tensor; 0 for a table
  * @param updates rule for gradients; null if the parameter takes none
- * @param table settings of a table; null for a dense tensor
+ * @param kind a dense tensor, or the settings of a table
  * @param parents of a fork's tensor: a block that was not changed here is read from the first
  *     parent that has it
  * @param rounds how gradients are merged before they make a step; null if each makes one
@@ -53,7 +53,7 @@ public record ParameterRecord(
     long elements,
     int blockElements,
     @Nullable UpdateRule updates,
-    @Nullable TableSettings table,
+    ParameterKind kind,
     List<ForkParent> parents,
     @Nullable RoundRule rounds) {
 
@@ -85,9 +85,9 @@ public record ParameterRecord(
       long elements,
       int blockElements,
       @Nullable UpdateRule updates,
-      @Nullable TableSettings table,
+      ParameterKind kind,
       List<ForkParent> parents) {
-    this(id, dtype, codec, elements, blockElements, updates, table, parents, null);
+    this(id, dtype, codec, elements, blockElements, updates, kind, parents, null);
   }
 
   /** A dense tensor. */
@@ -98,7 +98,7 @@ public record ParameterRecord(
       long elements,
       int blockElements,
       @Nullable UpdateRule updates) {
-    this(id, dtype, codec, elements, blockElements, updates, null, List.of());
+    this(id, dtype, codec, elements, blockElements, updates, ParameterKind.Tensor.DENSE, List.of());
   }
 
   /** A tensor or a table that is not a fork's. */
@@ -109,18 +109,18 @@ public record ParameterRecord(
       long elements,
       int blockElements,
       @Nullable UpdateRule updates,
-      @Nullable TableSettings table) {
-    this(id, dtype, codec, elements, blockElements, updates, table, List.of());
+      ParameterKind kind) {
+    this(id, dtype, codec, elements, blockElements, updates, kind, List.of());
   }
 
   /** Whether it is a table, and not a dense tensor. */
   public boolean isTable() {
-    return table != null;
+    return kind instanceof TableSettings;
   }
 
   /** Settings of the table, which the parameter must be. */
   public TableSettings settings() {
-    return Objects.requireNonNull(table);
+    return (TableSettings) kind;
   }
 
   /** Size of the weights of a table's row. */
@@ -259,22 +259,9 @@ public record ParameterRecord(
         return bytes.toByteArray();
       }
       DelayCompensation delay = updates == null ? null : updates.delay();
-      boolean admitting = table != null && !table.admission().equals(Admission.ALL);
-      if (table == null) {
-        out.writeByte(delay == null ? FORMAT : DELAY);
-      } else {
-        out.writeByte(admitting ? ADMITTING : TABLE);
-      }
-      if (table != null) {
-        out.writeInt(table.dim());
-        out.writeUTF(table.initializer().kind());
-        write(out, table.initializer().hyper());
-        out.writeLong(table.seed());
-      }
-      if (table != null && admitting) {
-        out.writeDouble(table.admission().probability());
-        out.writeInt(table.admission().count());
-        out.writeInt(table.admission().window());
+      switch (kind) {
+        case ParameterKind.Tensor _ -> out.writeByte(delay == null ? FORMAT : DELAY);
+        case TableSettings table -> write(out, table);
       }
       out.writeLong(id);
       out.writeByte(dtype.id());
@@ -309,18 +296,18 @@ public record ParameterRecord(
   /** The same record with an equal rule. */
   public ParameterRecord with(UpdateRule rule) {
     return new ParameterRecord(
-        id, dtype, codec, elements, blockElements, rule, table, parents, rounds);
+        id, dtype, codec, elements, blockElements, rule, kind, parents, rounds);
   }
 
   /** The same record with other rounds, or none. */
   public ParameterRecord withRounds(@Nullable RoundRule others) {
     return new ParameterRecord(
-        id, dtype, codec, elements, blockElements, updates, table, parents, others);
+        id, dtype, codec, elements, blockElements, updates, kind, parents, others);
   }
 
   private ParameterRecord with(List<ForkParent> others) {
     return new ParameterRecord(
-        id, dtype, codec, elements, blockElements, updates, table, others, rounds);
+        id, dtype, codec, elements, blockElements, updates, kind, others, rounds);
   }
 
   private static void write(DataOutputStream out, List<ForkParent> parents) throws IOException {
@@ -329,6 +316,21 @@ public record ParameterRecord(
       out.writeLong(parent.parameter());
       out.writeLong(parent.version());
       out.writeBoolean(parent.weightsOnly());
+    }
+  }
+
+  /** Writes the format of a table, and its settings. */
+  private static void write(DataOutputStream out, TableSettings table) throws IOException {
+    boolean admitting = !table.admission().equals(Admission.ALL);
+    out.writeByte(admitting ? ADMITTING : TABLE);
+    out.writeInt(table.dim());
+    out.writeUTF(table.initializer().kind());
+    write(out, table.initializer().hyper());
+    out.writeLong(table.seed());
+    if (admitting) {
+      out.writeDouble(table.admission().probability());
+      out.writeInt(table.admission().count());
+      out.writeInt(table.admission().window());
     }
   }
 
@@ -372,15 +374,16 @@ public record ParameterRecord(
             "parameter record format: value=%d known=1..%d".formatted(format, ROUNDS));
       }
       boolean dense = format < TABLE || format == DELAY;
-      TableSettings table = dense ? null : readSettings(in, format == ADMITTING);
+      ParameterKind kind =
+          dense ? ParameterKind.Tensor.DENSE : readSettings(in, format == ADMITTING);
       long id = in.readLong();
       DType dtype = DType.ofId(in.readByte());
       Codec codec = Codec.ofId(in.readByte());
       long elements = in.readLong();
       int blockElements = in.readInt();
-      String kind = in.readUTF();
-      UpdateRule rule = kind.isEmpty() ? null : readRule(in, kind, format);
-      return new ParameterRecord(id, dtype, codec, elements, blockElements, rule, table);
+      String optimizer = in.readUTF();
+      UpdateRule rule = optimizer.isEmpty() ? null : readRule(in, optimizer, format);
+      return new ParameterRecord(id, dtype, codec, elements, blockElements, rule, kind);
     } catch (IOException e) {
       throw new IllegalArgumentException("a parameter record is cut short", e);
     }

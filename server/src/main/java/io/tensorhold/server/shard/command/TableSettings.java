@@ -10,7 +10,8 @@ import io.tensorhold.numerics.Initializer;
  * @param seed of the initializer, for the whole table
  * @param admission policy for creating rows
  */
-public record TableSettings(int dim, Initializer initializer, long seed, Admission admission) {
+public record TableSettings(int dim, Initializer initializer, long seed, Admission admission)
+    implements ParameterKind {
   /** A table that admits every row. */
   public TableSettings(int dim, Initializer initializer, long seed) {
     this(dim, initializer, seed, Admission.ALL);

@@ -96,7 +96,8 @@ class ParameterRecordTest {
     List<ForkParent> parents = List.of(new ForkParent(7, 3, true), new ForkParent(2, 1, true));
     UpdateRule rule = plain("adam", Map.of());
     ParameterRecord record =
-        new ParameterRecord(9, DType.BF16, Codec.BF16, 700, 256, rule, null, parents);
+        new ParameterRecord(
+            9, DType.BF16, Codec.BF16, 700, 256, rule, ParameterKind.Tensor.DENSE, parents);
     assertThat(ParameterRecord.of(record.toBytes())).isEqualTo(record);
   }
 
@@ -107,7 +108,15 @@ class ParameterRecordTest {
         List.of(List.<ForkParent>of(), List.of(new ForkParent(7, 3, false)))) {
       ParameterRecord record =
           new ParameterRecord(
-              9, DType.BF16, Codec.BF16, 700, 256, rule, null, parents, new RoundRule(true, false));
+              9,
+              DType.BF16,
+              Codec.BF16,
+              700,
+              256,
+              rule,
+              ParameterKind.Tensor.DENSE,
+              parents,
+              new RoundRule(true, false));
       assertThat(ParameterRecord.of(record.toBytes())).isEqualTo(record);
       assertThat(record.stateBytes(0)).isEqualTo(1040 + 4 * 256);
     }
