@@ -7,6 +7,7 @@ import io.tensorhold.server.raft.CachedModel;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.training.WritePath;
+import io.tensorhold.server.training.sink.Checkpointed;
 import java.util.List;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
@@ -67,7 +68,7 @@ record FinalCheckpoint(ClusterLogs node, WritePath writePath) {
 
   private void checkpoint(ShardLog shard, StoredModel stored)
       throws ExecutionException, InterruptedException, TimeoutException {
-    FutureTask<WritePath.Checkpointed> logged =
+    FutureTask<Checkpointed> logged =
         new FutureTask<>(
             () -> {
               CachedModel model = node.catalogCache().model(stored.id(), true);

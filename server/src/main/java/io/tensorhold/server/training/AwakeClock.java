@@ -11,7 +11,7 @@ import java.util.function.LongSupplier;
  * <p>The sweep of {@link WritePath} reads it all the time. So a longer interval between two
  * readings is a standstill, of which only the first {@value #MOST_MILLIS} ms count.
  */
-final class AwakeClock implements LongSupplier {
+public final class AwakeClock implements LongSupplier {
   /** Less than the shortest lease. */
   private static final int MOST_MILLIS = 500;
 
@@ -20,7 +20,7 @@ final class AwakeClock implements LongSupplier {
   private long awake;
 
   /** A clock that goes by another one. */
-  AwakeClock(LongSupplier nanos) {
+  public AwakeClock(LongSupplier nanos) {
     this.nanos = nanos;
     this.last = nanos.getAsLong();
   }

@@ -4,6 +4,7 @@ import io.tensorhold.proto.v1.Server;
 import io.tensorhold.proto.v1.ShardSteps;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.ClusterLogs;
+import io.tensorhold.server.training.quorum.Deadlock;
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.HashMap;

@@ -9,6 +9,11 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.metadata.RankProgress;
+import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushAck;
+import io.tensorhold.server.training.sink.PushRefusals;
+import io.tensorhold.server.training.sink.PushSink;
+import io.tensorhold.server.training.worker.Roster;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashMap;
@@ -322,7 +327,7 @@ final class SspBarrier {
     long now = nanos.getAsLong();
     synchronized (this) {
       for (Held one : held) {
-        if (!one.reported && now - one.since >= Stragglers.patience(one.push.spec())) {
+        if (!one.reported && now - one.since >= Roster.patience(one.push.spec())) {
           one.reported = true;
           overdue.add(one);
         }
@@ -334,7 +339,7 @@ final class SspBarrier {
           "rank {} of model \"{}\" waits since {} ms at step {} for {}",
           push.rank(),
           push.spec().getName(),
-          Stragglers.patience(push.spec()) / 1_000_000,
+          Roster.patience(push.spec()) / 1_000_000,
           push.ofStep().number(),
           roster.describe(push.modelId(), behind(push, one.step)));
     }

@@ -10,6 +10,7 @@ import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.wire.ShardHash;
 import java.util.Map;
 import java.util.OptionalLong;

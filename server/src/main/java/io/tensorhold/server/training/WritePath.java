@@ -20,6 +20,14 @@ import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.StepPart.Message;
+import io.tensorhold.server.training.bsp.GradientBuffer;
+import io.tensorhold.server.training.quorum.Deadlock;
+import io.tensorhold.server.training.sink.Checkpointed;
+import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.OverlayWriter;
+import io.tensorhold.server.training.sink.PushAck;
+import io.tensorhold.server.training.sink.PushRefusals;
+import io.tensorhold.server.training.worker.Workers;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -64,9 +72,6 @@ public final class WritePath implements AutoCloseable {
    *     when it ends
    */
   public record Claimed(long lastStep, long term) {}
-
-  /** The totals of a checkpoint. */
-  public record Checkpointed(long logIndex, int blocks, long bytes) {}
 
   /**
    * The write path of all shards.

@@ -1,7 +1,4 @@
-/**
- * Training: routing and batching of pushes, barriers of BSP and SSP models, checkpoints of
- * overlays.
- */
+/** The way of a push: who sent it, the barrier of its model, and then a sink. */
 @NullMarked
 package io.tensorhold.server.training;
 

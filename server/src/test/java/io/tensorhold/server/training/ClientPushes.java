@@ -10,6 +10,7 @@ import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart.Message;
+import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.RowShards;
 import io.tensorhold.wire.StepNeeds;
 import java.util.List;
@@ -19,16 +20,16 @@ import java.util.concurrent.CompletableFuture;
 import org.jspecify.annotations.Nullable;
 
 /** Pushes to a model of one parameter, as a server makes them of requests. */
-final class ClientPushes {
+public final class ClientPushes {
   private final CachedModel model;
   private final Set<ParameterRecord> parameters;
 
-  ClientPushes(ModelSpec spec, ParameterRecord parameter, StepNeeds needs) {
+  public ClientPushes(ModelSpec spec, ParameterRecord parameter, StepNeeds needs) {
     this(spec, parameter, needs, ModelHyper.NONE);
   }
 
   /** The same pushes with a learning rate of their own. */
-  ClientPushes withRate(double rate) {
+  public ClientPushes withRate(double rate) {
     ModelSpec.Builder spec = model.model().getSpec().toBuilder();
     spec.getOptimizerBuilder().setKind("sgd").putHyper("lr", 1);
     spec.getParametersBuilder(0).setCodecValue(parameters.iterator().next().codec().id());
@@ -47,11 +48,11 @@ final class ClientPushes {
     this.parameters = Set.of(parameter);
   }
 
-  ClientPush of(Push push, long step, Message message) {
+  public ClientPush of(Push push, long step, Message message) {
     return of(push, step, message, null, false);
   }
 
-  ClientPush of(
+  public ClientPush of(
       Push push,
       long step,
       Message message,
@@ -61,7 +62,7 @@ final class ClientPushes {
   }
 
   /** A push that names the lowest step that its worker takes part in. */
-  ClientPush of(Push push, long step, long open, Message message) {
+  public ClientPush of(Push push, long step, long open, Message message) {
     return of(push, step, open, message, null, false);
   }
 

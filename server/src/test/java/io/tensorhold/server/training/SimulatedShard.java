@@ -13,6 +13,9 @@ import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
+import io.tensorhold.server.training.sink.PushAck;
+import io.tensorhold.server.training.sink.PushSink;
+import io.tensorhold.server.training.worker.Roster;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
 import java.util.ArrayDeque;
@@ -29,31 +32,31 @@ import org.jspecify.annotations.Nullable;
  * A shard without threads, network or clock: entries wait in a queue until the test commits them,
  * or loses them with their leader. The machine is the real one.
  */
-final class SimulatedShard implements PushSink, Roster, AutoCloseable {
+public final class SimulatedShard implements PushSink, Roster, AutoCloseable {
   private record InFlight(
       StepPart stepPart, Push push, LogEntry entry, CompletableFuture<PushAck> done) {}
 
   private final RocksDbResources rocks = new RocksDbResources(1 << 20);
   private final ShardStore store;
-  final ShardState state;
+  public final ShardState state;
   private final ArrayDeque<InFlight> inFlight = new ArrayDeque<>();
   private final BiConsumer<StepPart, Push> applied;
   private final Set<ParameterRecord> registered = new java.util.HashSet<>();
-  final Map<Integer, WorkerSession> live = new HashMap<>();
-  final Set<Integer> gone = new HashSet<>();
-  long term = 1;
-  long nanos;
-  boolean damaged;
+  public final Map<Integer, WorkerSession> live = new HashMap<>();
+  public final Set<Integer> gone = new HashSet<>();
+  public long term = 1;
+  public long nanos;
+  public boolean damaged;
 
   /** Entries of steps that changed nothing. */
-  int refused;
+  public int refused;
 
   /** Runs before an entry's future is returned: the overlay has answered by then. */
-  Runnable afterAppend = () -> {};
+  public Runnable afterAppend = () -> {};
 
   private long index;
 
-  SimulatedShard(Path folder, BiConsumer<StepPart, Push> applied) {
+  public SimulatedShard(Path folder, BiConsumer<StepPart, Push> applied) {
     store = new ShardStore(folder.resolve("db"), folder.resolve("staging"), rocks);
     state = new ShardState(0, store, () -> 128 << 20, Kernels.best());
     this.applied = applied;
@@ -78,17 +81,17 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
     return entry.done;
   }
 
-  Outcome command(byte[] command) {
+  public Outcome command(byte[] command) {
     byte[] entry = EntryFormat.of(List.of(command));
     return Outcome.of(state.apply(term, index++, List.of(ByteBuffer.wrap(entry)))[0]);
   }
 
-  boolean idle() {
+  public boolean idle() {
     return inFlight.isEmpty();
   }
 
   /** Commits and answers the oldest entry; {@code answered}: the leader lives to say so. */
-  void commit(boolean answered) {
+  public void commit(boolean answered) {
     InFlight entry = inFlight.remove();
     Outcome outcome = Outcome.of(state.apply(term, index, entry.entry.pieces())[0]);
     entry.entry.release();
@@ -110,7 +113,7 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
   }
 
   /** The leader dies: some of what it sent is committed all the same, nobody is told. */
-  void failOver(int committed) {
+  public void failOver(int committed) {
     for (int i = 0; i < committed && !inFlight.isEmpty(); i++) {
       commit(false);
     }
@@ -122,7 +125,7 @@ final class SimulatedShard implements PushSink, Roster, AutoCloseable {
     term++;
   }
 
-  static Refusal lost() {
+  public static Refusal lost() {
     return new Refusal(Reason.NOT_LEADER, "the leader is gone");
   }
 

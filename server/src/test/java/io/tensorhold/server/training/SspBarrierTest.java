@@ -20,6 +20,8 @@ import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.shard.metadata.RankProgress;
+import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.wire.StepNeeds;
 import java.nio.file.Path;
 import java.util.HashMap;

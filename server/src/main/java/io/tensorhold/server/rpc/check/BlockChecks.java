@@ -20,7 +20,7 @@ import io.tensorhold.server.shard.command.BlockPushValidator;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.ScaleFactors;
-import io.tensorhold.server.training.ClientPush;
+import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.Crc32c;
 import io.tensorhold.wire.ShardHash;
 import io.tensorhold.wire.WireLimits;

@@ -17,7 +17,7 @@ import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart;
-import io.tensorhold.server.training.ClientPush;
+import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.Crc32c;
 import io.tensorhold.wire.frame.Frame;
 import java.util.List;

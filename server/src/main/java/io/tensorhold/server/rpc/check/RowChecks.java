@@ -24,7 +24,7 @@ import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.RowPushValidator;
 import io.tensorhold.server.shard.command.ScaleFactors;
-import io.tensorhold.server.training.ClientPush;
+import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.Crc32c;
 import io.tensorhold.wire.RowShards;
 import io.tensorhold.wire.WireLimits;

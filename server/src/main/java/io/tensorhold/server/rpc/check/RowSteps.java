@@ -9,7 +9,7 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.CachedModel;
-import io.tensorhold.server.training.ClientPush;
+import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.RowRange;
 import io.tensorhold.wire.RowShards;
 import io.tensorhold.wire.StepGrid;

@@ -7,7 +7,7 @@ import com.google.rpc.ErrorInfo;
 import com.google.rpc.Status;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.training.ClientPush;
+import io.tensorhold.server.training.sink.ClientPush;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.function.LongConsumer;

@@ -19,7 +19,7 @@ import io.tensorhold.server.rpc.pull.BlockBatch;
 import io.tensorhold.server.rpc.pull.RequestedBlocks;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.ParameterRecord;
-import io.tensorhold.server.training.ClientPush;
+import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.frame.DataMethods;
 import io.tensorhold.wire.frame.Frame;
 import java.util.Queue;

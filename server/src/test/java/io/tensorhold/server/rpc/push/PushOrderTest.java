@@ -8,7 +8,7 @@ import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.rpc.call.Errors;
-import io.tensorhold.server.training.ClientPush;
+import io.tensorhold.server.training.sink.ClientPush;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;

@@ -25,7 +25,7 @@ import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
-import io.tensorhold.server.training.ClientPush;
+import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.StepNeeds;
 import java.nio.file.Path;
 import java.util.ArrayDeque;

@@ -1,0 +1,130 @@
+package io.tensorhold.server.training.bsp;
+
+import io.tensorhold.numerics.SquaredNorms;
+import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.shard.command.ScaleFactors;
+import io.tensorhold.server.shard.command.StepPart.Message;
+import io.tensorhold.server.training.bsp.BspStep.Arrival;
+import io.tensorhold.server.training.bsp.BspStep.Item;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * What ranks know of a step with two phases, though their gradients may have been dropped. The lock
+ * of {@link BspBarrier} guards it.
+ */
+final class KnownNorms {
+  /**
+   * Squared norms of the mean of one block or one slice of rows.
+   *
+   * @param scale of the gradient under which LAMB's direction was measured
+   * @param block null for rows
+   * @param rows their sum, as {@link SquaredNorms#addRow} makes it
+   * @param of the messages that brought the gradients, by rank
+   * @param sessions of their workers, by rank
+   */
+  record Measured(
+      float scale,
+      @Nullable SquaredNorms block,
+      Map<Integer, Long> rows,
+      List<Message> of,
+      Map<Integer, Long> sessions) {
+    /** Whether it is of all gradients that an item has now, and of the same workers. */
+    boolean covers(Item item) {
+      return Set.copyOf(of).containsAll(item.messages())
+          && item.arrivals().stream()
+              .allMatch(one -> Objects.equals(sessions.get(one.push.rank()), one.push.session()));
+    }
+  }
+
+  final long modelId;
+
+  /** By rank, the norms of each item that it was answered with last. */
+  private final Map<Integer, Map<BlockKey, Measured>> told = new HashMap<>();
+
+  /** The latest norms of each item. */
+  private final Map<BlockKey, Measured> latest = new HashMap<>();
+
+  KnownNorms(long modelId) {
+    this.modelId = modelId;
+  }
+
+  /** Keeps the norms of an item that was just measured, for when its gradients are dropped. */
+  void keep(Item item) {
+    latest.put(item.key, Objects.requireNonNull(item.measured));
+  }
+
+  /**
+   * The norms of an item; null unless they are of all gradients that it has now, and under the
+   * scale that a push brings, if any.
+   */
+  @Nullable Measured of(Item item, Arrival arrival) {
+    ScaleFactors brought = arrival.push.ofStep().factors();
+    Measured measured = item.measured == null ? latest.get(item.key) : item.measured;
+    return measured != null
+            && measured.covers(item)
+            && (brought == null || brought.gradientScale() == measured.scale())
+        ? measured
+        : null;
+  }
+
+  /** Notes that a rank is answered with the norms of what it has sent. */
+  void tell(Arrival arrival) {
+    Map<BlockKey, Measured> ofRank =
+        told.computeIfAbsent(arrival.push.rank(), rank -> new HashMap<>());
+    for (Item item : arrival.items) {
+      ofRank.put(item.key, Objects.requireNonNull(item.measured));
+    }
+  }
+
+  /** The message with an item of a rank that was answered with its norms; null if it was not. */
+  @Nullable Message answered(int rank, Item item) {
+    Measured measured = told.getOrDefault(rank, Map.of()).get(item.key);
+    return measured == null
+        ? null
+        : measured.of().stream().filter(one -> one.rank() == rank).findAny().orElse(null);
+  }
+
+  /**
+   * Whether all that a push has was measured before, with this gradient and those of the others
+   * that are here. Then it needs no others: some may have been dropped, and come back with the
+   * scale factors.
+   */
+  boolean isMeasured(Arrival arrival) {
+    for (Item item : arrival.items) {
+      Measured measured = of(item, arrival);
+      if (measured == null) {
+        return false;
+      }
+      item.measured = measured;
+    }
+    return true;
+  }
+
+  /**
+   * The scale factors that a rank brings for some items; null if it brings none, or has made them
+   * of other gradients: a rank may have joined since, or have been started again. Then it is
+   * answered with the present norms.
+   */
+  @Nullable ScaleFactors factors(Arrival arrival, List<Item> items) {
+    ScaleFactors factors = arrival.push.ofStep().factors();
+    if (factors == null) {
+      return null;
+    }
+    Map<BlockKey, Measured> ofRank = told.getOrDefault(arrival.push.rank(), Map.of());
+    boolean outdated = false;
+    for (Item item : items) {
+      Measured measured = ofRank.get(item.key);
+      outdated |= measured != null && !measured.of().equals(item.messages());
+    }
+    if (!outdated) {
+      return factors;
+    }
+    arrival.push = arrival.push.withoutFactors();
+    return null;
+  }
+}

@@ -1,0 +1,143 @@
+package io.tensorhold.server.training.bsp;
+
+import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.raft.Leadership;
+import io.tensorhold.server.training.bsp.BspStep.Arrival;
+import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushAck;
+import io.tensorhold.server.training.sink.PushSink;
+import io.tensorhold.server.training.worker.Roster;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.function.BooleanSupplier;
+
+/**
+ * What a shard's leader remembers of bulk synchronous steps, apart from the pushes that wait. The
+ * lock of {@link BspBarrier} guards it.
+ */
+final class StepMemory {
+  private final PushSink sink;
+  private final Roster roster;
+
+  /** Of steps that take norms over all blocks; they outlive gradients that memory is short for. */
+  private final Map<BspStep.Key, KnownNorms> norms = new HashMap<>();
+
+  /**
+   * What the latest steps have, since their first gradient: a rank that sends more when they are
+   * made has had other tensors than the others, and must not take it for counted.
+   */
+  private final Map<BspStep.Key, Content> contents = new HashMap<>();
+
+  private final Map<BspStep.Key, Dispute> disputes = new HashMap<>();
+
+  private record Content(long modelId, Set<BlockKey> blocks, boolean skipped) {}
+
+  StepMemory(PushSink sink, Roster roster) {
+    this.sink = sink;
+    this.roster = roster;
+  }
+
+  /** The norms of a step, if it has two phases. */
+  KnownNorms norms(BspStep.Key key, ClientPush push) {
+    return push.needs().any()
+        ? norms.computeIfAbsent(key, step -> new KnownNorms(push.modelId()))
+        : new KnownNorms(push.modelId());
+  }
+
+  /** Notes a push that is part of a step now. */
+  void begin(BspStep.Key key, ClientPush push) {
+    if (sink.begunStep(key.model()) < key.number()) {
+      contents.putIfAbsent(key, new Content(push.modelId(), new HashSet<>(), false));
+    }
+  }
+
+  /**
+   * Whether the mean of some pushes may be made now; see {@link Dispute}.
+   *
+   * @param goneOn whether a rank has gone on to a later step without this one
+   * @throws Refusal if their hyper-parameters differ, or they are to be sent again
+   */
+  boolean isAgreed(BspStep step, List<Arrival> arrivals, BooleanSupplier goneOn, long now) {
+    Refusal difference = Dispute.difference(arrivals);
+    if (difference != null) {
+      if (dispute(step).isConfirmed(step, arrivals, now)) {
+        throw difference;
+      }
+      return false;
+    }
+    return arrivals.size() == step.spec.getWorkers()
+        || arrivals.getFirst().push.needs().any() // nobody brings factors for what was given up
+        || sink.members(step.key.model(), step.key.number()) != null // a part of it is made
+        || !(disputes.containsKey(step.key) || goneOn.getAsBoolean())
+        || dispute(step).isConfirmed(step, arrivals, now);
+  }
+
+  private Dispute dispute(BspStep step) {
+    return disputes.computeIfAbsent(step.key, _ -> new Dispute(step.modelId));
+  }
+
+  /** Notes what is applied, or may be. */
+  void applied(StepBatch batch) {
+    Content content = contents.get(batch.step().key);
+    if (content != null) {
+      batch.items().forEach(item -> content.blocks.add(item.key));
+      if (batch.skipped()) {
+        contents.put(batch.step().key, new Content(content.modelId, content.blocks, true));
+      }
+    }
+  }
+
+  /** Completes the answer to a push that was applied before with how its step was made. */
+  PushAck repeated(BspStep.Key key, PushAck ack) {
+    Content made = contents.get(key);
+    return ack.with(sink.factors(key.model(), key.number()), made != null && made.skipped);
+  }
+
+  /** Whether a step was made without something that a push has. */
+  boolean isUnlikeOthers(BspStep.Key key, ClientPush push) {
+    Content made = contents.get(key);
+    return made != null && !BspStep.isWithin(push, made.blocks);
+  }
+
+  /** Forgets steps of terms other than the one in which this server leads. */
+  void drop(Leadership now) {
+    norms.keySet().removeIf(step -> !now.leads() || step.term() != now.term());
+    disputes.keySet().removeIf(step -> !now.leads() || step.term() != now.term());
+    contents.keySet().removeIf(step -> !now.leads() || step.term() != now.term());
+  }
+
+  /**
+   * Forgets steps that are made, or that nobody makes any more.
+   *
+   * @param waiting steps with pushes that wait
+   */
+  void forget(Set<BspStep.Key> waiting) {
+    disputes
+        .entrySet()
+        .removeIf(
+            step ->
+                !waiting.contains(step.getKey())
+                    && isOver(step.getKey(), step.getValue().modelId, 0));
+    norms
+        .entrySet()
+        .removeIf(
+            step ->
+                !waiting.contains(step.getKey())
+                    && isOver(step.getKey(), step.getValue().modelId, 0));
+    contents
+        .entrySet()
+        .removeIf(
+            step ->
+                !waiting.contains(step.getKey())
+                    && isOver(step.getKey(), step.getValue().modelId, 1));
+  }
+
+  /** Whether a step and so many after it are made, or there is nobody to make it. */
+  private boolean isOver(BspStep.Key step, long modelId, int after) {
+    return sink.closedStep(step.model()) >= step.number() + after || roster.of(modelId).isEmpty();
+  }
+}

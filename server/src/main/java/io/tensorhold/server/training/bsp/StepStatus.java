@@ -1,0 +1,73 @@
+package io.tensorhold.server.training.bsp;
+
+import io.tensorhold.proto.v1.StepWait;
+import io.tensorhold.server.training.bsp.BspStep.Arrival;
+import io.tensorhold.server.training.bsp.BspStep.Item;
+import io.tensorhold.server.training.sink.ClientPush;
+import java.util.BitSet;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.concurrent.TimeUnit;
+
+/**
+ * Who waits for whom in a bulk synchronous step on one shard. Every waiting rank asks for it, and
+ * the barrier's lock is held meanwhile, so the missing ranks of each item are computed once.
+ */
+final class StepStatus {
+  private record Ranks(BitSet waiting, BitSet missing) {}
+
+  private final Map<Integer, Ranks> byPart = new TreeMap<>();
+
+  private StepStatus() {}
+
+  /**
+   * By the number of a message, the ranks that have sent it, and those that it waits for.
+   *
+   * @param before ranks that earlier steps wait for
+   */
+  static List<StepWait.Builder> of(
+      BspStep step, Set<Integer> excluded, Set<Integer> before, long now) {
+    StepStatus status = new StepStatus();
+    Map<Item, BitSet> ofItems = new HashMap<>();
+    BitSet earlier = bits(before);
+    for (Arrival arrival : step.arrivals) {
+      BitSet missing = arrival.underWay() ? new BitSet() : (BitSet) earlier.clone();
+      for (Item item : arrival.items) {
+        missing.or(ofItems.computeIfAbsent(item, one -> bits(step.missing(one, excluded))));
+      }
+      status.add(arrival.push, missing);
+    }
+    BitSet ofStep = bits(step.missing(excluded));
+    ofStep.or(earlier);
+    step.late.forEach(push -> status.add(push, ofStep));
+    return status.byPart.entrySet().stream()
+        .map(
+            part ->
+                StepWait.newBuilder()
+                    .setStep(step.key.number())
+                    .setPart(part.getKey())
+                    .setAgeMs(TimeUnit.NANOSECONDS.toMillis(now - step.since))
+                    .addAllWaiting(part.getValue().waiting.stream().boxed().toList())
+                    .addAllMissing(part.getValue().missing.stream().boxed().toList()))
+        .toList();
+  }
+
+  private void add(ClientPush push, BitSet missing) {
+    if (!missing.isEmpty()) {
+      Ranks ranks =
+          byPart.computeIfAbsent(
+              push.ofStep().message().part(), _ -> new Ranks(new BitSet(), new BitSet()));
+      ranks.waiting.set(push.rank());
+      ranks.missing.or(missing);
+    }
+  }
+
+  private static BitSet bits(Set<Integer> ranks) {
+    BitSet bits = new BitSet();
+    ranks.forEach(bits::set);
+    return bits;
+  }
+}

@@ -1,0 +1,82 @@
+package io.tensorhold.server.training.bsp;
+
+import io.tensorhold.proto.v1.StragglerPolicy;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.worker.Roster;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.TimeUnit;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * The ranks that a bulk synchronous step has waited for longer than its model allows.
+ *
+ * @param ranks as they were under the lock of {@link BspBarrier}
+ */
+record Stragglers(BspStep step, Set<Integer> ranks) {
+  private static final Logger logger = LoggerFactory.getLogger(Stragglers.class);
+
+  /**
+   * Advances the clock of a model's first step; under PROCEED, leaves late ranks out of it.
+   *
+   * @param deferred gradients that have come, and that the server had no memory for
+   * @param reopened receives pushes that were too late, and are to be admitted after all
+   * @return empty unless ranks have just become late
+   */
+  static Optional<Stragglers> of(
+      BspStep step,
+      WaitingSteps steps,
+      Set<SendPosition> deferred,
+      long now,
+      Map<ClientPush, BspStep.Key> reopened) {
+    Set<Integer> excluded = steps.excluded(step);
+    Set<Integer> before = steps.unfinished(step);
+    Set<Integer> missing = step.stragglers(before, excluded, deferred);
+    boolean timedOut = now - step.since >= Roster.patience(step.spec);
+    if (missing.isEmpty()
+        && (step.late.isEmpty() || !step.stragglers(before, excluded, Set.of()).isEmpty())) {
+      step.progressed(now); // it waits for memory or for other shards, and for no rank
+    } else if (timedOut && !missing.isEmpty() && !step.reported) {
+      step.reported = true;
+      if (step.spec.getOnStraggler() == StragglerPolicy.PROCEED) {
+        step.without.addAll(missing);
+        step.progressed(now); // others may be late with what follows, such as the factors
+      }
+      return Optional.of(new Stragglers(step, missing));
+    } else if (timedOut && missing.isEmpty()) {
+      // Nobody brings the factors: the ranks in it may be dead, those that are late are not.
+      step.without.clear();
+      step.late.forEach(push -> reopened.put(push, step.key));
+      step.late.clear();
+      step.progressed(now);
+    }
+    return Optional.empty();
+  }
+
+  /** Logs them. Returns what the step fails with, if its policy is FAIL. */
+  Optional<Refusal> report(Roster roster) {
+    String what =
+        "step %d of model \"%s\" lacks %s after %d ms"
+            .formatted(
+                step.key.number(),
+                step.spec.getName(),
+                roster.describe(step.modelId, ranks),
+                TimeUnit.NANOSECONDS.toMillis(Roster.patience(step.spec)));
+    switch (step.spec.getOnStraggler()) {
+      case PROCEED -> logger.warn("{}: it is made without", what);
+      case FAIL -> {
+        logger.warn("{}: it fails", what);
+        return Optional.of(
+            new Refusal(Reason.STEP_FAILED, what)
+                .with("step", step.key.number())
+                .with("missing-ranks", ranks.toString()));
+      }
+      default -> logger.warn("{}: it waits", what);
+    }
+    return Optional.empty();
+  }
+}

@@ -1,0 +1,332 @@
+package io.tensorhold.server.training.worker;
+
+import io.tensorhold.proto.v1.HeartbeatResponse;
+import io.tensorhold.proto.v1.WorkerReport;
+import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.CatalogState;
+import io.tensorhold.server.catalog.GoneRank;
+import io.tensorhold.server.catalog.StoredModel;
+import io.tensorhold.server.catalog.log.CatalogCommand;
+import io.tensorhold.server.catalog.log.CatalogCommand.EndSession;
+import io.tensorhold.server.catalog.log.CatalogWorker;
+import io.tensorhold.server.raft.CatalogLog;
+import io.tensorhold.server.raft.Leadership;
+import io.tensorhold.server.training.sink.PushRefusals;
+import java.util.Collection;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeSet;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.LongSupplier;
+import java.util.stream.Collectors;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/** The live workers of all models. The leader of the catalog also keeps their leases. */
+public final class Workers implements Roster {
+  private static final Logger logger = LoggerFactory.getLogger(Workers.class);
+
+  private static final long RETURN_MILLIS = 1000;
+
+  /** How far apart the ranks of a job may come that is started again. */
+  private static final long RESTART_MILLIS = 15_000;
+
+  private final CatalogLog catalog;
+  private final LongSupplier nanos;
+
+  /**
+   * By session, when the last heartbeat came: memory of the catalog's leader, and no part of the
+   * replicated state. In a new term every lease starts anew: nobody knows what the former leader
+   * received.
+   */
+  private final Map<Long, Long> heartbeats = new HashMap<>();
+
+  /** Guarded by {@link #heartbeats}, as it lives and dies with them. */
+  private final WorkerReports reports = new WorkerReports();
+
+  private long leaseTerm = -1;
+
+  /** How many times the patience for a straggler a rank may take between two rounds of a job. */
+  private static final int EVALUATION = 10;
+
+  /** A rank since its model last had no worker: then the time of all absences begins anew. */
+  private record ModelRank(long model, long firstSession, int rank) {}
+
+  /** When this server first found that the worker of a rank was gone. */
+  private final Map<ModelRank, Long> goneSince = new ConcurrentHashMap<>();
+
+  /** By model that has workers, the ranks that have had none in this round of the job. */
+  private final Map<Long, Set<Integer>> unseen = new ConcurrentHashMap<>();
+
+  public Workers(CatalogLog catalog, LongSupplier nanos) {
+    this.catalog = catalog;
+    this.nanos = nanos;
+  }
+
+  @Override
+  public Map<Integer, WorkerSession> of(long modelId) {
+    return catalog.state().workers(modelId);
+  }
+
+  /**
+   * The ranks whose workers are gone for {@value #RETURN_MILLIS} ms or longer. Until then they are
+   * waited for: the workers of a job that join anew for each epoch do not leave at one time.
+   */
+  @Override
+  public Set<Integer> gone(long modelId, boolean lost, long patience) {
+    Map<Integer, GoneRank> gone = catalog.state().goneRanks().getOrDefault(modelId, Map.of());
+    Set<Integer> missing = lost ? unseen.getOrDefault(modelId, Set.of()) : Set.of();
+    if (gone.isEmpty() && missing.isEmpty()) {
+      return Set.of();
+    }
+    Set<Integer> settled = new TreeSet<>();
+    gone.forEach(
+        (rank, why) -> {
+          boolean closed = why != GoneRank.LOST && why != GoneRank.AWAITED;
+          if ((lost || closed) && isGone(modelId, rank, mostAbsence(why, lost, patience))) {
+            settled.add(rank);
+          }
+        });
+    if (!missing.isEmpty()) {
+      Set<Integer> live = of(modelId).keySet(); // one may have joined since the last sweep
+      missing.stream()
+          .filter(rank -> !live.contains(rank) && isGone(modelId, rank, patience))
+          .forEach(settled::add);
+    }
+    return settled;
+  }
+
+  private boolean isGone(long modelId, int rank, long nanosAtLeast) {
+    Long since = goneSince.get(modelRank(modelId, rank));
+    return since != null && nanos.getAsLong() - since >= nanosAtLeast;
+  }
+
+  private ModelRank modelRank(long model, int rank) {
+    return new ModelRank(model, catalog.state().firstSession(model), rank);
+  }
+
+  private static long mostAbsence(GoneRank why, boolean lost, long patience) {
+    return switch (why) {
+      case FINISHED, LOST -> 1_000_000 * RETURN_MILLIS;
+      case FINISHED_BEFORE -> Math.min(patience, 1_000_000 * RESTART_MILLIS);
+      case BETWEEN_ROUNDS -> lost ? patience : EVALUATION * patience;
+      case AWAITED -> patience;
+    };
+  }
+
+  /**
+   * Begins to time the absent ranks of a model whose worker claims its rank. The next sweep may
+   * come after its first step, which under FAIL would time out just before finished ranks count as
+   * gone.
+   */
+  public synchronized void claiming(long modelId) {
+    long now = nanos.getAsLong();
+    for (int rank : catalog.state().goneRanks().getOrDefault(modelId, Map.of()).keySet()) {
+      goneSince.putIfAbsent(modelRank(modelId, rank), now);
+    }
+  }
+
+  private synchronized void noteGone() {
+    CatalogState state = catalog.state();
+    Map<Long, Set<Integer>> live = new HashMap<>();
+    for (WorkerSession worker : state.workers()) {
+      if (!worker.getAlone()) {
+        live.computeIfAbsent(worker.getModelId(), model -> new HashSet<>()).add(worker.getRank());
+      }
+    }
+    Map<Long, Map<Integer, GoneRank>> left = state.goneRanks();
+    Set<ModelRank> gone = new HashSet<>();
+    unseen.keySet().retainAll(live.keySet());
+    live.forEach(
+        (id, ranks) -> {
+          StoredModel model = state.byId(id);
+          Set<Integer> marked = left.getOrDefault(id, Map.of()).keySet();
+          marked.forEach(rank -> gone.add(modelRank(id, rank)));
+          Set<Integer> missing = new TreeSet<>();
+          for (int rank = 0; model != null && rank < model.workers(); rank++) {
+            if (!ranks.contains(rank) && !marked.contains(rank)) {
+              missing.add(rank);
+              gone.add(modelRank(id, rank));
+            }
+          }
+          unseen.put(id, missing);
+        });
+    long now = nanos.getAsLong();
+    gone.forEach(rank -> goneSince.putIfAbsent(rank, now));
+    goneSince.keySet().retainAll(gone);
+  }
+
+  /** False for a session that this replica of the catalog does not have yet. */
+  @Override
+  public boolean ended(long session) {
+    return catalog.state().withoutWorker(session);
+  }
+
+  /**
+   * The live worker with a session's number.
+   *
+   * @throws Refusal SESSION_EXPIRED or SESSION_UNKNOWN if it is none
+   */
+  public WorkerSession require(long session) {
+    CatalogState state = catalog.state();
+    WorkerSession worker = state.worker(session);
+    if (worker == null) {
+      if (state.ended(session)) {
+        throw PushRefusals.ended(session);
+      }
+      throw new Refusal(
+              Reason.SESSION_UNKNOWN,
+              "session %s is no live worker's: join the model"
+                  .formatted(Long.toUnsignedString(session)))
+          .with("value", Long.toUnsignedString(session));
+    }
+    return worker;
+  }
+
+  /** Renews a lease; this server must lead the catalog. */
+  public HeartbeatResponse heartbeat(long session, List<WorkerReport> reported) {
+    catalog.leadership().requireLeads();
+    WorkerSession worker = require(session);
+    synchronized (heartbeats) {
+      heartbeats.put(session, nanos.getAsLong());
+    }
+    WorkerReports.check(reported); // the worker is alive, whatever it reports
+    synchronized (heartbeats) {
+      reports.add(session, reported);
+    }
+    return HeartbeatResponse.newBuilder().setLeaseMs(worker.getLeaseMs()).build();
+  }
+
+  /**
+   * Ends a session. A worker may still finish when its lease is over, until its rank has another.
+   *
+   * @param finished whether its rank makes no more steps, so that the others go on without it
+   */
+  public CompletableFuture<?> end(long session, boolean finished) {
+    CompletableFuture<?> ended = endLive(session, EndSession.newBuilder().setFinished(finished));
+    return finished ? ended.thenCompose(_ -> finishLost(session)) : ended;
+  }
+
+  /** Marks the rank of a lost worker as finished, by a session that joins and leaves for it. */
+  private CompletableFuture<?> finishLost(long session) {
+    CatalogWorker lost = catalog.state().lostWorker(session);
+    if (lost == null) {
+      return CompletableFuture.completedFuture(null);
+    }
+    CatalogCommand.Builder join = CatalogCommand.newBuilder();
+    join.setNewSession(catalog.state().newSession(0))
+        .getJoinModelBuilder()
+        .setModelId(lost.getSession().getModelId())
+        .setRank(lost.getSession().getRank())
+        .setLabel(lost.getSession().getLabel())
+        .setProcess(lost.getProcess())
+        .setKeepHolder(true);
+    EndSession.Builder end = EndSession.newBuilder().setFinished(true).setRounds(lost.getRounds());
+    return catalog
+        .append(join.build())
+        .thenCompose(reply -> endLive(reply.getJoined().getSession(), end));
+  }
+
+  /** Logs the end of a session, if it is a live worker's. */
+  private CompletableFuture<?> endLive(long session, EndSession.Builder end) {
+    CatalogState state = catalog.state();
+    CompletableFuture<Void> known =
+        state.worker(session) == null ? catalog.fence() : CompletableFuture.completedFuture(null);
+    return known.thenCompose(
+        upToDate -> {
+          if (state.worker(session) == null) {
+            return CompletableFuture.completedFuture(null);
+          }
+          CatalogCommand.Builder command = CatalogCommand.newBuilder();
+          command.setEndSession(end.setSession(session));
+          return catalog.append(command.build());
+        });
+  }
+
+  /**
+   * Live workers of a model, or of all for 0, with the ages of their heartbeats.
+   *
+   * @param withReports also with what they have reported
+   */
+  public List<WorkerSession> sessions(long modelId, boolean withReports) {
+    if (!catalog.leadership().leads()) {
+      return List.of();
+    }
+    long now = nanos.getAsLong();
+    synchronized (heartbeats) {
+      return catalog.state().workers().stream()
+          .filter(worker -> modelId == 0 || worker.getModelId() == modelId)
+          .map(
+              worker -> {
+                long last = heartbeats.getOrDefault(worker.getSession(), now);
+                return worker.toBuilder()
+                    .setHeartbeatAgeMs((now - last) / 1_000_000)
+                    .addAllReports(withReports ? reports.of(worker.getSession()) : List.of())
+                    .build();
+              })
+          .toList();
+    }
+  }
+
+  /** Ends the sessions whose leases have expired, if this server leads the catalog. */
+  public void sweep() {
+    noteGone();
+    Leadership leadership = catalog.leadership();
+    if (!leadership.leads()) {
+      return;
+    }
+    for (WorkerSession worker : expired(leadership.term())) {
+      long session = worker.getSession();
+      logger.warn(
+          "rank {} of model {} ({}, session {}): no heartbeat for {} ms, its session ends",
+          worker.getRank(),
+          nameOf(worker.getModelId()),
+          worker.getLabel(),
+          Long.toUnsignedString(session),
+          worker.getLeaseMs());
+      var _ =
+          end(session, false)
+              .exceptionally(
+                  failure -> {
+                    logger.info(
+                        "session {} did not end yet: {}",
+                        Long.toUnsignedString(session),
+                        failure.getMessage());
+                    return null;
+                  });
+    }
+  }
+
+  private String nameOf(long modelId) {
+    StoredModel model = catalog.state().byId(modelId);
+    return model == null ? String.valueOf(modelId) : model.name();
+  }
+
+  /** Live workers without a heartbeat for longer than their leases. */
+  private List<WorkerSession> expired(long term) {
+    long now = nanos.getAsLong();
+    synchronized (heartbeats) {
+      if (term != leaseTerm) {
+        heartbeats.clear();
+        leaseTerm = term;
+      }
+      Collection<WorkerSession> live = catalog.state().workers();
+      Set<Long> sessions = live.stream().map(WorkerSession::getSession).collect(Collectors.toSet());
+      heartbeats.keySet().retainAll(sessions);
+      reports.retain(sessions);
+      return live.stream()
+          .filter(
+              worker -> {
+                Long last = heartbeats.putIfAbsent(worker.getSession(), now);
+                return last != null && now - last > 1_000_000L * worker.getLeaseMs();
+              })
+          .toList();
+    }
+  }
+}

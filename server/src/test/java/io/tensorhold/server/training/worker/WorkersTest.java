@@ -1,0 +1,257 @@
+package io.tensorhold.server.training.worker;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.server.catalog.ClusterSecret;
+import io.tensorhold.server.catalog.log.CatalogCommand;
+import io.tensorhold.server.catalog.log.CatalogReply;
+import io.tensorhold.server.raft.LocalCatalog;
+import io.tensorhold.server.training.AwakeClock;
+import java.util.Set;
+import java.util.concurrent.TimeUnit;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+
+/** Which ranks of a job the others go on without, and from when on. */
+class WorkersTest {
+  private static final int RANKS = 3;
+  private static final long PATIENCE = TimeUnit.SECONDS.toNanos(30);
+
+  private final LocalCatalog catalog = new LocalCatalog();
+  private long now;
+  private final Workers workers = new Workers(catalog, () -> now);
+  private long model;
+
+  private CatalogReply apply(CatalogCommand.Builder command) {
+    return catalog.append(command.build()).join();
+  }
+
+  @BeforeEach
+  void createModel() {
+    CatalogCommand.Builder upgrade = CatalogCommand.newBuilder();
+    upgrade.getUpgradeBuilder().setSecret(ClusterSecret.draw());
+    apply(upgrade);
+    CatalogCommand.Builder create = CatalogCommand.newBuilder();
+    create
+        .getCreateBuilder()
+        .getSpecBuilder()
+        .setName("m")
+        .setConsistency(Consistency.BSP)
+        .setWorkers(RANKS);
+    model = apply(create).getModel().getId();
+  }
+
+  private long join(int rank) {
+    return join(rank, 3_600_000);
+  }
+
+  private long join(int rank, int leaseMillis) {
+    CatalogCommand.Builder command = CatalogCommand.newBuilder();
+    command.getJoinModelBuilder().setModelId(model).setRank(rank).setLeaseMs(leaseMillis);
+    command.setNewSession(catalog.state().newSession(1));
+    return apply(command).getJoined().getSession();
+  }
+
+  private void end(long session, boolean finished) {
+    workers.end(session, finished).join();
+  }
+
+  private void pass(int seconds) {
+    workers.sweep(); // notes who is gone
+    now += TimeUnit.SECONDS.toNanos(seconds);
+    workers.sweep();
+  }
+
+  /** Those that steps are made without under PROCEED. */
+  private Set<Integer> gone() {
+    return workers.gone(model, true, PATIENCE);
+  }
+
+  private Set<Integer> finished() {
+    return workers.gone(model, false, PATIENCE);
+  }
+
+  @Test
+  void standstillOfTheServerIsNoSilenceOfWorkers() {
+    Workers awake = new Workers(catalog, new AwakeClock(() -> now));
+    long session = join(0, 15_000);
+    awake.sweep();
+    now += TimeUnit.MINUTES.toNanos(1); // its virtual machine was suspended
+    awake.sweep();
+    assertThat(catalog.state().worker(session)).isNotNull();
+    for (int i = 0; i < 200; i++) {
+      now += TimeUnit.MILLISECONDS.toNanos(100);
+      awake.sweep();
+    }
+    assertThat(catalog.state().worker(session)).isNull();
+  }
+
+  @Test
+  void rankWhoseLeaseEndedBeforeItLeftHasFinished() {
+    join(0);
+    long second = join(1, 1000);
+    long third = join(2, 1000);
+    pass(2);
+    end(join(2), false); // its successor is killed
+    end(second, true);
+    end(third, true);
+    pass(2);
+    assertThat(finished()).containsExactly(1);
+    assertThat(catalog.state().workers(model)).containsOnlyKeys(0);
+  }
+
+  @Test
+  void rankThatNeverCameIsWaitedForOnce() {
+    join(0);
+    join(1);
+    pass(29);
+    assertThat(gone()).isEmpty();
+    pass(1);
+    assertThat(gone()).containsExactly(2);
+    assertThat(finished()).isEmpty();
+    join(2);
+    assertThat(gone()).isEmpty();
+  }
+
+  @Test
+  void ranksThatFinishedEarlyAreWaitedForInAJobThatFollowsAtOnce() {
+    long first = join(0);
+    end(join(1), true);
+    end(join(2), true);
+    pass(60);
+    end(first, true);
+    join(0); // before the next sweep
+    pass(29);
+    assertThat(gone()).isEmpty();
+    pass(1);
+    assertThat(gone()).containsExactly(1, 2);
+  }
+
+  @Test
+  void ranksThatHadFinishedAreWaitedForWhenALostJobBeginsAgainAtOnce() {
+    long first = join(0);
+    end(join(1), true);
+    end(join(2), true);
+    pass(60);
+    end(first, false);
+    join(0);
+    assertThat(finished()).as("before the next sweep").isEmpty();
+    pass(14);
+    assertThat(finished()).isEmpty();
+    pass(1);
+    assertThat(finished()).containsExactly(1, 2);
+  }
+
+  @Test
+  void finishedRanksAreGoneBeforeTheFirstStepOfARestartedRankTimesOut() {
+    long first = join(0);
+    end(join(1), true);
+    end(join(2), true);
+    end(first, false);
+    join(0);
+    workers.claiming(model);
+    now += TimeUnit.SECONDS.toNanos(1); // its step waits, and there was no sweep yet
+    pass(4);
+    assertThat(workers.gone(model, false, TimeUnit.SECONDS.toNanos(5))).containsExactly(1, 2);
+  }
+
+  @Test
+  void ranksThatFinishAnEpochLaterAreWaitedForInTheNext() {
+    long first = join(0);
+    long second = join(1);
+    long third = join(2);
+    end(first, true);
+    end(second, true);
+    join(0); // has begun the next epoch
+    pass(2);
+    assertThat(finished()).containsExactly(1);
+    end(third, true);
+    pass(60);
+    assertThat(gone()).containsExactly(1, 2);
+    assertThat(finished()).isEmpty();
+    pass(240);
+    assertThat(finished()).containsExactly(1, 2); // they don't come again
+    long again = join(1);
+    join(2);
+    end(again, true);
+    pass(2);
+    assertThat(finished()).containsExactly(1);
+  }
+
+  @Test
+  void rankThatHasMadeAllItsEpochsIsNotWaitedForInThoseOfOthers() {
+    for (int epoch = 1; epoch <= 3; epoch++) {
+      long first = join(0);
+      long second = join(1);
+      long third = join(2);
+      if (epoch == 2) {
+        end(second, false); // and goes on with this epoch
+        second = join(1);
+      }
+      end(first, true);
+      end(third, true);
+      if (epoch == 3) {
+        pass(2);
+        assertThat(finished()).containsExactly(0, 2);
+      }
+      if (epoch < 3) {
+        join(0);
+        join(2);
+        end(second, true);
+        pass(2);
+        assertThat(finished()).isEmpty();
+      }
+    }
+    end(catalog.state().workers(model).get(1).getSession(), false); // must do it once more
+    join(1);
+    pass(15);
+    assertThat(finished()).containsExactly(0, 2);
+  }
+
+  @Test
+  void jobThatWasKilledAndBeginsAnewWaitsForAllItsRanks() {
+    long first = join(0);
+    long second = join(1);
+    long third = join(2);
+    end(first, true);
+    end(second, false);
+    end(third, false);
+    pass(3600);
+    join(1);
+    pass(14);
+    assertThat(finished()).isEmpty();
+    pass(1);
+    assertThat(finished()).containsExactly(0);
+    assertThat(gone()).containsExactly(0);
+    pass(15);
+    assertThat(gone()).containsExactly(0, 2);
+    join(0);
+    assertThat(finished()).isEmpty();
+  }
+
+  @Test
+  void rankWhoseLeaseEndedBeforeARestartCanStillFinish() {
+    join(0);
+    long second = join(1, 1000);
+    pass(2);
+    catalog.state().restore(catalog.state().snapshot());
+    end(second, true);
+    pass(2);
+    assertThat(finished()).containsExactly(1);
+  }
+
+  @Test
+  void rankThatFinishesAfterItsLeaseIsWaitedForInTheNextEpoch() {
+    long first = join(0);
+    long second = join(1, 1000);
+    end(first, true);
+    pass(2);
+    join(0);
+    end(second, true);
+    pass(60);
+    assertThat(finished()).isEmpty();
+    pass(240);
+    assertThat(finished()).containsExactly(1);
+  }
+}

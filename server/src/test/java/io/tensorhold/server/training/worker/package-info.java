@@ -1,0 +1,5 @@
+/** Tests of workers and their leases. */
+@NullMarked
+package io.tensorhold.server.training.worker;
+
+import org.jspecify.annotations.NullMarked;
