@@ -1,5 +1,6 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.Reader;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TableVersion;
 import io.tensorhold.client.TensorholdClient;
@@ -55,8 +56,10 @@ final class ChangesCommand implements Callable<Integer> {
   public Integer call() throws Exception {
     try (TensorholdClient client = globals.connect()) {
       Table changed = client.model(name).table(table);
+      Reader reader = client.reader(Duration.ZERO);
       TableExport export =
-          new TableExport(client.reader(Duration.ZERO), changed, state, version(before));
+          new TableExport(reader.source(changed.model()), changed, state)
+              .since(reader, version(before));
       long rows = export.write(file);
       globals
           .output()

@@ -1,11 +1,13 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.BlockChange;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.client.archive.Archive;
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
@@ -13,8 +15,10 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.Callable;
+import org.jspecify.annotations.Nullable;
 import picocli.CommandLine.Command;
 import picocli.CommandLine.Mixin;
+import picocli.CommandLine.Option;
 import picocli.CommandLine.Parameters;
 
 /** Says what differs between two versions, or two models. */
@@ -30,7 +34,9 @@ import picocli.CommandLine.Parameters;
       "Examples:",
       "  tensorhold diff bert@epoch-1 epoch-2",
       "  tensorhold diff bert tuned",
-      "  tensorhold diff bert@epoch-2 tuned@final"
+      "  tensorhold diff bert@epoch-2 tuned@final",
+      "  tensorhold diff bert bert --archive /backups/models  # what has changed since",
+      "  tensorhold diff bert bert --archive /backups/models --name monday --other-name friday"
     })
 final class DiffCommand implements Callable<Integer> {
   @Mixin private Globals globals = new Globals();
@@ -38,7 +44,7 @@ final class DiffCommand implements Callable<Integer> {
   @Parameters(
       index = "0",
       paramLabel = "MODEL@VERSION",
-      description = "The one; or MODEL, as it is now.")
+      description = "The one; or MODEL, as it is now. With --archive it is read from there.")
   private String from = "";
 
   @Parameters(
@@ -47,20 +53,53 @@ final class DiffCommand implements Callable<Integer> {
       description = "Another version of that model; or another MODEL[@VERSION].")
   private String to = "";
 
+  @Mixin private ArchivedModelOptions archived = new ArchivedModelOptions();
+
+  @Option(
+      names = "--other-name",
+      paramLabel = "NAME",
+      description = "The archive's checkpoint with the other model (default: the servers have it).")
+  private @Nullable String otherCheckpoint;
+
   @Override
   public Integer call() throws IOException {
+    if (archived.given()) {
+      try (Archive archive = archived.open()) {
+        ofArchived(archive, archived.checkpoint(archive));
+      }
+      return 0;
+    } else if (otherCheckpoint != null) {
+      throw new CliFailure("--other-name is the checkpoint of an archive: add --archive ARCHIVE");
+    }
     try (TensorholdClient client = globals.connect()) {
       ModelAt named = ModelAt.of(client, from).fixed(client);
       ModelAt other = other(client, named).fixed(client);
       if (named.version() == null
           || other.version() == null
           || named.model().id() != other.model().id()) {
-        new ModelDifference(client, named, other).print(globals.output());
+        new ModelDifference(
+                named.source(client), named.label(), other.source(client), other.label())
+            .print(globals.output());
       } else {
         versions(client, named, other.requireVersion());
       }
     }
     return 0;
+  }
+
+  private void ofArchived(Archive archive, String checkpoint) throws IOException {
+    ModelSource left = archived.model(archive, checkpoint, from);
+    String label = from + " of checkpoint " + checkpoint;
+    if (otherCheckpoint != null) {
+      ModelSource right = archived.model(archive, otherCheckpoint, to);
+      new ModelDifference(left, label, right, to + " of checkpoint " + otherCheckpoint)
+          .print(globals.output());
+      return;
+    }
+    try (TensorholdClient client = globals.connect()) {
+      ModelAt right = ModelAt.of(client, to).fixed(client);
+      new ModelDifference(left, label, right.source(client), right.label()).print(globals.output());
+    }
   }
 
   /** A version or tag of the same model, or else another model. */
@@ -120,8 +159,10 @@ final class DiffCommand implements Callable<Integer> {
             List.of(table.name(), Output.count(changed.updated), Output.count(changed.evicted)));
       }
     }
+    ModelAt other = new ModelAt(named.model(), to);
     List<FileDifference> files =
-        FileDifference.between(client, named, new ModelAt(named.model(), to));
+        FileDifference.between(
+            named.source(client), named.label(), other.source(client), other.label());
     globals.output().print(documents, () -> print(rows, tables, files));
   }
 

@@ -1,13 +1,16 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.KeyTexts;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
+import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.archive.Archive;
 import io.tensorhold.client.checkpoint.OnnxTemplate;
 import io.tensorhold.client.checkpoint.SelectedCheckpoint.Rename;
 import io.tensorhold.client.checkpoint.TensorEntry;
-import io.tensorhold.client.internal.copy.StoredTensor;
+import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Shape;
 import io.tensorhold.server.base.ByteSize;
 import java.io.IOException;
@@ -49,6 +52,7 @@ import picocli.CommandLine.Parameters;
       "  tensorhold export bert bert/ --shard-size 5GB",
       "  tensorhold export clicks@monday clicks/ --tables parquet",
       "  tensorhold export words/rows words.parquet",
+      "  tensorhold export bert bert.pt --archive s3://backups/models --name epoch-1",
       "  tensorhold export bert-q8 bert-q8.onnx --template model.onnx"
     })
 final class ExportCommand implements Callable<Integer> {
@@ -99,6 +103,8 @@ final class ExportCommand implements Callable<Integer> {
       description = "Format of the files of tables: safetensors (default) or parquet.")
   private String tables = "safetensors";
 
+  @Mixin private ArchivedModelOptions archived = new ArchivedModelOptions();
+
   @Override
   public Integer call() throws Exception {
     file = Path.of(target); // which drops a slash at the end
@@ -119,71 +125,103 @@ final class ExportCommand implements Callable<Integer> {
       throw new CliFailure("--rename: an .onnx file has the names of its template");
     }
     List<Rename> renames = rename.stream().map(Rename::parse).toList();
-    try (TensorholdClient client = globals.connect()) {
-      TensorAt part = TensorAt.of(client, name);
-      ModelAt named = part.at();
-      if (part.isTable()) {
-        new ExportTableCommand(globals, named.label(), part.requireName(), file)
-            .write(client, named);
-        return 0;
-      } else if (part.name() != null) {
-        throw new CliFailure(
-            "of a model, all or a table is exported: tensorhold pull %s --out FILE"
-                .formatted(name));
+    if (archived.given()) {
+      try (Archive archive = archived.open()) {
+        export(archived.find(archive, archived.checkpoint(archive), name), renames);
       }
-      named = named.fixed(client); // parameters and values of one version, if a tag is moved
-      ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, named);
-      ModelHandle model = named.model();
-      Reader reader = named.reader(client, Duration.ZERO);
-      ModelExporter.requireFolder(model, file);
-      long most =
-          shardSize == null ? 0 : Math.max(1, ByteSize.of("--shard-size", shardSize).bytes());
-      boolean toFolder = target.endsWith("/") || most > 0 || !model.tables().isEmpty();
-      if (toFolder && !onnx) {
-        if (Files.isRegularFile(file)) {
-          throw new CliFailure(file + " is a file, and this export writes a folder: name another");
-        }
-        if (target.matches(ModelExporter.FILES)) {
-          Output.error(
-              "--shard-size makes %s a folder of safetensors files: leave it out for one file"
-                  .formatted(file));
-        }
-        Files.createDirectories(file);
+    } else {
+      try (TensorholdClient client = globals.connect()) {
+        export(client, TensorAt.of(client, name), renames);
       }
-      double seconds;
-      try (Progress progress = new Progress("export " + name, ModelExporter.bytes(model))) {
-        if (template != null) {
-          fill(template, model, reader, progress);
-        } else {
-          ModelExporter exporter = new ModelExporter(reader, model, progress::add, renames);
-          exporter.write(file, most, "." + tables);
-        }
-        seconds = progress.seconds();
-      }
-      loads.end(file);
-      loads.noteEarlierMain();
-      if (model.attachments().containsKey(GgufExport.ENTRIES)
-          && (Files.isDirectory(file) || !file.toString().endsWith(".gguf"))) {
-        Output.error(
-            "left out: the entries of GGUF, such as architecture and tokenizer: export to a .gguf"
-                + " file to keep them");
-      }
-      warnOfForeignFiles(model.attachments().keySet());
-      long size = Files.isDirectory(file) ? folderBytes(model) : Files.size(file);
-      globals
-          .output()
-          .print(
-              Map.of("name", name, "file", file.toString(), "bytes", size, "seconds", seconds),
-              () ->
-                  Output.line(
-                      "%s: %s%s, %s in %.1f s",
-                      file,
-                      Output.few(model.tensors().size(), "tensor"),
-                      Output.more(model.tables().size(), "table", "tables"),
-                      Output.bytes(size),
-                      seconds));
     }
     return 0;
+  }
+
+  private void export(TensorholdClient client, TensorAt part, List<Rename> renames)
+      throws IOException {
+    if (part.isTable()) {
+      tableCommand(part).write(part.at().model(), part.at().reader(client, Duration.ZERO));
+      return;
+    } else if (part.name() != null) {
+      throw new CliFailure(
+          "of a model, all or a table is exported: tensorhold pull %s --out FILE".formatted(name));
+    }
+    ModelAt named = part.at().fixed(client); // one version, if a tag is moved
+    ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, named);
+    double seconds = write(named.source(client), renames);
+    loads.end(file);
+    loads.noteEarlierMain();
+    report(named.model(), seconds);
+  }
+
+  private void export(ArchivedModelOptions.Found found, List<Rename> renames) throws IOException {
+    TensorAt part = found.named();
+    ModelHandle model = part.at().model();
+    if (part.name() == null) {
+      report(model, write(found.source(), renames));
+      return;
+    }
+    Table table = model.table(part.requireName());
+    if (KeyTexts.of(table) != null) { // they are looked up by key, which only servers can do
+      throw new CliFailure(
+          "%s keeps the texts of its keys: export all of %s to a folder, or restore it first"
+              .formatted(table.name(), model.name()));
+    }
+    tableCommand(part).write(new TableExport(found.source(), table, false));
+  }
+
+  private ExportTableCommand tableCommand(TensorAt table) {
+    return new ExportTableCommand(globals, table.at().label(), table.requireName(), file);
+  }
+
+  /** Writes a whole model; returns the seconds that it took. */
+  private double write(ModelSource source, List<Rename> renames) throws IOException {
+    ModelHandle model = source.model();
+    ModelExporter.requireFolder(model, file);
+    long most = shardSize == null ? 0 : Math.max(1, ByteSize.of("--shard-size", shardSize).bytes());
+    boolean toFolder = target.endsWith("/") || most > 0 || !model.tables().isEmpty();
+    if (toFolder && template == null) {
+      if (Files.isRegularFile(file)) {
+        throw new CliFailure(file + " is a file, and this export writes a folder: name another");
+      }
+      if (target.matches(ModelExporter.FILES)) {
+        Output.error(
+            "--shard-size makes %s a folder of safetensors files: leave it out for one file"
+                .formatted(file));
+      }
+      Files.createDirectories(file);
+    }
+    try (Progress progress = new Progress("export " + name, ModelExporter.bytes(model))) {
+      if (template != null) {
+        fill(template, source, progress);
+      } else {
+        new ModelExporter(source, progress::add, renames).write(file, most, "." + tables);
+      }
+      return progress.seconds();
+    }
+  }
+
+  private void report(ModelHandle model, double seconds) throws IOException {
+    if (model.attachments().containsKey(GgufExport.ENTRIES)
+        && (Files.isDirectory(file) || !file.toString().endsWith(".gguf"))) {
+      Output.error(
+          "left out: the entries of GGUF, such as architecture and tokenizer: export to a .gguf"
+              + " file to keep them");
+    }
+    warnOfForeignFiles(model.attachments().keySet());
+    long size = Files.isDirectory(file) ? folderBytes(model) : Files.size(file);
+    globals
+        .output()
+        .print(
+            Map.of("name", name, "file", file.toString(), "bytes", size, "seconds", seconds),
+            () ->
+                Output.line(
+                    "%s: %s%s, %s in %.1f s",
+                    file,
+                    Output.few(model.tensors().size(), "tensor"),
+                    Output.more(model.tables().size(), "table", "tables"),
+                    Output.bytes(size),
+                    seconds));
   }
 
   /** Names the files of the folder that are not the model's, and change what it computes. */
@@ -218,8 +256,8 @@ final class ExportCommand implements Callable<Integer> {
     return bytes;
   }
 
-  private void fill(Path graph, ModelHandle model, Reader reader, Progress progress)
-      throws IOException {
+  private void fill(Path graph, ModelSource source, Progress progress) throws IOException {
+    ModelHandle model = source.model();
     Set<String> names =
         model.parameters().stream().map(Parameter::name).collect(Collectors.toSet());
     names.addAll(model.aliases().keySet());
@@ -232,7 +270,8 @@ final class ExportCommand implements Callable<Integer> {
       onnx.fill(
           (tensor, offset, target) -> {
             int count = target.remaining();
-            new StoredTensor(reader, model.parameter(tensor)).read(offset, target);
+            Parameter stored = model.parameter(tensor);
+            source.read(stored, Codec.nativeOf(stored.dtype()), offset, target);
             progress.add(count);
           },
           file);

@@ -1,7 +1,7 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Reader;
-import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -59,16 +59,19 @@ final class ExportTableCommand implements Callable<Integer> {
   @Override
   public Integer call() throws Exception {
     try (TensorholdClient client = globals.connect()) {
-      write(client, ModelAt.of(client, name));
+      ModelAt named = ModelAt.of(client, name);
+      write(named.model(), named.reader(client, Duration.ZERO));
     }
     return 0;
   }
 
-  void write(TensorholdClient client, ModelAt named) throws IOException {
+  void write(ModelHandle model, Reader reader) throws IOException {
+    write(new TableExport(reader.source(model), model.table(table), state).withTexts(reader));
+  }
+
+  void write(TableExport export) throws IOException {
     long begun = System.nanoTime();
-    Table exported = named.model().table(table);
-    Reader reader = named.reader(client, Duration.ZERO);
-    long rows = new TableExport(reader, exported, state, null).withTexts().write(file);
+    long rows = export.write(file);
     long bytes = Files.size(file);
     double seconds = (System.nanoTime() - begun) / 1e9;
     globals

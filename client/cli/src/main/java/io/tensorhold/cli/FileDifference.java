@@ -1,11 +1,8 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
-import io.tensorhold.client.TensorholdClient;
-import io.tensorhold.client.internal.copy.StoredTensor;
 import java.nio.ByteBuffer;
-import java.security.MessageDigest;
-import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -20,8 +17,11 @@ import java.util.TreeSet;
  * @param changed how it differs, in words
  */
 record FileDifference(String file, String changed) {
+  private static final int PIECE_BYTES = 8 << 20;
+
   /** All that differ, by name. */
-  static List<FileDifference> between(TensorholdClient client, ModelAt left, ModelAt right) {
+  static List<FileDifference> between(
+      ModelSource left, String leftLabel, ModelSource right, String rightLabel) {
     Set<String> names = new TreeSet<>(left.model().attachments().keySet());
     names.addAll(right.model().attachments().keySet());
     List<FileDifference> differing = new ArrayList<>();
@@ -30,8 +30,8 @@ record FileDifference(String file, String changed) {
       Parameter second = right.model().attachments().get(name);
       if (first == null || second == null) {
         differing.add(
-            new FileDifference(name, "only in " + (first == null ? right : left).label()));
-      } else if (first.bytes() != second.bytes() || !same(client, left, first, right, second)) {
+            new FileDifference(name, "only in " + (first == null ? rightLabel : leftLabel)));
+      } else if (first.bytes() != second.bytes() || !same(left, first, right, second)) {
         differing.add(new FileDifference(name, "content"));
       }
     }
@@ -39,33 +39,19 @@ record FileDifference(String file, String changed) {
   }
 
   private static boolean same(
-      TensorholdClient client, ModelAt left, Parameter first, ModelAt right, Parameter second) {
-    return first.blockElements() == second.blockElements()
-        ? Arrays.equals(checksums(client, left, first), checksums(client, right, second))
-        : Arrays.equals(digest(client, left, first), digest(client, right, second));
-  }
-
-  private static byte[] digest(TensorholdClient client, ModelAt named, Parameter file) {
-    StoredTensor source = new StoredTensor(named.reader(client, Duration.ZERO), file);
-    MessageDigest sha = RowsDigest.sha256();
-    ByteBuffer chunk = ByteBuffer.allocate((int) Math.min(StoredTensor.CHUNK_BYTES, file.bytes()));
-    for (long at = 0; at < file.bytes(); at += chunk.capacity()) {
-      source.read(at, chunk.clear().limit((int) Math.min(chunk.capacity(), file.bytes() - at)));
-      sha.update(chunk.flip());
+      ModelSource left, Parameter first, ModelSource right, Parameter second) {
+    if (first.blockElements() == second.blockElements()) {
+      return Arrays.equals(left.checksums(first), right.checksums(second));
     }
-    return sha.digest();
-  }
-
-  private static int[] checksums(TensorholdClient client, ModelAt named, Parameter file) {
-    int[] checksums = new int[file.blocks()];
-    named
-        .reader(client, Duration.ZERO)
-        .pullChecksums(
-            named.model(),
-            List.of(TensorholdClient.range(file, 0, file.blocks())),
-            null,
-            (block, _) -> checksums[block.getBlock()] = block.getCrc32C());
-    return checksums;
+    ByteBuffer mine = ByteBuffer.allocate((int) Math.min(PIECE_BYTES, first.bytes()));
+    ByteBuffer theirs = ByteBuffer.allocate(mine.capacity());
+    for (long at = 0; at < first.bytes(); at += mine.capacity()) {
+      left.read(first, first.codec(), at, mine.clear()).flip();
+      if (!right.read(second, second.codec(), at, theirs.clear()).flip().equals(mine)) {
+        return false;
+      }
+    }
+    return true;
   }
 
   /** Prints a table, unless it would be empty. */

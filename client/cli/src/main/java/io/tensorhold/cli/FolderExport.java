@@ -4,13 +4,13 @@ import static io.tensorhold.client.checkpoint.CheckpointException.quote;
 
 import com.google.protobuf.ByteString;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.checkpoint.FolderLayout;
 import io.tensorhold.client.checkpoint.SafetensorsFiles;
 import io.tensorhold.client.checkpoint.TensorSpec;
-import io.tensorhold.client.internal.copy.StoredTensor;
+import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.FileNames;
 import java.io.Closeable;
@@ -44,7 +44,7 @@ final class FolderExport {
   /** The only hidden files that are written: others, such as .bashrc, could be run. */
   private static final Set<String> HARMLESS = Set.of(".gitattributes", ".gitignore");
 
-  private final Reader reader;
+  private final ModelSource source;
   private final ModelHandle model;
   private final Path folder;
   private final LongConsumer progress;
@@ -52,9 +52,9 @@ final class FolderExport {
   /** What the names of the weights' files begin with. */
   private final String weights;
 
-  FolderExport(Reader reader, ModelHandle model, Path folder, LongConsumer progress) {
-    this.reader = reader;
-    this.model = model;
+  FolderExport(ModelSource source, Path folder, LongConsumer progress) {
+    this.source = source;
+    this.model = source.model();
     this.folder = folder;
     this.progress = progress;
     this.weights = weights(model);
@@ -309,12 +309,11 @@ final class FolderExport {
       try (FileChannel out =
           FileChannel.open(temporary, StandardOpenOption.CREATE_NEW, StandardOpenOption.WRITE)) {
         writeAll(out, head.asReadOnlyByteBuffer());
-        List<StoredTensor> sources = parts.stream().map(p -> new StoredTensor(reader, p)).toList();
-        long largest = sources.stream().mapToLong(StoredTensor::bytes).max().orElse(0);
+        long largest = parts.stream().mapToLong(ModelExporter::bytes).max().orElse(0);
         ByteBuffer piece = ByteBuffer.allocate((int) Math.min(PIECE_BYTES, largest));
-        for (StoredTensor source : sources) {
-          for (long at = 0; at < source.bytes(); at += piece.limit()) {
-            source.read(at, piece.clear().limit((int) Math.min(PIECE_BYTES, source.bytes() - at)));
+        for (Parameter part : parts) {
+          for (long at = 0; at < ModelExporter.bytes(part); at += piece.limit()) {
+            source.read(part, Codec.nativeOf(part.dtype()), at, piece.clear());
             writeAll(out, piece.flip());
             told.accept(piece.limit());
           }
@@ -329,7 +328,7 @@ final class FolderExport {
       Path temporary = file.resolveSibling(TEMPORARY.formatted(UUID.randomUUID()) + ending);
       Files.createDirectories(file.resolveSibling("."));
       temporaries.put(temporary, file);
-      new TableExport(reader, table, false, null).write(temporary);
+      new TableExport(source, table, false).write(temporary);
     }
 
     void rename() throws IOException {

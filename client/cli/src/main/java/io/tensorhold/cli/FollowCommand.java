@@ -1,5 +1,6 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TableVersion;
@@ -148,7 +149,8 @@ final class FollowCommand implements Callable<Integer> {
       }
     }
     if (!begun || changed[0] + changed[1] > 0) {
-      long rows = new TableExport(from.reader(Duration.ZERO), source, false, null).write(target);
+      ModelSource model = from.reader(Duration.ZERO).source(source.model());
+      long rows = new TableExport(model, source, false).write(target);
       changed[0] = begun ? changed[0] : rows;
     }
     print(changed[0], changed[1]);

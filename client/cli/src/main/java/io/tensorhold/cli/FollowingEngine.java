@@ -164,7 +164,8 @@ final class FollowingEngine implements FollowingCopy {
         }
         delete(written); // what a process has left that was killed
         Files.createDirectory(written);
-        new ModelExporter(versions.reader(version.getName()), model, bytes -> {}).write(written, 0);
+        new ModelExporter(versions.reader(version.getName()).source(model), bytes -> {})
+            .write(written, 0);
         Files.move(written, target);
       }
     }

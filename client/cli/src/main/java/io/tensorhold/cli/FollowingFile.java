@@ -1,9 +1,9 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.FolderLayout;
@@ -250,20 +250,19 @@ final class FollowingFile implements FollowingCopy {
   }
 
   private FolderExport files(Version now) {
-    return new FolderExport(versions.reader(now.getName()), model, path, bytes -> {});
+    return new FolderExport(versions.reader(now.getName()).source(model), path, bytes -> {});
   }
 
   private void writeWeights(Path file, Version now) throws IOException {
-    Reader reader = versions.reader(now.getName());
+    ModelSource source = versions.reader(now.getName()).source(model);
     if (replaced || !Files.exists(file) || needsExport(file)) {
-      new ModelExporter(reader, model, bytes -> {})
-          .write(model.tables().isEmpty() ? file : path, 0);
+      new ModelExporter(source, bytes -> {}).write(model.tables().isEmpty() ? file : path, 0);
       return;
     }
     ModelTables tables = ModelTables.of(file, model);
     boolean there = last != null && versions.list().contains(last); // it may be deleted by now
     versions.update(file, there ? last.getName() : null, now.getName(), bytes -> {});
-    tables.write(reader, model);
+    tables.write(source);
   }
 
   /**

@@ -1,14 +1,12 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.GgufWriter;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.client.gguf.TransformersGguf;
 import io.tensorhold.client.gguf.TransformersGguf.Placed;
-import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import java.io.IOException;
@@ -38,12 +36,12 @@ record GgufExport(
    *
    * @param named its tensors by the names that they are exported under
    */
-  static GgufExport of(Path target, Reader reader, ModelHandle model, Map<String, Parameter> named)
+  static GgufExport of(Path target, ModelSource source, Map<String, Parameter> named)
       throws IOException {
-    Map<String, Parameter> files = model.attachments();
+    Map<String, Parameter> files = source.model().attachments();
     if (!files.containsKey(ENTRIES) && files.containsKey("config.json")) {
       try {
-        return forEngines(target, reader, model, named);
+        return forEngines(target, source, named);
       } catch (CheckpointException missing) {
         Output.error(
             "engines can't run this file, which has the model's tensors under their own names: "
@@ -51,29 +49,28 @@ record GgufExport(
       }
     }
     Parameter entries = files.get(ENTRIES);
-    GgufExport file = empty(entries == null ? ByteBuffer.allocate(0) : content(reader, entries));
+    GgufExport file = empty(entries == null ? ByteBuffer.allocate(0) : content(source, entries));
     for (Map.Entry<String, Parameter> tensor : named.entrySet()) {
-      file.add(target, new Placed(tensor.getKey(), 0), reader, tensor.getValue(), false);
+      file.add(target, new Placed(tensor.getKey(), 0), tensor.getValue(), false);
     }
     return file;
   }
 
   /** Describes the file of a model of transformers. */
   private static GgufExport forEngines(
-      Path target, Reader reader, ModelHandle model, Map<String, Parameter> named)
-      throws IOException {
-    Map<String, Parameter> files = model.attachments();
+      Path target, ModelSource source, Map<String, Parameter> named) throws IOException {
+    Map<String, Parameter> files = source.model().attachments();
     Map<String, byte[]> read = new HashMap<>();
     files.forEach(
         (name, file) -> {
           if (TransformersGguf.FILES.contains(name)
               || name.startsWith("additional_chat_templates/")) {
-            read.put(name, content(reader, file).array());
+            read.put(name, content(source, file).array());
           }
         });
     List<TensorSpec> specs = new ArrayList<>();
     named.forEach((name, p) -> specs.add(new TensorSpec(name, p.dtype(), p.shape())));
-    TransformersGguf gguf = TransformersGguf.of(target, model.name(), read, specs);
+    TransformersGguf gguf = TransformersGguf.of(target, source.model().name(), read, specs);
     if (gguf.tensors().values().stream()
         .anyMatch(one -> one.name().matches(".*\\.(attn_output|ffn_[a-z]+)\\.bias"))) {
       Output.error(
@@ -87,7 +84,7 @@ record GgufExport(
         continue; // engines take the embedding where a file has no output matrix
       }
       // Engines take vectors as f32 only.
-      file.add(target, placed.getValue(), reader, parameter, parameter.shape().isVector());
+      file.add(target, placed.getValue(), parameter, parameter.shape().isVector());
     }
     return file;
   }
@@ -104,20 +101,19 @@ record GgufExport(
     return new GgufExport(entries, new LinkedHashMap<>(), new ArrayList<>());
   }
 
-  private static ByteBuffer content(Reader reader, Parameter attachment) {
+  private static ByteBuffer content(ModelSource source, Parameter attachment) {
     ByteBuffer content = ByteBuffer.allocate(Math.toIntExact(attachment.bytes()));
-    new StoredTensor(reader, attachment).read(0, content);
-    return content.flip();
+    return source.read(attachment, attachment.codec(), 0, content).flip();
   }
 
-  private void add(Path target, Placed placed, Reader reader, Parameter parameter, boolean asF32)
+  private void add(Path target, Placed placed, Parameter parameter, boolean asF32)
       throws IOException {
     DType dtype = asF32 ? DType.F32 : parameter.dtype();
     TensorSpec spec = new TensorSpec(placed.name(), dtype, parameter.shape());
     boolean decoded = parameter.isView() || asF32;
     Codec form = decoded ? Codec.nativeOf(dtype) : parameter.codec();
     stored.put(spec, form);
-    StoredTensor source = new StoredTensor(reader, parameter, GgufWriter.codec(target, spec, form));
-    tensors.add(new ModelExporter.Tensor(placed.name(), source, placed.heads()));
+    Codec written = GgufWriter.codec(target, spec, form);
+    tensors.add(new ModelExporter.Tensor(placed.name(), parameter, written, placed.heads()));
   }
 }

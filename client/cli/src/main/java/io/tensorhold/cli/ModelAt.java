@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.Reader;
 import io.tensorhold.client.Reason;
@@ -87,6 +88,11 @@ record ModelAt(ModelHandle model, @Nullable String version) {
   /** As it is written. */
   String label() {
     return version == null ? model.name() : model.name() + "@" + version;
+  }
+
+  /** The model as it is named, from the leaders. */
+  ModelSource source(TensorholdClient client) {
+    return reader(client, Duration.ZERO).source(model);
   }
 
   /** Pulls the model as it is named. */

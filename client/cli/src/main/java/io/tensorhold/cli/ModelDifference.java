@@ -1,13 +1,12 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.cli.ModelSource.Part;
-import io.tensorhold.cli.ModelSource.Rows;
-import io.tensorhold.cli.ModelSource.Tensor;
-import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
+import io.tensorhold.client.Parameter;
+import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.AliasSpec;
-import java.io.IOException;
 import java.nio.ByteBuffer;
-import java.time.Duration;
+import java.nio.ByteOrder;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -22,21 +21,41 @@ import org.jspecify.annotations.Nullable;
  * name, and those that one of them has alone. Every element is read.
  */
 final class ModelDifference {
-  private final TensorholdClient client;
-  private final ModelAt left;
-  private final ModelAt right;
+  private final ModelSource left;
+  private final String leftLabel;
+  private final ModelSource right;
+  private final String rightLabel;
+  private final ByteBuffer mine = newBuffer();
+  private final ByteBuffer theirs = newBuffer();
   private final List<Map<String, Object>> documents = new ArrayList<>();
   private final List<List<String>> rows = new ArrayList<>();
 
-  ModelDifference(TensorholdClient client, ModelAt left, ModelAt right) {
-    this.client = client;
+  ModelDifference(ModelSource left, String leftLabel, ModelSource right, String rightLabel) {
     this.left = left;
+    this.leftLabel = leftLabel;
     this.right = right;
+    this.rightLabel = rightLabel;
   }
 
-  void print(Output output) throws IOException {
-    Map<String, Part> first = source(left).parts();
-    Map<String, Part> second = source(right).parts();
+  private static ByteBuffer newBuffer() {
+    return ByteBuffer.allocateDirect(ModelExporter.CHUNK_BYTES).order(ByteOrder.LITTLE_ENDIAN);
+  }
+
+  /** Tensors, tables and aliases by name. */
+  static Map<String, Parameter> parts(ModelHandle model) {
+    Map<String, Parameter> parts = new LinkedHashMap<>(model.aliases());
+    model.parameters().forEach(parameter -> parts.put(parameter.name(), parameter));
+    return parts;
+  }
+
+  /** Chooses f32 for tensors that servers compute with, and their own dtype for the others. */
+  private static Codec asNumbers(Parameter tensor) {
+    return tensor.codec().computable() ? Codec.F32 : Codec.nativeOf(tensor.dtype());
+  }
+
+  void print(Output output) {
+    Map<String, Parameter> first = parts(left.model());
+    Map<String, Parameter> second = parts(right.model());
     Set<String> names = new TreeSet<>(first.keySet());
     names.addAll(second.keySet());
     // An alias that both have alike differs only where its tensor does.
@@ -44,19 +63,18 @@ final class ModelDifference {
     right.model().model().getSpec().getAliasesList().stream()
         .filter(aliases::contains)
         .forEach(alias -> names.remove(alias.getName()));
-    long bytes =
-        left.model().tensors().stream().mapToLong(p -> p.bytes(ModelSource.asNumbers(p))).sum();
+    long bytes = left.model().tensors().stream().mapToLong(p -> p.bytes(asNumbers(p))).sum();
     try (Progress progress = new Progress("diff", bytes)) {
       for (String name : names) {
         compare(name, first.get(name), second.get(name), progress);
       }
     }
-    List<FileDifference> files = FileDifference.between(client, left, right);
+    List<FileDifference> files = FileDifference.between(left, leftLabel, right, rightLabel);
     output.print(
         documents,
         () -> {
           if (rows.isEmpty() && files.isEmpty()) {
-            Output.line("%s and %s are the same", left.label(), right.label());
+            Output.line("%s and %s are the same", leftLabel, rightLabel);
           } else if (!rows.isEmpty()) {
             Output.table(List.of("TENSOR", "CHANGED", "LARGEST CHANGE", "RELATIVE CHANGE"), rows);
           }
@@ -64,22 +82,17 @@ final class ModelDifference {
         });
   }
 
-  private ModelSource source(ModelAt at) {
-    return ModelSource.of(at.model(), at.reader(client, Duration.ZERO), ModelSource::asNumbers);
-  }
-
-  private void compare(String name, @Nullable Part first, @Nullable Part second, Progress progress)
-      throws IOException {
+  private void compare(
+      String name, @Nullable Parameter first, @Nullable Parameter second, Progress progress) {
     if (first == null || second == null) {
-      add(name, "only in " + (first == null ? right : left).label(), null, null);
-    } else if (first instanceof Rows before && second instanceof Rows after) {
-      if (!before.digest().equals(after.digest())) {
+      add(name, "only in " + (first == null ? rightLabel : leftLabel), null, null);
+    } else if (first.isTable() && second.isTable()) {
+      String before = RowsDigest.of(left, left.model().table(name));
+      if (!before.equals(RowsDigest.of(right, right.model().table(name)))) {
         add(name, "rows", null, null);
       }
-    } else if (first instanceof Tensor before
-        && second instanceof Tensor after
-        && type(before).equals(type(after))) {
-      values(name, before, after, progress);
+    } else if (!first.isTable() && !second.isTable() && type(first).equals(type(second))) {
+      values(name, first, second, progress);
     } else {
       add(name, "%s, not %s".formatted(shown(second), shown(first)), null, null);
     }
@@ -88,26 +101,25 @@ final class ModelDifference {
   /**
    * What has to be the same for elements to be compared: numbers are, whatever they are stored in.
    */
-  private static String type(Tensor tensor) {
-    var entry = tensor.entry();
-    return (entry.codec().computable() ? "numbers" : entry.dtype()) + " " + entry.shape();
+  private static String type(Parameter tensor) {
+    return (tensor.codec().computable() ? "numbers" : tensor.dtype()) + " " + tensor.shape();
   }
 
-  private static String shown(Part part) {
-    return part instanceof Tensor t ? t.entry().dtype() + "" + t.entry().shape() : "a table";
+  private static String shown(Parameter part) {
+    return part.isTable() ? "a table" : part.dtype() + "" + part.shape();
   }
 
-  private void values(String name, Tensor before, Tensor after, Progress progress)
-      throws IOException {
-    boolean numbers = before.entry().codec().computable();
-    long bytes = before.entry().bytes();
+  private void values(String name, Parameter before, Parameter after, Progress progress) {
+    Codec codec = asNumbers(before);
+    boolean numbers = codec.computable();
+    long bytes = before.bytes(codec);
     long changed = 0;
     double largest = 0;
     double squares = 0;
     double norm = 0;
-    for (long chunk = 0; chunk < before.chunks(); chunk++) {
-      ByteBuffer mine = before.chunk(chunk);
-      ByteBuffer theirs = after.chunk(chunk);
+    for (long at = 0; at < bytes; at += mine.capacity()) {
+      left.read(before, codec, at, mine.clear()).flip();
+      right.read(after, codec, at, theirs.clear());
       int length = mine.limit();
       for (int i = 0; i < length; i += numbers ? Float.BYTES : 1) {
         if (!numbers) {

@@ -3,8 +3,8 @@ package io.tensorhold.cli;
 import static io.tensorhold.client.checkpoint.CheckpointException.quote;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
 import io.tensorhold.client.checkpoint.CheckpointWriter;
 import io.tensorhold.client.checkpoint.FolderLayout;
 import io.tensorhold.client.checkpoint.GgufWriter;
@@ -15,7 +15,6 @@ import io.tensorhold.client.checkpoint.TensorAlias;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.client.checkpoint.TorchWriter;
 import io.tensorhold.client.gguf.TransformersGguf;
-import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
 import java.io.IOException;
 import java.nio.ByteBuffer;
@@ -37,7 +36,10 @@ final class ModelExporter {
   /** Names of files, as a regular expression. */
   static final String FILES = ".*\\.(safetensors|pt|pth|bin|gguf|onnx)";
 
-  private final Reader reader;
+  /** Bytes to read of a source at once, for a good rate within bounded memory. */
+  static final int CHUNK_BYTES = 32 << 20;
+
+  private final ModelSource source;
   private final ModelHandle model;
   private final LongConsumer progress;
   private final List<Rename> renames;
@@ -51,14 +53,14 @@ final class ModelExporter {
   /**
    * @param progress told how many bytes were written
    */
-  ModelExporter(Reader reader, ModelHandle model, LongConsumer progress) {
-    this(reader, model, progress, List.of());
+  ModelExporter(ModelSource source, LongConsumer progress) {
+    this(source, progress, List.of());
   }
 
   /** The same with other names in the file. */
-  ModelExporter(Reader reader, ModelHandle model, LongConsumer progress, List<Rename> renames) {
-    this.reader = reader;
-    this.model = model;
+  ModelExporter(ModelSource source, LongConsumer progress, List<Rename> renames) {
+    this.source = source;
+    this.model = source.model();
     this.progress = progress;
     this.renames = renames;
     model.tensors().forEach(p -> name(p.name(), p));
@@ -112,7 +114,7 @@ final class ModelExporter {
     Map<String, String> metadata = new HashMap<>(model.model().getSpec().getMetadataMap());
     if (shardBytes > 0 || Files.isDirectory(target) || !model.tables().isEmpty()) {
       Files.createDirectories(target);
-      FolderExport folder = new FolderExport(reader, model, target, progress);
+      FolderExport folder = new FolderExport(source, target, progress);
       if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
         folder.writeUploaded(folder.replacedWeights());
         return;
@@ -134,7 +136,7 @@ final class ModelExporter {
     } else if (name.endsWith(".pt") || name.endsWith(".pth") || name.endsWith(".bin")) {
       copy(TorchWriter.create(target, specs, aliases));
     } else if (name.endsWith(".gguf")) {
-      GgufExport file = GgufExport.of(target, reader, model, named);
+      GgufExport file = GgufExport.of(target, source, named);
       copy(GgufWriter.create(target, file.entries(), file.stored()), file.tensors());
     } else {
       throw new CliFailure(
@@ -155,29 +157,31 @@ final class ModelExporter {
     copy(
         writer,
         model.tensors().stream()
-            .map(p -> new Tensor(renamed(p.name()), new StoredTensor(reader, p), 0))
+            .map(p -> new Tensor(renamed(p.name()), p, Codec.nativeOf(p.dtype()), 0))
             .toList());
   }
 
   /**
-   * A tensor of the file, and the source of its bytes.
+   * A tensor of the file, and the parameter and codec of its bytes.
    *
    * @param heads whose rows are interleaved for GGUF; 0: none are
    */
-  record Tensor(String name, StoredTensor source, int heads) {
+  record Tensor(String name, Parameter parameter, Codec codec, int heads) {
+    private long bytes() {
+      return parameter.bytes(codec);
+    }
+
     private int headBytes() {
-      return heads == 0 ? 0 : (int) (source.bytes() / heads);
+      return heads == 0 ? 0 : (int) (bytes() / heads);
     }
   }
 
   /** A part of a tensor, as much as is pulled at once; it has whole heads. */
   private record Piece(Tensor tensor, long at, int bytes) {
-    ByteBuffer read(ByteBuffer buffer) {
-      StoredTensor source = tensor.source;
-      source.read(at, buffer.clear().limit(bytes));
-      buffer.flip();
+    ByteBuffer read(ModelSource source, ByteBuffer buffer) {
+      source.read(tensor.parameter, tensor.codec, at, buffer.clear().limit(bytes)).flip();
       if (tensor.headBytes() > 0) {
-        int rowBytes = (int) (source.bytes() / source.parameter().shape().dim(0));
+        int rowBytes = (int) (tensor.bytes() / tensor.parameter.shape().dim(0));
         TransformersGguf.interleave(buffer, tensor.headBytes(), rowBytes);
       }
       return buffer;
@@ -188,8 +192,7 @@ final class ModelExporter {
   private void copy(CheckpointWriter writer, List<Tensor> tensors) throws IOException {
     List<Piece> pieces = pieces(tensors);
     ByteBuffer[] buffers = {
-      ByteBuffer.allocateDirect(StoredTensor.CHUNK_BYTES),
-      ByteBuffer.allocateDirect(StoredTensor.CHUNK_BYTES)
+      ByteBuffer.allocateDirect(CHUNK_BYTES), ByteBuffer.allocateDirect(CHUNK_BYTES)
     };
     try (writer;
         ExecutorService pulls = Executors.newVirtualThreadPerTaskExecutor()) {
@@ -199,7 +202,7 @@ final class ModelExporter {
         if (i < pieces.size()) {
           Piece piece = pieces.get(i);
           ByteBuffer buffer = buffers[i % 2];
-          next = pulls.submit(() -> piece.read(buffer));
+          next = pulls.submit(() -> piece.read(source, buffer));
         }
         if (coming != null) {
           Piece piece = pieces.get(i - 1);
@@ -215,9 +218,9 @@ final class ModelExporter {
   private static List<Piece> pieces(List<Tensor> tensors) {
     List<Piece> pieces = new ArrayList<>();
     for (Tensor tensor : tensors) {
-      long bytes = tensor.source.bytes();
+      long bytes = tensor.bytes();
       int unit = Math.max(1, tensor.headBytes());
-      int most = StoredTensor.CHUNK_BYTES / unit * unit;
+      int most = CHUNK_BYTES / unit * unit;
       for (long at = 0; at < bytes; at += most) {
         pieces.add(new Piece(tensor, at, (int) Math.min(most, bytes - at)));
       }
@@ -240,6 +243,11 @@ final class ModelExporter {
 
   /** Bytes that will be written, but for GGUF's blocks and its copies of aliases. */
   static long bytes(ModelHandle model) {
-    return model.parameters().stream().mapToLong(p -> p.bytes(Codec.nativeOf(p.dtype()))).sum();
+    return model.parameters().stream().mapToLong(ModelExporter::bytes).sum();
+  }
+
+  /** Bytes of a tensor in its own dtype. */
+  static long bytes(Parameter tensor) {
+    return tensor.bytes(Codec.nativeOf(tensor.dtype()));
   }
 }

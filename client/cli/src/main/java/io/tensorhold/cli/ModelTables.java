@@ -3,7 +3,7 @@ package io.tensorhold.cli;
 import static io.tensorhold.client.checkpoint.CheckpointException.quote;
 
 import io.tensorhold.client.ModelHandle;
-import io.tensorhold.client.Reader;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.Checkpoint;
@@ -77,10 +77,10 @@ final class ModelTables {
     }
   }
 
-  /** Writes them again, as the reader has them. */
-  void write(Reader reader, ModelHandle model) throws IOException {
+  /** Writes them again, as the source has them. */
+  void write(ModelSource source) throws IOException {
     for (Map.Entry<String, Path> table : files.entrySet()) {
-      new TableExport(reader, model.table(table.getKey()), false, null).write(table.getValue());
+      new TableExport(source, source.model().table(table.getKey()), false).write(table.getValue());
     }
   }
 

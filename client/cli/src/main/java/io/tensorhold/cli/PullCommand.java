@@ -3,7 +3,6 @@ package io.tensorhold.cli;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.UpdatedFile;
-import io.tensorhold.client.internal.copy.StoredTensor;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Slice;
 import java.io.IOException;
@@ -116,7 +115,7 @@ final class PullCommand implements Callable<Integer> {
       ModelTables tables = ModelTables.of(file, named.model());
       UpdatedFile done =
           client.versions(named.model()).update(file, from, named.version(), progress::add);
-      tables.write(named.reader(client, Duration.ZERO), named.model());
+      tables.write(named.source(client));
       loads.end(file);
       Map<String, Object> document = new LinkedHashMap<>();
       document.put("name", name);
@@ -173,7 +172,7 @@ final class PullCommand implements Callable<Integer> {
   static void write(MemorySegment bytes, WritableByteChannel file) throws IOException {
     long at = 0;
     while (at < bytes.byteSize()) {
-      long length = Math.min(StoredTensor.CHUNK_BYTES, bytes.byteSize() - at);
+      long length = Math.min(ModelExporter.CHUNK_BYTES, bytes.byteSize() - at);
       at += file.write(bytes.asSlice(at, length).asByteBuffer());
     }
   }

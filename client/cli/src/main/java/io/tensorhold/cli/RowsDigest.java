@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.client.TableScan;
+import io.tensorhold.client.ModelSource;
+import io.tensorhold.client.Table;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import java.io.IOException;
 import java.nio.ByteBuffer;
@@ -35,10 +36,10 @@ final class RowsDigest {
     }
   }
 
-  /** Of the rows that a scan gives. */
-  static String of(TableScan scan, int dim) {
-    RowsDigest digest = new RowsDigest(dim);
-    scan.values(digest::add);
+  /** Of a table of a model. */
+  static String of(ModelSource source, Table table) {
+    RowsDigest digest = new RowsDigest(table.dim());
+    source.scanValues(table, digest::add);
     return digest.toString();
   }
 

@@ -1,9 +1,9 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.cli.ModelSource.Tensor;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
-import io.tensorhold.client.Reader;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.archive.Archive;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.ElementSummary;
 import io.tensorhold.numerics.Slice;
@@ -11,7 +11,6 @@ import java.io.IOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
-import java.time.Duration;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -35,7 +34,8 @@ import picocli.CommandLine.Parameters;
       "Examples:",
       "  tensorhold stat bert",
       "  tensorhold stat bert/pooler.dense.weight",
-      "  tensorhold stat 'bert@epoch-1/pooler.dense.weight[0:3]'"
+      "  tensorhold stat 'bert@epoch-1/pooler.dense.weight[0:3]'",
+      "  tensorhold stat bert --archive /backups/models --name epoch-1"
     })
 final class StatCommand implements Callable<Integer> {
   /** Bins of a histogram from zero to the power of two that no element exceeds. */
@@ -51,87 +51,86 @@ final class StatCommand implements Callable<Integer> {
       description = "What to read; a slice of a tensor stands in brackets.")
   private String what = "";
 
+  @Mixin private ArchivedModelOptions archived = new ArchivedModelOptions();
+
   @Override
   public Integer call() throws IOException {
-    try (TensorholdClient client = globals.connect()) {
-      TensorAt named = TensorAt.of(client, what).fixed(client);
-      if (named.isTable()) {
-        throw new CliFailure(
-            "%s is a table: tensorhold count %s %1$s --histogram"
-                .formatted(named.name(), named.at().model().name()));
+    if (archived.given()) {
+      try (Archive archive = archived.open()) {
+        var found = archived.find(archive, archived.checkpoint(archive), what);
+        show(found.source(), found.named());
       }
-      List<Parameter> tensors =
-          named.name() == null ? named.at().model().tensors() : List.of(named.parameter());
-      Reader reader = named.at().reader(client, Duration.ZERO);
-      ModelSource source = ModelSource.of(named.at().model(), reader, ModelSource::asNumbers);
-      List<Map<String, Object>> documents = new ArrayList<>();
-      List<List<String>> rows = new ArrayList<>();
-      ElementSummary summary = new ElementSummary();
-      long bytes =
-          tensors.stream()
-              .filter(tensor -> tensor.codec().computable())
-              .mapToLong(tensor -> tensor.bytes(Codec.F32))
-              .sum();
-      try (Progress progress = new Progress("stat " + what, bytes)) {
-        for (Parameter tensor : tensors) {
-          Slice part = named.slice(tensor);
-          Map<String, Object> document = new LinkedHashMap<>();
-          document.put("tensor", tensor.name());
-          document.put("dtype", tensor.dtype().name());
-          document.put("shape", part.shape().dims());
-          if (tensor.codec().computable()) {
-            summary = new ElementSummary();
-            if (part.elements() == tensor.elements()
-                && source.parts().get(tensor.name()) instanceof Tensor whole) {
-              read(whole, summary, progress);
-            } else {
-              read(reader, tensor, part, summary);
-            }
-            document.putAll(summary.document(part.elements()));
-          }
-          documents.add(document);
-          rows.add(row(tensor, part, document));
-        }
+    } else {
+      try (TensorholdClient client = globals.connect()) {
+        TensorAt named = TensorAt.of(client, what).fixed(client);
+        show(named.at().source(client), named);
       }
-      ElementSummary last = summary;
-      globals
-          .output()
-          .print(
-              documents,
-              () -> {
-                Output.table(
-                    List.of(
-                        "TENSOR",
-                        "SHAPE",
-                        "NORM",
-                        "MEAN",
-                        "STD",
-                        "MIN",
-                        "MAX",
-                        "ZEROS",
-                        "NAN, INF"),
-                    rows);
-                if (named.name() != null) {
-                  histogram(last);
-                }
-              });
     }
     return 0;
   }
 
-  private static void read(Tensor tensor, ElementSummary summary, Progress progress)
-      throws IOException {
-    for (long i = 0; i < tensor.chunks(); i++) {
-      ByteBuffer values = tensor.chunk(i);
-      summary.add(MemorySegment.ofBuffer(values));
-      progress.add(values.limit());
+  private void show(ModelSource source, TensorAt named) {
+    if (named.isTable()) {
+      throw new CliFailure(
+          "%s is a table: tensorhold count %s %1$s --histogram"
+              .formatted(named.name(), named.at().model().name()));
     }
+    List<Parameter> tensors =
+        named.name() == null ? named.at().model().tensors() : List.of(named.parameter());
+    ByteBuffer buffer = ByteBuffer.allocateDirect(ModelExporter.CHUNK_BYTES);
+    List<Map<String, Object>> documents = new ArrayList<>();
+    List<List<String>> rows = new ArrayList<>();
+    ElementSummary summary = new ElementSummary();
+    long bytes =
+        tensors.stream()
+            .filter(tensor -> tensor.codec().computable())
+            .mapToLong(tensor -> tensor.bytes(Codec.F32))
+            .sum();
+    try (Progress progress = new Progress("stat " + what, bytes)) {
+      for (Parameter tensor : tensors) {
+        Slice part = named.slice(tensor);
+        Map<String, Object> document = new LinkedHashMap<>();
+        document.put("tensor", tensor.name());
+        document.put("dtype", tensor.dtype().name());
+        document.put("shape", part.shape().dims());
+        if (tensor.codec().computable()) {
+          summary = new ElementSummary();
+          if (part.elements() == tensor.elements()) {
+            for (long at = 0; at < tensor.bytes(Codec.F32); at += buffer.capacity()) {
+              source.read(tensor, Codec.F32, at, buffer.clear()).flip();
+              summary.add(MemorySegment.ofBuffer(buffer));
+              progress.add(buffer.limit());
+            }
+          } else {
+            read(source, tensor, part, summary);
+          }
+          document.putAll(summary.document(part.elements()));
+        }
+        documents.add(document);
+        rows.add(row(tensor, part, document));
+      }
+    }
+    ElementSummary last = summary;
+    globals
+        .output()
+        .print(
+            documents,
+            () -> {
+              Output.table(
+                  List.of(
+                      "TENSOR", "SHAPE", "NORM", "MEAN", "STD", "MIN", "MAX", "ZEROS", "NAN, INF"),
+                  rows);
+              if (named.name() != null) {
+                histogram(last);
+              }
+            });
   }
 
-  private static void read(Reader reader, Parameter tensor, Slice part, ElementSummary summary) {
+  private static void read(
+      ModelSource source, Parameter tensor, Slice part, ElementSummary summary) {
     try (Arena arena = Arena.ofShared()) {
       MemorySegment values = arena.allocate(Float.BYTES * part.elements(), Float.BYTES);
-      reader.pull(tensor, part, Codec.F32, values);
+      source.read(tensor, Codec.F32, part, values);
       summary.add(values);
     }
   }

@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import io.tensorhold.client.KeyTexts;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Reader;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TableScan;
@@ -23,6 +24,7 @@ import java.nio.file.StandardOpenOption;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
+import java.util.function.BiConsumer;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -33,22 +35,22 @@ import org.jspecify.annotations.Nullable;
 final class TableExport {
   private static final int CHUNK_BYTES = 4 << 20;
 
-  private final Reader reader;
+  private final ModelSource source;
   private final Table table;
   private final boolean withState;
-  private final @Nullable TableVersion since;
   private final int weightBytes;
-  private @Nullable Table texts;
+  private @Nullable TableScan changes;
+  private @Nullable TableVersion since;
+  private @Nullable BiConsumer<long[], float[]> texts;
   private long rows;
   private long evicted;
   private int wholeBytes;
 
-  /** An export of all rows; or, with a version, of what has changed since. */
-  TableExport(Reader reader, Table table, boolean withState, @Nullable TableVersion since) {
-    this.reader = reader;
+  /** An export of all rows. */
+  TableExport(ModelSource source, Table table, boolean withState) {
+    this.source = source;
     this.table = table;
     this.withState = withState;
-    this.since = since;
     this.weightBytes = Math.toIntExact(table.rowBytes(table.codec()));
     this.wholeBytes = STEP_BYTES + weightBytes;
   }
@@ -68,10 +70,26 @@ final class TableExport {
     }
   }
 
-  /** Has the file hold the texts of the keys, too, if the table keeps them. */
-  TableExport withTexts() {
-    texts = KeyTexts.of(table);
+  /** Has the file hold only what has changed since a version. */
+  TableExport since(Reader reader, TableVersion version) {
+    since = version;
+    changes = reader.changes(table, version);
     return this;
+  }
+
+  /** Has the file hold the texts of the keys, too, if the table keeps them. */
+  TableExport withTexts(Reader reader) {
+    Table kept = KeyTexts.of(table);
+    texts = kept == null ? null : (keys, rows) -> reader.pullWrittenRows(kept, keys, rows).join();
+    return this;
+  }
+
+  private @Nullable TableVersion scan(TableScan.Whole sink) {
+    if (changes == null) {
+      return source.scanWhole(table, sink);
+    }
+    changes.whole(sink);
+    return changes.version();
   }
 
   /** Writes the file; gives the number of rows. */
@@ -92,19 +110,19 @@ final class TableExport {
                 StandardOpenOption.WRITE,
                 StandardOpenOption.DELETE_ON_CLOSE);
         KeySpool gone = new KeySpool(folder)) {
-      TableScan scan = since == null ? reader.scan(table) : reader.changes(table, since);
-      scan.whole(
-          new TableScan.Whole() {
-            @Override
-            public void rows(long[] keys, MemorySegment whole) {
-              spool(rowsFile, keys, whole);
-            }
+      TableVersion reached =
+          scan(
+              new TableScan.Whole() {
+                @Override
+                public void rows(long[] keys, MemorySegment whole) {
+                  spool(rowsFile, keys, whole);
+                }
 
-            @Override
-            public void evicted(long[] keys) {
-              gone.add(keys);
-            }
-          });
+                @Override
+                public void evicted(long[] keys) {
+                  gone.add(keys);
+                }
+              });
       evicted = gone.keys();
       List<Column> columns = columns(target);
       List<TensorSpec> specs = new ArrayList<>();
@@ -116,7 +134,7 @@ final class TableExport {
         specs.add(new TensorSpec(TableFile.TEXTS, DType.F32, Shape.of(rows, KeyTexts.DIM)));
       }
       try (CheckpointWriter writer =
-          TableFile.create(target, specs, TableFile.metadata(table, since, scan.version()))) {
+          TableFile.create(target, specs, TableFile.metadata(table, since, reached))) {
         fill(rowsFile, writer, columns);
         gone.copyTo(writer, TableFile.EVICTED);
         writer.finish();
@@ -215,13 +233,17 @@ final class TableExport {
   }
 
   private void writeTexts(
-      Table of, CheckpointWriter writer, ByteBuffer rowsBytes, int count, long done)
+      BiConsumer<long[], float[]> of,
+      CheckpointWriter writer,
+      ByteBuffer rowsBytes,
+      int count,
+      long done)
       throws IOException {
     ByteBuffer records = rowsBytes.duplicate().clear().order(ByteOrder.LITTLE_ENDIAN);
     long[] keys = new long[count];
     Arrays.setAll(keys, i -> records.getLong(i * (Long.BYTES + wholeBytes)));
     float[] values = new float[count * KeyTexts.DIM];
-    reader.pullWrittenRows(of, keys, values).join();
+    of.accept(keys, values);
     ByteBuffer out =
         ByteBuffer.allocateDirect(Float.BYTES * values.length).order(ByteOrder.LITTLE_ENDIAN);
     out.asFloatBuffer().put(values);

@@ -162,8 +162,11 @@ final class TableFile {
 
   /** The metadata of a file of a table, or of its changes since a version. */
   static Map<String, String> metadata(
-      Table table, @Nullable TableVersion since, TableVersion version) {
+      Table table, @Nullable TableVersion since, @Nullable TableVersion version) {
     String spec = Base64.getEncoder().encodeToString(alone(table).toByteArray());
+    if (version == null) { // of an archive, which has no later changes
+      return Map.of(SPEC, spec);
+    }
     return since == null
         ? Map.of(SPEC, spec, VERSION, version.toString())
         : Map.of(VERSION, version.toString(), SINCE, since.toString());

@@ -37,6 +37,11 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
       rest = rest.substring(1 + version.length());
     }
     ModelAt at = version == null ? new ModelAt(model, null) : ModelAt.at(client, model, version);
+    return in(at, rest);
+  }
+
+  /** What the text behind {@code MODEL[@VERSION]} names. */
+  static TensorAt in(ModelAt at, String rest) {
     if (rest.isEmpty()) {
       return new TensorAt(at, null, null);
     }
@@ -84,7 +89,7 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
   }
 
   /** The longest name that a text begins with, before its end or one of some characters. */
-  private static String beginning(String text, Stream<String> names, String ends) {
+  static String beginning(String text, Stream<String> names, String ends) {
     return names
         .filter(text::startsWith)
         .filter(name -> name.equals(text) || ends.indexOf(text.charAt(name.length())) >= 0)

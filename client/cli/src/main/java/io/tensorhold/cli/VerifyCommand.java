@@ -1,19 +1,19 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.cli.ModelSource.Part;
-import io.tensorhold.cli.ModelSource.Rows;
-import io.tensorhold.cli.ModelSource.Tensor;
+import io.tensorhold.client.ModelSource;
+import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.TensorEntry;
+import io.tensorhold.client.checkpoint.TensorSource;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import java.io.IOException;
+import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.MessageDigest;
-import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HexFormat;
@@ -33,8 +33,8 @@ import picocli.CommandLine.Parameters;
     name = "verify",
     mixinStandardHelpOptions = true,
     description =
-        "Compare the tensors of two files, or of a file and a stored model, by SHA-256; or check"
-            + " all blocks of an archive's checkpoint.",
+        "Compare the tensors of two files, or of a file and a stored or archived model, by SHA-256;"
+            + " or check all blocks of an archive's checkpoint.",
     footer = {
       "",
       "Exit status 1: a tensor differs or is missing, or a block is lost or damaged.",
@@ -43,6 +43,7 @@ import picocli.CommandLine.Parameters;
       "  tensorhold verify model.safetensors exported.safetensors",
       "  tensorhold verify model.onnx --model bert",
       "  tensorhold verify clicks/ --model clicks@monday",
+      "  tensorhold verify bert.pt --model bert --archive /backups/models",
       "  tensorhold verify s3://backups/models --name epoch-1"
     })
 final class VerifyCommand implements Callable<Integer> {
@@ -60,17 +61,15 @@ final class VerifyCommand implements Callable<Integer> {
       description = "The stored model, or NAME@VERSION for a version of it.")
   private @Nullable String model;
 
-  @Option(
-      names = "--name",
-      paramLabel = "NAME",
-      description = "The archive's checkpoint (default: the latest).")
-  private @Nullable String checkpoint;
+  @Mixin private ArchivedModelOptions archived = new ArchivedModelOptions();
 
-  @Mixin
-  private CheckpointCommand.ArchiveOptions archiveOptions = new CheckpointCommand.ArchiveOptions();
+  private @Nullable ByteBuffer buffer;
 
   @Override
   public Integer call() throws Exception {
+    if (archived.hasArchive() && model == null) {
+      throw new CliFailure("--archive goes with --model NAME, the model of it to compare with");
+    }
     if (named.size() == 1 && model == null) {
       return archive(named.getFirst());
     }
@@ -87,13 +86,13 @@ final class VerifyCommand implements Callable<Integer> {
     if (Files.isRegularFile(Path.of(where))) {
       throw new CliFailure(where + " is a file: name another to compare it with, or --model NAME");
     }
-    try (Archive archive = archiveOptions.open(where)) {
-      String name = RestoreCommand.name(archive, checkpoint);
+    try (Archive archive = archived.open(where)) {
+      String name = archived.checkpoint(archive);
       List<Archive.Held> held = archive.contents(name);
       long bytes = held.stream().mapToLong(Archive.Held::bytes).sum();
       long blocks = held.stream().mapToLong(Archive.Held::blocks).sum();
       try (Progress progress = new Progress("verify", bytes)) {
-        archive.verify(name, archiveOptions.lanes(), progress::add);
+        archive.verify(name, archived.lanes(), progress::add);
       }
       globals
           .output()
@@ -156,46 +155,61 @@ final class VerifyCommand implements Callable<Integer> {
    *
    * @param codecs receives the codec of each tensor
    */
-  private static Map<String, String> digests(Path file, Map<String, Codec> codecs)
-      throws IOException {
+  private Map<String, String> digests(Path file, Map<String, Codec> codecs) throws IOException {
     try (Checkpoint checkpoint = Checkpoint.open(file)) {
-      checkpoint.tensors().forEach(tensor -> codecs.put(tensor.name(), tensor.codec()));
-      return digests(ModelSource.of(file, checkpoint));
+      ModelTables tables = ModelTables.of(file, checkpoint);
+      Map<String, String> digests = new HashMap<>();
+      for (TensorEntry tensor : checkpoint.tensors()) {
+        codecs.put(tensor.name(), tensor.codec());
+        digests.put(tensor.name(), digest(tensor, (_, at, to) -> checkpoint.read(tensor, at, to)));
+      }
+      for (Map.Entry<String, Path> table : tables.files().entrySet()) {
+        digests.put(table.getKey(), RowsDigest.of(table.getValue()));
+      }
+      return digests;
+    }
+  }
+
+  private Map<String, String> digests(String name, Map<String, Codec> codecs) throws IOException {
+    if (archived.given()) {
+      try (Archive archive = archived.open()) {
+        return digests(archived.model(archive, archived.checkpoint(archive), name), codecs);
+      }
+    }
+    try (TensorholdClient client = globals.connect()) {
+      return digests(ModelAt.of(client, name).fixed(client).source(client), codecs);
     }
   }
 
   /** Digests of a model: of each tensor as stored if the file has that codec, else in its dtype. */
-  private Map<String, String> digests(String name, Map<String, Codec> codecs) throws IOException {
-    try (TensorholdClient client = globals.connect()) {
-      ModelAt stored = ModelAt.of(client, name).fixed(client);
-      return digests(
-          ModelSource.of(
-              stored.model(),
-              stored.reader(client, Duration.ZERO),
-              p -> p.codec() == codecs.get(p.name()) ? p.codec() : Codec.nativeOf(p.dtype())));
-    }
-  }
-
-  private static Map<String, String> digests(ModelSource source) throws IOException {
+  private Map<String, String> digests(ModelSource source, Map<String, Codec> codecs)
+      throws IOException {
     Map<String, String> digests = new HashMap<>();
-    for (Map.Entry<String, Part> part : source.parts().entrySet()) {
-      digests.put(
-          part.getKey(),
-          switch (part.getValue()) {
-            case Tensor tensor -> digest(tensor);
-            case Rows rows -> rows.digest();
-          });
+    for (Map.Entry<String, Parameter> part : ModelDifference.parts(source.model()).entrySet()) {
+      String name = part.getKey();
+      Parameter p = part.getValue();
+      if (p.isTable()) {
+        digests.put(name, RowsDigest.of(source, source.model().table(name)));
+      } else {
+        Codec codec = p.codec() == codecs.get(p.name()) ? p.codec() : Codec.nativeOf(p.dtype());
+        TensorEntry tensor = new TensorEntry(name, p.dtype(), p.shape(), p.bytes(codec), codec);
+        digests.put(name, digest(tensor, (_, at, to) -> source.read(p, codec, at, to)));
+      }
     }
     return digests;
   }
 
   /** SHA-256 of a tensor's bytes, followed by its dtype, shape and codec. */
-  private static String digest(Tensor source) throws IOException {
-    MessageDigest sha = RowsDigest.sha256();
-    for (long i = 0; i < source.chunks(); i++) {
-      sha.update(source.chunk(i));
+  private String digest(TensorEntry tensor, TensorSource bytes) throws IOException {
+    if (buffer == null) {
+      buffer = ByteBuffer.allocateDirect(ModelExporter.CHUNK_BYTES);
     }
-    TensorEntry tensor = source.entry();
+    MessageDigest sha = RowsDigest.sha256();
+    for (long at = 0; at < tensor.bytes(); at += buffer.capacity()) {
+      buffer.clear().limit((int) Math.min(buffer.capacity(), tensor.bytes() - at));
+      bytes.read(tensor.name(), at, buffer);
+      sha.update(buffer.flip());
+    }
     // GGUF does not record the dtype that blocks were quantized from: they are read as F32.
     boolean quantized = tensor.codec() == Codec.Q8_0 || tensor.codec() == Codec.Q4_0;
     String type = (quantized ? DType.F32 : tensor.dtype()) + " " + tensor.shape();

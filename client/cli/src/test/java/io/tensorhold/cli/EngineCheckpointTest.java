@@ -147,7 +147,7 @@ class EngineCheckpointTest extends WithEngineFolder {
     ModelVersions versions = client.versions(model);
     sealed(model, 1, "v1");
     Files.createDirectories(checkpoint());
-    new ModelExporter(versions.reader("v1"), model, bytes -> {}).write(checkpoint(), 0);
+    new ModelExporter(versions.reader("v1").source(model), bytes -> {}).write(checkpoint(), 0);
     Version version = sealed(model, 2, "v2");
     for (Engine engine : Engine.values()) {
       Path updates = folder.resolve(engine == Engine.VLLM ? "updates" : "versions");
@@ -206,7 +206,8 @@ class EngineCheckpointTest extends WithEngineFolder {
     ModelHandle model = client.create(spec.build());
     ModelVersions versions = client.versions(model);
     Version version = versions.seal("v1");
-    new ModelExporter(versions.reader("v1"), model, bytes -> {}).write(checkpoint(), 4 * ELEMENTS);
+    new ModelExporter(versions.reader("v1").source(model), bytes -> {})
+        .write(checkpoint(), 4 * ELEMENTS);
     Path part = checkpoint().resolve("model-00001-of-00002.safetensors");
     long changed = 0;
     for (String named :

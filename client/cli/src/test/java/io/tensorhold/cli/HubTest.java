@@ -151,7 +151,8 @@ class HubTest {
   @Test
   void filesAreThoseOfAnExport(@TempDir Path folder) throws Exception {
     ModelHandle model = create("team/bert");
-    new ModelExporter(client.reader(Duration.ZERO), model, bytes -> {}).write(folder, 1L << 40);
+    new ModelExporter(client.reader(Duration.ZERO).source(model), bytes -> {})
+        .write(folder, 1L << 40);
     byte[] weights = Files.readAllBytes(folder.resolve("model.safetensors"));
 
     HttpResponse<byte[]> all = get("/team/bert/resolve/main/model.safetensors");

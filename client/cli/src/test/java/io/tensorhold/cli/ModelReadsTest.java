@@ -116,7 +116,7 @@ class ModelReadsTest {
         _ -> {
           throw new CliFailure("cut short");
         };
-    ModelExporter exporter = new ModelExporter(client.reader(Duration.ZERO), model, failing);
+    ModelExporter exporter = new ModelExporter(client.reader(Duration.ZERO).source(model), failing);
     assertThatThrownBy(() -> exporter.write(folder, 0)).hasMessage("cut short");
     assertThat(config).hasContent("former");
     try (Stream<Path> files = Files.walk(folder)) {

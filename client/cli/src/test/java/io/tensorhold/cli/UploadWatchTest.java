@@ -173,8 +173,7 @@ class UploadWatchTest extends Uploading {
     AtomicLong fetched = new AtomicLong();
     ModelExporter cutOff =
         new ModelExporter(
-            client.versions(model).reader("main"),
-            model,
+            client.versions(model).reader("main").source(model),
             _ -> assertThat(fetched.incrementAndGet()).as("cut off").isOne());
     assertThatThrownBy(() -> cutOff.write(folder, 0)).hasMessageContaining("cut off");
     assertSame("cut off", UploadedFiles.in(folder), before);

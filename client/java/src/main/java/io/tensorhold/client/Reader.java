@@ -13,7 +13,6 @@ import java.util.BitSet;
 import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
-import java.util.SortedMap;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
@@ -118,23 +117,7 @@ public final class Reader {
       CallerMemory memory) {
     Parameter parameter = inVersion(asked, codec);
     Codec sent = codec == null ? parameter.codec() : codec;
-    long width = parameter.sliceWidth(sent);
-    SortedMap<Integer, List<BlockPart.Run>> byBlock = BlockPart.runs(parameter, slice, width);
-    List<BlockRange> ranges =
-        byBlock.keySet().stream().map(block -> parameter.range(block, 1)).toList();
-    pullBlocks(
-        parameter.model(),
-        ranges,
-        sent,
-        (header, payload) ->
-            memory.write(
-                () -> {
-                  for (BlockPart.Run run : byBlock.get(header.getBlock())) {
-                    long from = width * run.first();
-                    long bytes = width * run.count();
-                    MemorySegment.copy(payload, from, target, run.offset(), bytes);
-                  }
-                }));
+    source(parameter.model()).read(parameter, sent, slice, target, memory);
   }
 
   /**
@@ -158,7 +141,7 @@ public final class Reader {
     return TransferFuture.of(pull, memory, () -> {}, cluster::later);
   }
 
-  private static void requireFitting(
+  static void requireFitting(
       Parameter parameter, @Nullable Slice slice, @Nullable Codec codec, MemorySegment target) {
     Codec sent = codec == null ? parameter.codec() : codec;
     if (slice == null && !parameter.isView()) {
@@ -255,6 +238,40 @@ public final class Reader {
 
   private ScanRowsRequest scanForm() {
     return ScanRowsRequest.newBuilder().setVersion(form.getVersion()).build();
+  }
+
+  /** A model as this reader has it, for code that also reads models in archives. */
+  public ModelSource source(ModelHandle model) {
+    return new ModelSource(model) {
+      @Override
+      protected void readBlocks(
+          Parameter tensor, List<BlockRange> ranges, Codec codec, BlockSink sink) {
+        pullBlocks(tensor.model(), ranges, codec, sink);
+      }
+
+      @Override
+      public int[] checksums(Parameter tensor) {
+        int[] checksums = new int[tensor.blocks()];
+        pullChecksums(
+            tensor.model(),
+            List.of(tensor.allBlocks()),
+            null,
+            (header, _) -> checksums[header.getBlock()] = header.getCrc32C());
+        return checksums;
+      }
+
+      @Override
+      public void scanValues(Table table, TableScan.Values sink) {
+        scan(table).values(sink);
+      }
+
+      @Override
+      public TableVersion scanWhole(Table table, TableScan.Whole sink) {
+        TableScan scan = scan(table);
+        scan.whole(sink);
+        return scan.version();
+      }
+    };
   }
 
   /** Streams every block of a model into a sink. */

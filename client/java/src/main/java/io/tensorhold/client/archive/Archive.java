@@ -1,6 +1,7 @@
 package io.tensorhold.client.archive;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.proto.v1.Manifest;
@@ -28,6 +29,7 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.LongConsumer;
 import java.util.regex.Pattern;
+import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -323,17 +325,42 @@ public final class Archive implements Closeable {
       LongConsumer progress)
       throws IOException {
     Manifest manifest = manifest(checkpoint);
-    ManifestModel found =
-        manifest.getModelsList().stream()
-            .filter(one -> one.getSpec().getName().equals(model))
-            .findFirst()
-            .orElseThrow(
-                () ->
-                    new ArchiveException(
-                        store + "/" + FOLDER + checkpoint,
-                        "has no model %s; it has %s"
-                            .formatted(CheckpointException.quote(model), names(manifest))));
+    ManifestModel found = find(manifest, checkpoint, model);
     return new ArchiveRestore(client, store, lanes, progress).run(manifest, found, as);
+  }
+
+  /**
+   * A model of a checkpoint, to be read without a cluster while this archive is open. Blocks and
+   * rows are compared with their SHA-256 as they are read.
+   *
+   * @param version null for the state that was saved; or the version that was saved with it, by its
+   *     name or as {@code main}
+   * @param lanes blocks are read side by side in so many, of 8 MiB each
+   * @throws ArchiveException if there is no such model or version, or the state has a part of a
+   *     load
+   */
+  public ModelSource source(String checkpoint, String model, @Nullable String version, int lanes)
+      throws IOException {
+    if (lanes < 1) {
+      throw new IllegalArgumentException("lanes: value=%d allowed=1 or more".formatted(lanes));
+    }
+    Manifest manifest = manifest(checkpoint);
+    String where = store + "/" + FOLDER + checkpoint;
+    ManifestModel found = find(manifest, checkpoint, model);
+    return new ArchivedModel(store, where, manifest, MainVersion.at(where, found, version), lanes);
+  }
+
+  private ManifestModel find(Manifest manifest, String checkpoint, String model)
+      throws ArchiveException {
+    return manifest.getModelsList().stream()
+        .filter(one -> one.getSpec().getName().equals(model))
+        .findFirst()
+        .orElseThrow(
+            () ->
+                new ArchiveException(
+                    store + "/" + FOLDER + checkpoint,
+                    "has no model %s; it has %s"
+                        .formatted(CheckpointException.quote(model), names(manifest))));
   }
 
   /**
@@ -344,12 +371,11 @@ public final class Archive implements Closeable {
    */
   public void verify(String checkpoint, int lanes, LongConsumer progress) throws IOException {
     Manifest manifest = manifest(checkpoint);
-    List<PackReader.Run> runs =
-        PackReader.runs(
-            manifest, manifest.getModelsList().stream().map(MainVersion::withBoth).toList());
+    List<ManifestModel> both =
+        manifest.getModelsList().stream().map(MainVersion::withBoth).toList();
     Lanes.run(
         lanes,
-        runs,
+        PackReader.runs(manifest, PackReader.blocks(both)),
         () ->
             new PackReader.Lane(store) {
               @Override

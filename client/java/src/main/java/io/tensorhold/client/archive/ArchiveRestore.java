@@ -53,10 +53,10 @@ final class ArchiveRestore {
   private void fill(ModelHandle model, Manifest manifest, ManifestModel from) throws IOException {
     try (Session session = client.openSession("restore " + model.name())) {
       Lanes.run(
-          lanes, PackReader.runs(manifest, List.of(from)), () -> new RestoreLane(session, model));
-      List<RowLayer> layers =
-          RowLayer.of(from, manifest.getPacksList().stream().map(Pack::new).toList());
-      new RowsRestore(store, from.getSpec(), progress).run(session, model, layers, lanes);
+          lanes,
+          PackReader.runs(manifest, PackReader.blocks(List.of(from))),
+          () -> new RestoreLane(session, model));
+      new ArchivedRows(store, manifest, from, progress).restore(session, model, lanes);
       session.flush();
     }
   }

@@ -264,7 +264,7 @@ final class ManifestFile {
     }
   }
 
-  private static void require(String where, String what, long value, long least, long most)
+  static void require(String where, String what, long value, long least, long most)
       throws ArchiveException {
     if (value < least || value > most) {
       throw new ArchiveException(

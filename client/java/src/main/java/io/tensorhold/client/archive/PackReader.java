@@ -18,6 +18,9 @@ final class PackReader {
   /** Bytes that are read at once: memory of a lane. */
   static final int RUN_BYTES = 8 << 20;
 
+  /** Memory of a lane until it meets a longer run: one may be made for a single small tensor. */
+  private static final int SMALL_BYTES = 64 << 10;
+
   private PackReader() {}
 
   /** A block that a manifest names. */
@@ -29,6 +32,19 @@ final class PackReader {
       long offset,
       int length,
       Sha256 sha) {
+    /** The block that an entry of a tensor's lists describes. */
+    static Wanted of(ManifestModel model, ManifestTensor tensor, int entry) {
+      int sha = entry * Sha256.BYTES;
+      return new Wanted(
+          model,
+          tensor,
+          tensor.getBlocks(entry),
+          tensor.getPacks(entry),
+          tensor.getOffsets(entry),
+          tensor.getLengths(entry),
+          Sha256.ofBytes(tensor.getSha256().substring(sha, sha + Sha256.BYTES).toByteArray(), 0));
+    }
+
     String name() {
       return "block %d of %s of model %s"
           .formatted(
@@ -42,25 +58,21 @@ final class PackReader {
   /** Blocks without gaps between them. */
   record Run(String pack, long offset, int length, List<Wanted> blocks) {}
 
-  /** All blocks of some models of a manifest. */
-  static List<Run> runs(Manifest manifest, List<ManifestModel> models) {
+  /** All blocks of some models. */
+  static List<Wanted> blocks(List<ManifestModel> models) {
     List<Wanted> all = new ArrayList<>();
     for (ManifestModel model : models) {
       for (ManifestTensor tensor : model.getTensorsList()) {
-        byte[] shas = tensor.getSha256().toByteArray();
         for (int i = 0; i < tensor.getBlocksCount(); i++) {
-          all.add(
-              new Wanted(
-                  model,
-                  tensor,
-                  tensor.getBlocks(i),
-                  tensor.getPacks(i),
-                  tensor.getOffsets(i),
-                  tensor.getLengths(i),
-                  Sha256.ofBytes(shas, i * Sha256.BYTES)));
+          all.add(Wanted.of(model, tensor, i));
         }
       }
     }
+    return all;
+  }
+
+  /** Sorts blocks of a manifest by where they lie, and joins them to runs. */
+  static List<Run> runs(Manifest manifest, List<Wanted> all) {
     all.sort(Comparator.comparingInt(Wanted::pack).thenComparingLong(Wanted::offset));
     List<Run> runs = new ArrayList<>();
     int from = 0;
@@ -86,17 +98,20 @@ final class PackReader {
   abstract static class Lane implements Lanes.Lane<Run> {
     private final ObjectStore store;
     private final Arena arena = Arena.ofShared();
-    private final MemorySegment memory = arena.allocate(RUN_BYTES);
+    private MemorySegment memory = MemorySegment.NULL;
 
     Lane(ObjectStore store) {
       this.store = store;
     }
 
     /** Takes a block that is whole; its bytes are valid until the next run is read. */
-    abstract void accept(Wanted block, MemorySegment bytes);
+    abstract void accept(Wanted block, MemorySegment bytes) throws IOException;
 
     @Override
     public void take(Run run) throws IOException {
+      if (run.length > memory.byteSize()) {
+        memory = arena.allocate(run.length <= SMALL_BYTES ? SMALL_BYTES : RUN_BYTES);
+      }
       String name = store + "/" + run.pack;
       try {
         store.read(run.pack, run.offset, memory.asSlice(0, run.length).asByteBuffer());

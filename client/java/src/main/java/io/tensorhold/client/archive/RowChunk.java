@@ -26,6 +26,10 @@ import java.nio.ByteOrder;
 record RowChunk(int parameter, int shard, Sha256 sha, Pack.Place place) {
   static final int HEADER_BYTES = 4;
   static final int KEY_BYTES = 9;
+
+  /** What a row has before its weights. */
+  static final int STEP_BYTES = 4;
+
   static final byte EVICTED = 0;
   static final byte ROW = 1;
 

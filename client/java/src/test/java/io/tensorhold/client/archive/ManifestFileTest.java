@@ -61,7 +61,7 @@ class ManifestFileTest {
   void manifestComesBack() throws IOException {
     Manifest manifest = manifest().build();
     assertThat(ManifestFile.read("x", ManifestFile.write("x", manifest))).isEqualTo(manifest);
-    assertThat(PackReader.runs(manifest, manifest.getModelsList()))
+    assertThat(PackReader.runs(manifest, PackReader.blocks(manifest.getModelsList())))
         .extracting(
             run -> "%s %d %d".formatted(run.pack().substring(6, 11), run.offset(), run.length()))
         .containsExactly("01/01 %d %d".formatted(8 * BLOCK, 2 * BLOCK), "02/02 0 " + BLOCK);
@@ -219,7 +219,7 @@ class ManifestFileTest {
               .flip();
       try {
         Manifest read = ManifestFile.read("x", file);
-        PackReader.runs(read, read.getModelsList())
+        PackReader.runs(read, PackReader.blocks(read.getModelsList()))
             .forEach(run -> assertThat(run.length()).isBetween(1, PackReader.RUN_BYTES));
       } catch (ArchiveException refused) {
         assertThat(refused).hasMessageStartingWith("x: ");

@@ -2,6 +2,7 @@ package io.tensorhold.client.internal.copy;
 
 import io.tensorhold.client.BlockPayload;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.PushResult;
 import io.tensorhold.client.Reader;
@@ -104,12 +105,12 @@ public final class ModelWriter implements AutoCloseable {
 
   /** Assigns a parameter the bytes of a stored one of its size; their blocks may differ in size. */
   public void copy(Parameter parameter, Reader reader, Parameter from) throws IOException {
-    StoredTensor source = new StoredTensor(reader, from, parameter.codec());
+    ModelSource source = reader.source(from.model());
     long blockBytes = parameter.codec().bytes(parameter.dtype(), parameter.blockElements());
     write(
         parameter,
         (block, target) -> {
-          source.read(block * blockBytes, target.asByteBuffer());
+          source.read(from, parameter.codec(), block * blockBytes, target.asByteBuffer());
           return 0;
         });
   }

@@ -1,7 +1,4 @@
-/**
- * The two ends of a copy: a stored tensor as a source of bytes, and a model as their sink. Not for
- * users of the SDK: anything may change.
- */
+/** A model as the sink of a copy. Not for users of the SDK: anything may change. */
 @NullMarked
 package io.tensorhold.client.internal.copy;
 
