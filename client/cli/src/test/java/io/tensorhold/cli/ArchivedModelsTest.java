@@ -65,7 +65,8 @@ class ArchivedModelsTest {
     push(model.parameter("quantized"), Operation.ASSIGN);
     try (Session session = client.openSession("config")) {
       MemorySegment config = MemorySegment.ofArray("{}".getBytes(StandardCharsets.UTF_8));
-      session.push(model.attachments().get("config.json"), Operation.ASSIGN, Codec.RAW, config);
+      Parameter file = model.attachments().get("config.json");
+      session.push(file, Operation.ASSIGN, Codec.RAW, config).join();
     }
     online("checkpoint", "mixed", archive());
 
@@ -163,7 +164,8 @@ class ArchivedModelsTest {
 
   @Test
   void checkpointWithoutItsArchiveIsRefused() {
-    assertThat(RanCommand.of("stat", "m", "--name", "monday", "-s", ",").err()).contains("add --archive");
+    assertThat(RanCommand.of("stat", "m", "--name", "monday", "-s", ",").err())
+        .contains("add --archive");
     assertThat(RanCommand.of("diff", "m", "m", "--other-name", "monday", "-s", ",").err())
         .contains("add --archive");
     assertThat(refused("verify", "a.pt", "b.pt")).contains("goes with --model");
