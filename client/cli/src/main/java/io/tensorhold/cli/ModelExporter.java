@@ -172,7 +172,13 @@ final class ModelExporter {
     }
 
     private int headBytes() {
-      return heads == 0 ? 0 : (int) (bytes() / heads);
+      long bytes = heads == 0 ? 0 : bytes() / heads;
+      if (bytes > CHUNK_BYTES) {
+        throw new CliFailure(
+            "bytes of a head of %s: value=%d limit=%d; check num_attention_heads in config.json"
+                .formatted(quote(name), bytes, CHUNK_BYTES));
+      }
+      return (int) bytes;
     }
   }
 
@@ -190,12 +196,12 @@ final class ModelExporter {
 
   /** Writes each piece while the next one is on its way. */
   private void copy(CheckpointWriter writer, List<Tensor> tensors) throws IOException {
-    List<Piece> pieces = pieces(tensors);
-    ByteBuffer[] buffers = {
-      ByteBuffer.allocateDirect(CHUNK_BYTES), ByteBuffer.allocateDirect(CHUNK_BYTES)
-    };
     try (writer;
         ExecutorService pulls = Executors.newVirtualThreadPerTaskExecutor()) {
+      List<Piece> pieces = pieces(tensors);
+      ByteBuffer[] buffers = {
+        ByteBuffer.allocateDirect(CHUNK_BYTES), ByteBuffer.allocateDirect(CHUNK_BYTES)
+      };
       Future<ByteBuffer> next = null;
       for (int i = 0; i <= pieces.size(); i++) {
         Future<ByteBuffer> coming = next;

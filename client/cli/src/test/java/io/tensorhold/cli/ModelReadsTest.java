@@ -7,6 +7,7 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.NewModel;
 import io.tensorhold.client.NextEdition;
+import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.numerics.Codec;
@@ -17,9 +18,11 @@ import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.LongConsumer;
@@ -84,6 +87,56 @@ class ModelReadsTest {
     String file = folder.resolve("q.gguf").toString();
     printed("export", "quantized", file);
     assertThat(printed("verify", file, "--model", "quantized")).contains("1 of 1");
+  }
+
+  @Test
+  void headThatIsTooLargeToInterleaveIsRefused() {
+    Map<String, String> files =
+        Map.of(
+            "config.json",
+            """
+            {"model_type": "llama", "num_hidden_layers": 1, "num_attention_heads": 1,
+             "hidden_size": 4096, "intermediate_size": 1, "max_position_embeddings": 1,
+             "vocab_size": 1, "tie_word_embeddings": true}
+            """,
+            "tokenizer.json",
+            """
+            {"model": {"type": "BPE", "vocab": {"a": 0}}, "pre_tokenizer": {"type": "ByteLevel"}}
+            """);
+    NewModel described =
+        new NewModel("one-head")
+            .tensor("model.embed_tokens.weight", 1, 4096)
+            .tensor("model.norm.weight", 4096)
+            .tensor("model.layers.0.self_attn.q_proj.weight", 4096, 4096);
+    Stream.of(
+            "input_layernorm",
+            "post_attention_layernorm",
+            "self_attn.k_proj",
+            "self_attn.v_proj",
+            "self_attn.o_proj",
+            "mlp.gate_proj",
+            "mlp.up_proj",
+            "mlp.down_proj")
+        .forEach(part -> described.tensor("model.layers.0." + part + ".weight", 2, 2));
+    files.forEach(
+        (name, text) ->
+            described
+                .spec()
+                .addParametersBuilder()
+                .setName(name)
+                .setDtypeValue(DType.U8.id())
+                .addDims(text.length())
+                .setAttachment(true));
+    ModelHandle model = client.create(described);
+    try (Session session = client.openSession("files")) {
+      for (Parameter file : model.attachments().values()) {
+        byte[] text = files.get(file.name()).getBytes(StandardCharsets.UTF_8);
+        session.push(file, Operation.ASSIGN, Codec.RAW, MemorySegment.ofArray(text)).join();
+      }
+    }
+    assertThat(run("export", "one-head", folder.resolve("m.gguf").toString()).err())
+        .contains("a head of", "value=67108864");
+    assertThat(folder).isEmptyDirectory();
   }
 
   @Test
