@@ -77,7 +77,8 @@ public final class Archive implements Closeable {
    * @param keyFile has 64 hexadecimal digits. Without it nobody can read the archive
    */
   public static Archive open(String where, Path keyFile) throws IOException {
-    return new Archive(new EncryptedStore(store(where), keyFile));
+    byte[] key = EncryptedStore.key(keyFile); // first: a store that is open has to be closed
+    return new Archive(new EncryptedStore(store(where), key));
   }
 
   private static ObjectStore store(String where) throws IOException {

@@ -61,21 +61,22 @@ final class EncryptedStore implements ObjectStore {
   private final SecureRandom random = new SecureRandom();
   private final Map<String, Opened> opened = new ConcurrentHashMap<>();
 
-  /**
-   * Objects of a store, which is closed with this.
-   *
-   * @param keyFile has 64 hexadecimal digits
-   */
-  EncryptedStore(ObjectStore store, Path keyFile) throws IOException {
+  /** Objects of a store, which is closed with this. */
+  EncryptedStore(ObjectStore store, byte[] key) {
+    this.store = store;
+    this.key = key;
+    this.id = derive(new byte[0], "id", ID_BYTES).getEncoded();
+  }
+
+  /** The key in a file of 64 hexadecimal digits. */
+  static byte[] key(Path keyFile) throws IOException {
     String text = Files.readString(keyFile, StandardCharsets.ISO_8859_1).strip();
     if (!KEY.matcher(text).matches()) {
       throw new IOException(
           "%s has no key of an archive: value=%d characters allowed=%d hexadecimal digits, as `openssl rand -hex %d` prints them"
               .formatted(keyFile, text.length(), 2 * KEY_BYTES, KEY_BYTES));
     }
-    this.store = store;
-    this.key = HexFormat.of().parseHex(text);
-    this.id = derive(new byte[0], "id", ID_BYTES).getEncoded();
+    return HexFormat.of().parseHex(text);
   }
 
   /** Whether these are the first bytes of an encrypted object. */

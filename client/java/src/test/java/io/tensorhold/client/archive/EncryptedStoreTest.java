@@ -33,7 +33,8 @@ class EncryptedStoreTest {
   }
 
   private EncryptedStore store(String digit) throws IOException {
-    return new EncryptedStore(new FolderStore(folder.resolve("archive")), key(digit));
+    return new EncryptedStore(
+        new FolderStore(folder.resolve("archive")), EncryptedStore.key(key(digit)));
   }
 
   private static byte[] read(ObjectStore store, String name, int offset, int length)
@@ -41,6 +42,14 @@ class EncryptedStoreTest {
     ByteBuffer target = ByteBuffer.allocate(length);
     store.read(name, offset, target);
     return target.array();
+  }
+
+  /** Or nobody could close the store, with its connections and threads. */
+  @Test
+  void keyIsRefusedBeforeTheStoreIsOpened() throws IOException {
+    Path bad = key("x");
+    assertThatThrownBy(() -> Archive.open("unknown://archive", bad))
+        .hasMessageContaining("has no key of an archive");
   }
 
   @Test
@@ -93,7 +102,7 @@ class EncryptedStoreTest {
     assertThatThrownBy(() -> read(store("a"), "packs/one", 0, 1))
         .hasMessageContaining("is not encrypted");
     Path noKey = Files.writeString(folder.resolve("none"), "secret");
-    assertThatThrownBy(() -> new EncryptedStore(new FolderStore(folder), noKey))
+    assertThatThrownBy(() -> EncryptedStore.key(noKey))
         .hasMessageContaining("value=6 characters allowed=64 hexadecimal digits")
         .hasMessageNotContaining("secret");
   }
