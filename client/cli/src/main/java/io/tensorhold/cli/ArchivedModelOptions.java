@@ -40,6 +40,11 @@ final class ArchivedModelOptions {
     return where != null;
   }
 
+  /** Whether --name is among them. */
+  boolean hasCheckpoint() {
+    return checkpoint != null;
+  }
+
   /** Opens the archive that they name. */
   Archive open() throws IOException {
     return open(java.util.Objects.requireNonNull(where));

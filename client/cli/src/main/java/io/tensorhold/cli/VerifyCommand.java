@@ -171,10 +171,13 @@ final class VerifyCommand implements Callable<Integer> {
   }
 
   private Map<String, String> digests(String name, Map<String, Codec> codecs) throws IOException {
-    if (archived.given()) {
+    if (archived.hasArchive()) {
       try (Archive archive = archived.open()) {
         return digests(archived.model(archive, archived.checkpoint(archive), name), codecs);
       }
+    }
+    if (archived.hasCheckpoint()) { // scripts of earlier releases may have it: it is not refused
+      System.err.println("--name is ignored without --archive: this is the model on the servers");
     }
     try (TensorholdClient client = globals.connect()) {
       return digests(ModelAt.of(client, name).fixed(client).source(client), codecs);

@@ -103,6 +103,9 @@ class ArchivedModelsTest {
     offline("export", "clicks", path("out") + "/");
     assertThat(online("verify", path("out"), "--model", "clicks")).contains("3 of 3", "518 rows");
     assertThat(offline("verify", path("out"), "--model", "clicks")).contains("3 of 3");
+    assertThat(online("verify", path("out"), "--model", "clicks", "--name", "monday"))
+        .as("a checkpoint without an archive, which releases have ignored")
+        .contains("3 of 3");
     assertThat(offline("export", "clicks/rows", path("rows.safetensors"), "--name", "monday"))
         .contains("500 rows");
     assertThat(offline("diff", "clicks", "clicks", "--name", "monday", "--other-name", "friday"))
