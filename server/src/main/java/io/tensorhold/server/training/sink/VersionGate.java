@@ -76,7 +76,7 @@ public final class VersionGate {
       this.sealed = sealed;
     }
 
-    public boolean holds(@Nullable StepPart stepPart, Set<ParameterRecord> parameters) {
+    boolean holds(@Nullable StepPart stepPart, Set<ParameterRecord> parameters) {
       return stepPart == null
           ? parameters.stream().anyMatch(parameter -> version.covers(parameter.id()))
           : version.covers(stepPart.model()) && !(stepPart.together() && stepPart.step() <= step);
@@ -86,7 +86,7 @@ public final class VersionGate {
       return sealed.isDone() || now - since > (together ? MOST_TOGETHER_NANOS : MOST_NANOS);
     }
 
-    public void giveUp(String why) {
+    void giveUp(String why) {
       sealed.completeExceptionally(
           new Refusal(
               Reason.UNAVAILABLE, "the version was not sealed: %s; try again".formatted(why)));
