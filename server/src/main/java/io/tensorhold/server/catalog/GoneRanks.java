@@ -27,9 +27,9 @@ import org.jspecify.annotations.Nullable;
  * never come for another one.
  *
  * <p>A moment without any worker may lie between two jobs, or between two rounds of one. It is the
- * same job if the same programs come back, which their labels tell. After a loss they don't, as a
- * job that is started again may have the same ones: then only a process that has lived through it
- * keeps its rounds.
+ * same job if the same programs come back, which their labels tell. After a loss they don't, nor
+ * when all ranks have ended as many rounds, as a job that is started again may have the same ones:
+ * then only a process that has lived through it keeps its rounds.
  */
 final class GoneRanks {
   /**
@@ -40,7 +40,7 @@ final class GoneRanks {
    * @param interrupted whether no worker was left since, so that the job may have begun anew
    * @param program label of the worker that has finished, if its job may go on; else empty
    * @param process of its last worker; 0 if that did not say
-   * @param afterLoss whether the last workers were lost since
+   * @param ownProcess whether only that process continues its job
    * @param lost its last worker, unless that has finished. Snapshots of earlier releases don't have
    *     it, so no command may depend on it
    */
@@ -50,13 +50,13 @@ final class GoneRanks {
       boolean interrupted,
       String program,
       long process,
-      boolean afterLoss,
+      boolean ownProcess,
       @Nullable CatalogWorker lost) {
     /** Whether a request is that of the program that has finished. */
     boolean continuedBy(JoinModelRequest request) {
       return !program.isEmpty()
           && program.equals(request.getLabel())
-          && (!afterLoss || process == request.getProcess());
+          && (!ownProcess || process == request.getProcess());
     }
 
     /**
@@ -64,12 +64,13 @@ final class GoneRanks {
      *
      * @param losers processes of the lost workers. One that had a finished worker too may begin its
      *     job anew without being started again, as a notebook does
+     * @param mayBeOver whether all ranks have finished as many rounds
      */
-    Mark alone(Set<Long> losers) {
+    Mark alone(Set<Long> losers, boolean mayBeOver) {
       boolean loss = !losers.isEmpty();
       boolean goesOn = !loss || (process != 0 && !losers.contains(process));
-      return new Mark(
-          rounds, finished, true, goesOn ? program : "", process, afterLoss || loss, lost);
+      boolean only = ownProcess || loss || mayBeOver;
+      return new Mark(rounds, finished, true, goesOn ? program : "", process, only, lost);
     }
 
     CatalogGoneRank.Builder stored() {
@@ -80,7 +81,7 @@ final class GoneRanks {
               .setAwaited(interrupted)
               .setProgram(program)
               .setProcess(process)
-              .setAfterLoss(afterLoss);
+              .setAfterLoss(ownProcess);
       return lost == null ? stored : stored.setLost(lost);
     }
 
@@ -113,11 +114,23 @@ final class GoneRanks {
    */
   int joined(long model, int rank, JoinModelRequest request, OptionalInt earliest) {
     TreeMap<Integer, Mark> known = marks.get(model);
+    if (known != null
+        && earliest.isEmpty()
+        && abreast(known)
+        && known.values().stream().noneMatch(one -> one.continuedBy(request))) {
+      known.clear(); // the next job begins with all ranks
+    }
     Mark mark = known == null ? null : take(known, rank, request);
     if (mark == null || (mark.interrupted && !mark.continuedBy(request) && earliest.isPresent())) {
       return earliest.orElse(0); // a job that was interrupted begins anew with all ranks alike
     }
     return mark.rounds;
+  }
+
+  /** Whether all have finished as many rounds. */
+  private static boolean abreast(Map<Integer, Mark> known) {
+    return known.values().stream().allMatch(Mark::finished)
+        && known.values().stream().mapToInt(Mark::rounds).distinct().count() <= 1;
   }
 
   /**
@@ -169,11 +182,11 @@ final class GoneRanks {
     if (earliest.isEmpty()) {
       Set<Long> losers =
           known.values().stream().filter(one -> !one.finished).map(Mark::process).collect(toSet());
-      if (losers.isEmpty()
-          && known.values().stream().mapToInt(Mark::rounds).distinct().count() <= 1) {
-        known.clear(); // the next job begins with all ranks
+      boolean mayBeOver = abreast(known);
+      if (mayBeOver && known.values().stream().anyMatch(one -> one.process == 0)) {
+        known.clear(); // nothing would tell its next round from the next job
       }
-      known.replaceAll((rank, mark) -> mark.alone(losers));
+      known.replaceAll((rank, mark) -> mark.alone(losers, mayBeOver));
     }
     if (known.isEmpty()) {
       forget(model);

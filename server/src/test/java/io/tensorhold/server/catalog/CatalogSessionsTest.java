@@ -236,6 +236,21 @@ class CatalogSessionsTest {
     assertThat(state.goneRanks()).isEmpty();
   }
 
+  /** Another process waits for all ranks as in a first job, whatever its label. */
+  @ParameterizedTest
+  @CsvSource({"2, true", "3, false"})
+  void onlyAProcessThatEndedAnEpochWithAllOthersBeginsTheNext(long process, boolean next) {
+    long model = model("m");
+    long first = joinAs("a", 1, model, 0);
+    long second = joinAs("b", 2, model, 1);
+    end(first, true);
+    end(second, true);
+    state.restore(state.snapshot());
+    joinAs("b", process, model, 1);
+    assertThat(state.goneRanks())
+        .isEqualTo(next ? Map.of(model, Map.of(0, GoneRank.BETWEEN_ROUNDS)) : Map.of());
+  }
+
   /** Process 1 has ended two epochs when the other rank's is lost in its first. */
   @ParameterizedTest
   @CsvSource({"2, 1, true", "2, 3, false", "1, 1, false"})
@@ -252,7 +267,8 @@ class CatalogSessionsTest {
     end(second, true);
     joinAs("b", 4, model, 1);
     assertThat(state.goneRanks())
-        .isEqualTo(ahead ? Map.of(model, Map.of(0, GoneRank.FINISHED_BEFORE)) : Map.of());
+        .isEqualTo(
+            Map.of(model, Map.of(0, ahead ? GoneRank.FINISHED_BEFORE : GoneRank.BETWEEN_ROUNDS)));
   }
 
   @Test
