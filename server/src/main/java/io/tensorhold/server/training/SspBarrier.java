@@ -2,7 +2,6 @@ package io.tensorhold.server.training;
 
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.StepWait;
-import io.tensorhold.proto.v1.StragglerPolicy;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
@@ -290,12 +289,12 @@ final class SspBarrier {
   }
 
   /**
-   * The ranks that others wait for: all of the model's but those that have left, or the live ones
-   * that have begun here.
+   * The ranks that others wait for: all of the model's but those that are gone. If it takes any
+   * number of workers, the live ones that have begun here.
    */
   private Set<Integer> counted(ClientPush push, Map<Integer, RankProgress> begun) {
     Set<Integer> counted = new TreeSet<>();
-    if (liveOnly(push.spec())) {
+    if (push.spec().getWorkers() == 0) {
       counted.addAll(roster.of(push.modelId()).keySet());
       counted.retainAll(begun.keySet());
     } else {
@@ -305,11 +304,6 @@ final class SspBarrier {
       counted.removeAll(roster.gone(push.modelId(), push.spec()));
     }
     return counted;
-  }
-
-  /** Whether only ranks with a live session count. */
-  static boolean liveOnly(ModelSpec spec) {
-    return spec.getWorkers() == 0 || spec.getOnStraggler() == StragglerPolicy.PROCEED;
   }
 
   /** Refuses pushes of terms other than the one in which this server leads. */
