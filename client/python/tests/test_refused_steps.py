@@ -160,6 +160,33 @@ def test_rows_of_two_tables_may_be_added_to_a_step_one_after_another(client, nam
         assert (client.pull_rows(model.table(table), [7]) == -1).all()
 
 
+@pytest.mark.parametrize("rows_first", [False, True])
+def test_a_step_with_rows_of_only_some_tables_is_made_whole(client, name, rows_first):
+    specs = {"w": (4,), **{table: TableSpec(4, initializer="zeros") for table in "ab"}}
+    model = client.create_model(
+        name, specs, optimizer=PLAIN["optimizer"], consistency="bsp", workers=2
+    )
+
+    def make(rank):
+        worker, table = workers[rank], "ab"[rank]
+        step = worker.begin(worker.plan([[worker.model["w"]]]))
+        rows = {table: ([7], np.ones((1, 4), np.float32))}
+        if rows_first:
+            step.add_rows(rows)
+        worker.send(step, 0, {"w": np.ones(4, np.float32)})
+        if not rows_first:
+            step.add_rows(rows)
+        worker.finish(step)
+
+    with client.join(name, 0) as worker, client.join(name, 1) as other:
+        workers = worker, other
+        together(make, 2)
+    with client.join(name, 0) as worker:
+        assert worker.last_step == 1
+    for table in "ab":
+        assert (client.pull_rows(model.table(table), [7]) == -0.5).all()
+
+
 def test_no_shard_keeps_the_gradients_of_a_step_that_another_has_refused(client, name):
     sizes = {"first": 4, "rest": 4096}
     tensors = {key: Tensor((size,), block_elements=256) for key, size in sizes.items()}
@@ -202,3 +229,24 @@ def test_a_cancelled_step_that_was_made_leaves_its_worker_finished(server, clien
                 await asyncio.wait_for(behind.step(ones, None), 30)
 
     asyncio.run(train())
+
+
+def test_ssp_waits_for_a_rank_that_has_yet_to_join_although_it_may_proceed(server, client, name):
+    rules = {"consistency": "ssp", "staleness": 1, "workers": 2, "on_straggler": "proceed"}
+    model = client.create_model(name, {"w": (4,)}, optimizer=PLAIN["optimizer"], **rules)
+
+    async def work(own: tensorhold.aio.Client, rank: int) -> None:
+        worker = await own.join(name, rank)
+        while worker.last_step < 10:
+            await worker.step({"w": np.ones(4, np.float32)}, None)
+        await worker.close()
+
+    async def train() -> None:
+        async with await tensorhold.aio.connect(server.address) as own:
+            early = asyncio.create_task(work(own, 0))
+            while not waits(await training_status(own.cluster, model.id)):
+                assert not early.done()
+            await asyncio.gather(early, work(own, 1))
+
+    asyncio.run(train())
+    assert (client.pull(name)["w"] == -20).all()

@@ -18,7 +18,7 @@ from tensorhold._arrays import NATIVE, Array, fill_aliases, memory
 from tensorhold._blocks import BlockPart, BlockPush, Message
 from tensorhold._hyper import Hyper, hyper_groups
 from tensorhold._loop import first_ended, in_thread, together, uninterrupted
-from tensorhold._model import Model
+from tensorhold._model import Model, Table
 from tensorhold._push import Push, Updated
 from tensorhold._push_check import check_rows, require_optimizer
 from tensorhold._rows import RowMessage, RowPush, row_messages, step_grid
@@ -194,11 +194,17 @@ class StepCore:
         """Whether it still needs the gradients of rows."""
         return self._ranks > 0 and not self._rows
 
+    def _lacking(self) -> list[Table]:
+        """The tables that every step has, and this one not yet."""
+        added = {header.table_id for header, _ in self._rows}
+        return [table for table in self._model.stepped_tables if table.id not in added]
+
     def add_rows(self, rows: Mapping[str, tuple[Any, Any]]) -> None:
         """Adds (keys, gradients) of rows to the step, by the name of their table.
 
-        Give each table once. For BSP and SSP models, all that have optimizers; before the first
-        bucket is sent, they can have more rows. For ASP models, any tables, and before that.
+        Give each table once. In BSP and SSP models, a table that is left out has no rows in
+        the step; before the first bucket is sent, tables can have more rows. For ASP models, add
+        them before that.
         """
         common = rows_pb2.PushRowsHeader(
             step=self.number,
@@ -225,9 +231,10 @@ class StepCore:
                 numbers[piece] = parts[header.shard]
                 parts[header.shard] += 1
             header.part = numbers[piece]
-        self._parts = parts
+        lacking = len(self._lacking())  # each comes last, with one empty message a shard
+        self._parts = {shard: count + lacking for shard, count in parts.items()}
         for header, _ in self._rows:
-            header.parts = parts[header.shard]
+            header.parts = self._parts[header.shard]
 
     def send(self, bucket: int, gradients: Mapping[str, Any]) -> None:
         """Pushes a bucket's gradients, which must stay unchanged until the step has finished.
@@ -333,6 +340,8 @@ class StepCore:
     async def run(self) -> None:
         """Pushes the rest, and waits until every shard has made the step."""
         try:
+            if lacking := self._lacking():
+                self.add_rows({one.name: ([], np.empty((0, one.dim), "f4")) for one in lacking})
             await together(*self._encodes)
             for bucket in sorted(self._unsent):  # shards count the step when they have all
                 await self._encode(bucket, {})
