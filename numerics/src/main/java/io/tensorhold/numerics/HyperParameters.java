@@ -130,7 +130,7 @@ final class HyperParameters {
 
   /** The strength of an L1 penalty, which most optimizers take. */
   float l1() {
-    return complete.getOrDefault("l1", 0.0).floatValue();
+    return given.getOrDefault("l1", 0.0).floatValue();
   }
 
   /** All hyper-parameters that were read, with their values. */

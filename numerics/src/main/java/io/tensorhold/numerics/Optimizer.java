@@ -23,6 +23,7 @@ public abstract class Optimizer {
   public static final String MODEL_STEP = "step";
 
   private final String kind;
+  private final float l1;
   final HyperParameters values;
 
   /**
@@ -42,6 +43,7 @@ public abstract class Optimizer {
   Optimizer(String kind, HyperParameters values) {
     this.kind = kind;
     this.values = values;
+    this.l1 = kind.equals("ftrl") ? 0 : values.l1();
   }
 
   /**
@@ -123,7 +125,7 @@ public abstract class Optimizer {
 
   /** Strength of the L1 penalty that is added to the gradient; ftrl's is inside the rule. */
   float l1() {
-    return kind.equals("ftrl") ? 0 : values.l1();
+    return l1;
   }
 
   /** The number of f32 values in all slots of a run of elements. */
