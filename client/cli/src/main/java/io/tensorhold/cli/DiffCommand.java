@@ -8,7 +8,9 @@ import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.archive.Archive;
+import io.tensorhold.client.checkpoint.Checkpoint;
 import java.io.IOException;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -35,6 +37,7 @@ import picocli.CommandLine.Parameters;
       "  tensorhold diff bert@epoch-1 epoch-2",
       "  tensorhold diff bert tuned",
       "  tensorhold diff bert@epoch-2 tuned@final",
+      "  tensorhold diff --file model.safetensors bert",
       "  tensorhold diff bert bert --archive /backups/models  # what has changed since",
       "  tensorhold diff bert bert --archive /backups/models --name monday --other-name friday"
     })
@@ -61,15 +64,25 @@ final class DiffCommand implements Callable<Integer> {
       description = "The archive's checkpoint with the other model (default: the servers have it).")
   private @Nullable String otherCheckpoint;
 
+  @Option(names = "--file", description = "The one is a checkpoint: a file or a folder.")
+  private boolean file;
+
   @Override
   public Integer call() throws IOException {
-    if (archived.given()) {
+    if (file && archived.given()) {
+      throw new CliFailure("diff reads a file or an archive: leave --file or --archive out");
+    } else if (archived.given()) {
       try (Archive archive = archived.open()) {
         ofArchived(archive, archived.checkpoint(archive));
       }
       return 0;
     } else if (otherCheckpoint != null) {
       throw new CliFailure("--other-name is the checkpoint of an archive: add --archive ARCHIVE");
+    } else if (file) {
+      try (Checkpoint checkpoint = Checkpoint.open(Path.of(from))) {
+        withStored(FileSource.of(Path.of(from), checkpoint), from);
+      }
+      return 0;
     }
     try (TensorholdClient client = globals.connect()) {
       ModelAt named = ModelAt.of(client, from).fixed(client);
@@ -94,8 +107,12 @@ final class DiffCommand implements Callable<Integer> {
       ModelSource right = archived.model(archive, otherCheckpoint, to);
       new ModelDifference(left, label, right, to + " of checkpoint " + otherCheckpoint)
           .print(globals.output());
-      return;
+    } else {
+      withStored(left, label);
     }
+  }
+
+  private void withStored(ModelSource left, String label) {
     try (TensorholdClient client = globals.connect()) {
       ModelAt right = ModelAt.of(client, to).fixed(client);
       new ModelDifference(left, label, right.source(client), right.label()).print(globals.output());

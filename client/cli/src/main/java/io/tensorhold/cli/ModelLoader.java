@@ -21,7 +21,6 @@ import io.tensorhold.wire.Crc32c;
 import java.io.IOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
-import java.lang.foreign.ValueLayout;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
@@ -129,35 +128,32 @@ final class ModelLoader {
 
   /** Pushes the checkpoint's tensors and files to a model that has them all. */
   void load(Checkpoint checkpoint, ModelHandle model, Session session) throws IOException {
-    Map<String, TensorEntry> tensors = new HashMap<>();
-    checkpoint.tensors().forEach(tensor -> tensors.put(tensor.name(), tensor));
-    Map<String, TensorEntry> attachments = new HashMap<>();
-    checkpoint.attachments().forEach(file -> attachments.put(file.name(), file));
-    try (Arena arena = Arena.ofShared();
-        ModelWriter writer = new ModelWriter(session, model, BUFFERS, BUFFER_BYTES, progress)) {
-      BlockReader reader = new BlockReader(checkpoint, arena);
+    FileSource file = FileSource.shaped(model, checkpoint);
+    try (ModelWriter writer = new ModelWriter(session, model, BUFFERS, BUFFER_BYTES, progress)) {
       for (Parameter parameter : model.parameters()) {
-        writer.write(parameter, source(reader, tensors.get(parameter.name()), parameter));
+        writer.write(parameter, counted(file, parameter));
       }
       for (Parameter parameter : model.attachments().values()) {
-        TensorEntry file = attachments.get(parameter.name());
-        if (file != null
-            && file.shape().equals(parameter.shape())) { // else the model keeps its own
-          writer.write(parameter, source(reader, file, parameter));
+        TensorEntry entry = file.entry(parameter);
+        if (entry != null && entry.shape().equals(parameter.shape())) { // else it keeps its own
+          writer.write(parameter, counted(file, parameter));
         }
       }
       writer.finish();
     }
   }
 
-  private ModelWriter.Source source(BlockReader reader, TensorEntry tensor, Parameter parameter) {
+  /** The blocks of a parameter; each counts with the bytes that it has in the checkpoint. */
+  private ModelWriter.Source counted(FileSource file, Parameter parameter) {
+    ModelWriter.Source blocks = ModelWriter.blocks(parameter, file, parameter);
     return (block, target) -> {
-      long read = reader.read(tensor, parameter, block, target);
+      var _ = blocks.read(block, target);
       if (checksums != null) {
         checksums.computeIfAbsent(parameter.id(), id -> new int[parameter.blocks()])[block] =
             Crc32c.of(target);
       }
-      return read;
+      TensorEntry entry = java.util.Objects.requireNonNull(file.entry(parameter));
+      return entry.codec().bytes(entry.dtype(), parameter.elementsIn(block));
     };
   }
 
@@ -166,7 +162,7 @@ final class ModelLoader {
       throws IOException {
     try (ModelWriter writer = new ModelWriter(session, model, 1, BUFFER_BYTES, _ -> {})) {
       for (Parameter file : files) {
-        writer.copy(model.attachments().get(file.name()), version, file);
+        writer.copy(model.attachments().get(file.name()), version.source(file.model()), file);
       }
       writer.finish();
     }
@@ -204,17 +200,15 @@ final class ModelLoader {
     if (model.model().getSpec().getAllowNonfinite()) {
       return;
     }
-    Map<String, TensorEntry> tensors = new HashMap<>();
-    checkpoint.tensors().forEach(tensor -> tensors.put(tensor.name(), tensor));
+    FileSource file = FileSource.shaped(model, checkpoint);
     try (Arena arena = Arena.ofShared()) {
-      BlockReader reader = new BlockReader(checkpoint, arena);
       MemorySegment memory = arena.allocate(BUFFER_BYTES);
       for (Parameter parameter : model.parameters()) {
         Codec codec = parameter.codec();
         for (int block = 0; codec.computable() && block < parameter.blocks(); block++) {
           int elements = parameter.elementsIn(block);
           MemorySegment stored = memory.asSlice(0, codec.bytes(parameter.dtype(), elements));
-          var _ = reader.read(tensors.get(parameter.name()), parameter, block, stored);
+          var _ = ModelWriter.blocks(parameter, file, parameter).read(block, stored);
           int at = codec.firstNonFinite(Kernels.best(), stored, 0, elements);
           if (at >= 0) {
             throw new CliFailure(
@@ -226,54 +220,6 @@ final class ModelLoader {
                         model.name()));
           }
         }
-      }
-    }
-  }
-
-  /** Reads blocks of a checkpoint in the codecs of a model. */
-  private static final class BlockReader {
-    private final Checkpoint checkpoint;
-    private final Arena arena;
-    private @Nullable MemorySegment raw;
-    private @Nullable MemorySegment values;
-
-    BlockReader(Checkpoint checkpoint, Arena arena) {
-      this.checkpoint = checkpoint;
-      this.arena = arena;
-    }
-
-    /** Fills the target with a block; returns the bytes that it has in the checkpoint. */
-    long read(TensorEntry tensor, Parameter parameter, int block, MemorySegment target)
-        throws IOException {
-      Codec codec = parameter.codec();
-      int elements = parameter.elementsIn(block);
-      Codec natural = tensor.codec();
-      long offset = natural.bytes(tensor.dtype(), (long) block * parameter.blockElements());
-      long natives = natural.bytes(tensor.dtype(), elements);
-      if (codec == natural && parameter.dtype() == tensor.dtype()) {
-        checkpoint.read(tensor, offset, target.asByteBuffer());
-      } else {
-        if (raw == null) {
-          raw = arena.allocate(BUFFER_BYTES);
-          values = arena.allocate(BUFFER_BYTES);
-        }
-        checkpoint.read(tensor, offset, raw.asSlice(0, natives).asByteBuffer());
-        MemorySegment f32 = java.util.Objects.requireNonNull(values);
-        if (tensor.dtype() == DType.F64) {
-          narrow(raw, f32, elements);
-        } else {
-          natural.decode(Kernels.best(), raw, 0, f32, 0, elements);
-        }
-        codec.encode(Kernels.best(), f32, 0, target, 0, elements);
-      }
-      return natives;
-    }
-
-    /** Doubles to floats, rounded to nearest, as PyTorch does before it narrows further. */
-    private static void narrow(MemorySegment doubles, MemorySegment floats, int n) {
-      for (int i = 0; i < n; i++) {
-        double value = doubles.getAtIndex(ValueLayout.JAVA_DOUBLE_UNALIGNED, i);
-        floats.setAtIndex(ValueLayout.JAVA_FLOAT_UNALIGNED, i, (float) value);
       }
     }
   }

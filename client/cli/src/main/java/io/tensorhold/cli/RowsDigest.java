@@ -2,11 +2,8 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Table;
-import io.tensorhold.client.checkpoint.Checkpoint;
-import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
-import java.nio.file.Path;
 import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
 
@@ -15,8 +12,6 @@ import java.security.NoSuchAlgorithmException;
  * as f32, as four numbers modulo 2⁶⁴.
  */
 final class RowsDigest {
-  private static final int BATCH_VALUES = 1 << 20;
-
   private final MessageDigest sha = sha256();
   private final ByteBuffer row;
   private final long[] sums = new long[4];
@@ -41,22 +36,6 @@ final class RowsDigest {
     RowsDigest digest = new RowsDigest(table.dim());
     source.scanValues(table, digest::add);
     return digest.toString();
-  }
-
-  /** Of a file of a table. */
-  static String of(Path path) throws IOException {
-    try (Checkpoint file = TableFile.open(path)) {
-      TableRows table = new TableRows(file);
-      RowsDigest digest = new RowsDigest(table.dim());
-      int most = Math.max(1, BATCH_VALUES / Math.max(1, table.dim()));
-      for (long from = 0; from < table.count(); from += most) {
-        int count = (int) Math.min(most, table.count() - from);
-        digest.add(table.keys(from, count), table.values(from, count));
-      }
-      return digest.toString();
-    } catch (BadTable bad) {
-      throw bad.of(path);
-    }
   }
 
   private boolean add(long[] keys, float[] values) {

@@ -4,6 +4,7 @@ import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
+import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.ElementSummary;
 import io.tensorhold.numerics.Slice;
@@ -11,6 +12,7 @@ import java.io.IOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -20,6 +22,7 @@ import java.util.TreeMap;
 import java.util.concurrent.Callable;
 import picocli.CommandLine.Command;
 import picocli.CommandLine.Mixin;
+import picocli.CommandLine.Option;
 import picocli.CommandLine.Parameters;
 
 /** Shows statistics of tensors. */
@@ -35,6 +38,7 @@ import picocli.CommandLine.Parameters;
       "  tensorhold stat bert",
       "  tensorhold stat bert/pooler.dense.weight",
       "  tensorhold stat 'bert@epoch-1/pooler.dense.weight[0:3]'",
+      "  tensorhold stat --file model.safetensors",
       "  tensorhold stat bert --archive /backups/models --name epoch-1"
     })
 final class StatCommand implements Callable<Integer> {
@@ -53,9 +57,19 @@ final class StatCommand implements Callable<Integer> {
 
   @Mixin private ArchivedModelOptions archived = new ArchivedModelOptions();
 
+  @Option(names = "--file", description = "What to read is a checkpoint: a file or a folder.")
+  private boolean file;
+
   @Override
   public Integer call() throws IOException {
-    if (archived.given()) {
+    if (file && archived.given()) {
+      throw new CliFailure("stat reads a file or an archive: leave --file or --archive out");
+    } else if (file) {
+      try (Checkpoint checkpoint = Checkpoint.open(Path.of(what))) {
+        ModelSource source = FileSource.of(Path.of(what), checkpoint);
+        show(source, TensorAt.in(new ModelAt(source.model(), null), ""));
+      }
+    } else if (archived.given()) {
       try (Archive archive = archived.open()) {
         var found = archived.find(archive, archived.checkpoint(archive), what);
         show(found.source(), found.named());

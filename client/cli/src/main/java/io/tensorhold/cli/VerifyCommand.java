@@ -5,8 +5,6 @@ import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
 import io.tensorhold.client.checkpoint.Checkpoint;
-import io.tensorhold.client.checkpoint.TensorEntry;
-import io.tensorhold.client.checkpoint.TensorSource;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import java.io.IOException;
@@ -157,16 +155,9 @@ final class VerifyCommand implements Callable<Integer> {
    */
   private Map<String, String> digests(Path file, Map<String, Codec> codecs) throws IOException {
     try (Checkpoint checkpoint = Checkpoint.open(file)) {
-      ModelTables tables = ModelTables.of(file, checkpoint);
-      Map<String, String> digests = new HashMap<>();
-      for (TensorEntry tensor : checkpoint.tensors()) {
-        codecs.put(tensor.name(), tensor.codec());
-        digests.put(tensor.name(), digest(tensor, (_, at, to) -> checkpoint.read(tensor, at, to)));
-      }
-      for (Map.Entry<String, Path> table : tables.files().entrySet()) {
-        digests.put(table.getKey(), RowsDigest.of(table.getValue()));
-      }
-      return digests;
+      ModelSource source = FileSource.of(file, checkpoint);
+      source.model().tensors().forEach(tensor -> codecs.put(tensor.name(), tensor.codec()));
+      return digests(source, codecs);
     }
   }
 
@@ -185,8 +176,7 @@ final class VerifyCommand implements Callable<Integer> {
   }
 
   /** Digests of a model: of each tensor as stored if the file has that codec, else in its dtype. */
-  private Map<String, String> digests(ModelSource source, Map<String, Codec> codecs)
-      throws IOException {
+  private Map<String, String> digests(ModelSource source, Map<String, Codec> codecs) {
     Map<String, String> digests = new HashMap<>();
     for (Map.Entry<String, Parameter> part : ModelDifference.parts(source.model()).entrySet()) {
       String name = part.getKey();
@@ -195,29 +185,25 @@ final class VerifyCommand implements Callable<Integer> {
         digests.put(name, RowsDigest.of(source, source.model().table(name)));
       } else {
         Codec codec = p.codec() == codecs.get(p.name()) ? p.codec() : Codec.nativeOf(p.dtype());
-        TensorEntry tensor = new TensorEntry(name, p.dtype(), p.shape(), p.bytes(codec), codec);
-        digests.put(name, digest(tensor, (_, at, to) -> source.read(p, codec, at, to)));
+        digests.put(name, digest(source, p, codec));
       }
     }
     return digests;
   }
 
   /** SHA-256 of a tensor's bytes, followed by its dtype, shape and codec. */
-  private String digest(TensorEntry tensor, TensorSource bytes) throws IOException {
+  private String digest(ModelSource source, Parameter tensor, Codec codec) {
     if (buffer == null) {
       buffer = ByteBuffer.allocateDirect(ModelExporter.CHUNK_BYTES);
     }
     MessageDigest sha = RowsDigest.sha256();
-    for (long at = 0; at < tensor.bytes(); at += buffer.capacity()) {
-      buffer.clear().limit((int) Math.min(buffer.capacity(), tensor.bytes() - at));
-      bytes.read(tensor.name(), at, buffer);
-      sha.update(buffer.flip());
+    for (long at = 0; at < tensor.bytes(codec); at += buffer.capacity()) {
+      sha.update(source.read(tensor, codec, at, buffer.clear()).flip());
     }
     // GGUF does not record the dtype that blocks were quantized from: they are read as F32.
-    boolean quantized = tensor.codec() == Codec.Q8_0 || tensor.codec() == Codec.Q4_0;
+    boolean quantized = codec == Codec.Q8_0 || codec == Codec.Q4_0;
     String type = (quantized ? DType.F32 : tensor.dtype()) + " " + tensor.shape();
-    String as =
-        tensor.codec() == Codec.nativeOf(tensor.dtype()) ? "" : " as " + tensor.codec().label();
+    String as = codec == Codec.nativeOf(tensor.dtype()) ? "" : " as " + codec.label();
     return HexFormat.of().formatHex(sha.digest()) + " " + type + as;
   }
 }

@@ -1,15 +1,18 @@
 package io.tensorhold.cli;
 
+import static java.lang.foreign.ValueLayout.JAVA_BYTE;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.client.KeyTexts;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.proto.v1.Manifest;
@@ -23,9 +26,11 @@ import java.nio.ByteOrder;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.Arrays;
 import java.util.Map;
 import java.util.Random;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import java.util.stream.LongStream;
 import java.util.stream.Stream;
@@ -33,7 +38,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
 
-/** What export, stat, verify and diff make of a model in an archive. */
+/** What export, stat, verify and diff make of a model in an archive, or in a file. */
 @ExtendWith(SharedServer.class)
 class ArchivedModelsTest {
   private static final int MANIFEST_HEADER_BYTES = 48;
@@ -166,6 +171,39 @@ class ArchivedModelsTest {
   }
 
   @Test
+  void fileIsReadAsTheModelThatItWasExportedFrom() throws IOException {
+    NewModel described =
+        new NewModel("filed")
+            .tensor("w", 300_000)
+            .tensor("quantized", DType.F32, Codec.Q8_0, 20, 64)
+            .tensor("ids", DType.I64, Codec.RAW, 3)
+            .tensor("empty", 0)
+            .table("rows", 2);
+    ModelHandle model = client.create(described);
+    push(model.parameter("w"), Operation.ASSIGN);
+    push(model.parameter("quantized"), Operation.ASSIGN);
+    assign(model.table("rows"), 0, 9);
+    online("export", "filed", path("out") + "/");
+    assertThat(online("diff", "--file", path("out"), "filed")).contains("are the same");
+    assertThat(printed(RanCommand.of("stat", "--file", path("out"), "-s", ",")).lines())
+        .containsExactlyInAnyOrderElementsOf(online("stat", "filed").lines().toList());
+    assertThat(refused("stat", "--file", path("out"))).contains("leave --file or --archive out");
+    assertThat(refused("diff", "--file", path("out"), "filed")).contains("leave --file");
+    try (Checkpoint exported = Checkpoint.open(folder.resolve("out"))) {
+      assertThat(wholeRows(FileSource.of(folder.resolve("out"), exported)))
+          .hasSize(9)
+          .isEqualTo(wholeRows(client.reader(Duration.ZERO).source(model)));
+    }
+
+    push(model.parameter("w"), Operation.ASSIGN);
+    assign(model.table("rows"), 8, 9);
+    assertThat(online("diff", "--file", path("out"), "filed"))
+        .contains("300,000 of 300,000")
+        .containsPattern("rows +rows")
+        .doesNotContain("quantized");
+  }
+
+  @Test
   void checkpointWithoutItsArchiveIsRefused() {
     assertThat(RanCommand.of("stat", "m", "--name", "monday", "-s", ",").err())
         .contains("add --archive");
@@ -187,6 +225,20 @@ class ArchivedModelsTest {
     changed.put(saved, 0, 8).putLong(message.length).put(RowsDigest.sha256().digest(message));
     Files.write(folder.resolve("archive/checkpoints/changed"), changed.put(message).array());
     return refused("export", "unfit", path("out"), "--name", "changed");
+  }
+
+  /** Steps and two values of each row, by key. */
+  private static Map<Long, ByteBuffer> wholeRows(ModelSource source) {
+    Map<Long, ByteBuffer> found = new ConcurrentHashMap<>();
+    var _ =
+        source.scanWhole(
+            source.model().table("rows"),
+            (keys, rows) -> {
+              for (int i = 0; i < keys.length; i++) {
+                found.put(keys[i], ByteBuffer.wrap(rows.asSlice(12L * i, 12).toArray(JAVA_BYTE)));
+              }
+            });
+    return found;
   }
 
   private float[] values(long count) {

@@ -268,7 +268,7 @@ final class Committer {
               writer.copy(parameter, spooled.file(), spooled.begin());
           case CommitPlan.Stored(Parameter from) -> {
             if (!onFormer || !next.inherits(parameter)) {
-              writer.copy(parameter, former, from);
+              writer.copy(parameter, former.source(from.model()), from);
             }
           }
         }

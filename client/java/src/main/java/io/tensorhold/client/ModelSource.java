@@ -14,9 +14,9 @@ import java.util.SortedMap;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A model with its values, to be read wherever they are: in a cluster ({@link Reader#source}) or in
- * an archive ({@link io.tensorhold.client.archive.Archive#source}). Thread-safe; it lives as long
- * as its client or archive.
+ * A model with its values, to be read wherever they are: in a cluster ({@link Reader#source}), in
+ * an archive ({@link io.tensorhold.client.archive.Archive#source}), or elsewhere, as in a file.
+ * Thread-safe; it lives as long as its client or archive.
  *
  * <p>Bytes that are asked for in their stored codec pass through undecoded; every source converts
  * the others to the same bits. Failures of an archive are {@link java.io.UncheckedIOException}s.
@@ -69,7 +69,7 @@ public abstract class ModelSource {
    *
    * @return the target, whose position is behind what was read
    */
-  public final ByteBuffer read(Parameter tensor, Codec codec, long offset, ByteBuffer target) {
+  public ByteBuffer read(Parameter tensor, Codec codec, long offset, ByteBuffer target) {
     int bytes = Math.clamp(tensor.bytes(codec) - offset, 0, target.remaining());
     if (bytes == 0) {
       return target;

@@ -5,13 +5,13 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.PushResult;
-import io.tensorhold.client.Reader;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Operation;
 import java.io.EOFException;
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
@@ -103,16 +103,22 @@ public final class ModelWriter implements AutoCloseable {
     }
   }
 
-  /** Assigns a parameter the bytes of a stored one of its size; their blocks may differ in size. */
-  public void copy(Parameter parameter, Reader reader, Parameter from) throws IOException {
-    ModelSource source = reader.source(from.model());
+  /** Assigns a parameter the values of one of its size; their blocks may differ in size. */
+  public void copy(Parameter parameter, ModelSource source, Parameter from) throws IOException {
+    write(parameter, blocks(parameter, source, from));
+  }
+
+  /** The blocks that {@link #copy(Parameter, ModelSource, Parameter)} assigns, with no progress. */
+  public static Source blocks(Parameter parameter, ModelSource source, Parameter from) {
     long blockBytes = parameter.codec().bytes(parameter.dtype(), parameter.blockElements());
-    write(
-        parameter,
-        (block, target) -> {
-          source.read(from, parameter.codec(), block * blockBytes, target.asByteBuffer());
-          return 0;
-        });
+    return (block, target) -> {
+      try {
+        source.read(from, parameter.codec(), block * blockBytes, target.asByteBuffer());
+        return 0;
+      } catch (UncheckedIOException e) {
+        throw e.getCause();
+      }
+    };
   }
 
   /** Assigns a parameter the bytes that a file has from an offset on. */
