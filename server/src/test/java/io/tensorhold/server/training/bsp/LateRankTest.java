@@ -35,6 +35,7 @@ import org.junit.jupiter.api.io.TempDir;
  * While one of 64 ranks is late, the others send their whole step, and most of it is dropped. The
  * work for a push must not grow with their number.
  */
+@org.junit.jupiter.api.Tag("long")
 class LateRankTest {
   private static final int RANKS = 64;
   private static final int BLOCKS = 48;
