@@ -4,10 +4,15 @@ import java.io.Closeable;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
+import java.nio.channels.OverlappingFileLockException;
+import java.nio.file.DirectoryIteratorException;
+import java.nio.file.DirectoryStream;
 import java.nio.file.Files;
+import java.nio.file.LinkOption;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
 import java.nio.file.StandardOpenOption;
+import java.util.regex.Pattern;
 
 /**
  * A file being written under a temporary name beside its target, which it replaces whole or not at
@@ -35,11 +40,46 @@ final class NewFile implements Closeable {
     if (!Files.isDirectory(folder)) {
       throw new CheckpointException(target, "there is no folder " + folder + " to write it in");
     }
-    String suffix = Long.toHexString(ProcessHandle.current().pid()) + "-" + System.nanoTime();
-    Path temporary = folder.resolve("." + absolute.getFileName() + "." + suffix + ".tmp");
+    String prefix = "." + absolute.getFileName() + ".";
+    String process = Long.toHexString(ProcessHandle.current().pid()) + "-";
+    deleteAbandoned(folder, prefix, process);
+    Path temporary = folder.resolve(prefix + process + System.nanoTime() + ".tmp");
     FileChannel channel =
         FileChannel.open(temporary, StandardOpenOption.CREATE_NEW, StandardOpenOption.WRITE);
+    var _ = locked(channel);
     return new NewFile(absolute, temporary, channel);
+  }
+
+  /**
+   * Deletes what killed processes have written for a target: nobody holds its lock. Files of this
+   * process are not opened, as closing them would release their locks.
+   */
+  private static void deleteAbandoned(Path folder, String prefix, String process) {
+    Pattern others =
+        Pattern.compile(Pattern.quote(prefix) + "(?!" + process + ")\\p{XDigit}+--?\\d+\\.tmp");
+    try (DirectoryStream<Path> files =
+        Files.newDirectoryStream(
+            folder, file -> others.matcher(String.valueOf(file.getFileName())).matches())) {
+      for (Path file : files) {
+        try (FileChannel channel =
+            FileChannel.open(file, StandardOpenOption.WRITE, LinkOption.NOFOLLOW_LINKS)) {
+          if (channel.size() > 0 && locked(channel)) { // an empty one may be about to be locked
+            Files.delete(file);
+          }
+        }
+      }
+    } catch (IOException | DirectoryIteratorException e) {
+      return; // they are another user's, or gone; none is in the way
+    }
+  }
+
+  /** Takes the lock of a file until its channel is closed; not every file system has locks. */
+  private static boolean locked(FileChannel channel) {
+    try {
+      return channel.tryLock() != null;
+    } catch (IOException | OverlappingFileLockException e) {
+      return false;
+    }
   }
 
   /** Writes all that {@code data} has left at {@code position}. */
@@ -64,9 +104,9 @@ final class NewFile implements Closeable {
   /** Forces the bytes to disk, then the rename, so that a crash leaves the old file or the new. */
   void commit() throws IOException {
     force();
-    channel.close();
     Files.move(
         temporary, target, StandardCopyOption.ATOMIC_MOVE, StandardCopyOption.REPLACE_EXISTING);
+    channel.close(); // with its lock
     force(target.resolveSibling("."));
   }
 
