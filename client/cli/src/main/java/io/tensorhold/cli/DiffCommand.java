@@ -39,7 +39,7 @@ import picocli.CommandLine.Parameters;
       "  tensorhold diff bert@epoch-2 tuned@final",
       "  tensorhold diff --file model.safetensors bert",
       "  tensorhold diff bert bert --archive /backups/models  # what has changed since",
-      "  tensorhold diff bert bert --archive /backups/models --name monday --other-name friday"
+      "  tensorhold diff bert bert --archive /backups --name mon --other-name fri"
     })
 final class DiffCommand implements Callable<Integer> {
   @Mixin private Globals globals = new Globals();
