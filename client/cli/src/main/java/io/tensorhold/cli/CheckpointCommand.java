@@ -2,6 +2,7 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.archive.Archive;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import java.io.IOException;
@@ -114,33 +115,56 @@ final class CheckpointCommand implements Callable<Integer> {
     try (Archive archive = archiveOptions.open(named.getLast());
         TensorholdClient client = globals.connect()) {
       if (all) {
-        models =
-            client.list("", false).stream()
-                .map(ListModelsResponse.Entry::getName)
-                .filter(model -> !except.contains(model))
-                .toList();
-        if (models.isEmpty() && holdsModels(archive)) {
-          throw new CliFailure(
-              "--all finds no model, and the latest checkpoint of %s has some: check --servers and the token. An empty checkpoint would have prune --keep-last delete that one"
-                  .formatted(archive));
-        }
-      }
-      long weights = 0;
-      for (String model : models) {
-        ModelHandle handle = ModelAt.of(client, model).model();
-        weights += handle.parameters().stream().mapToLong(p -> p.bytes()).sum();
-      }
-      try (Progress progress = new Progress("checkpoint", weights)) {
-        print(
-            archive.save(client, name, models, archiveOptions.lanes(), progress::add),
-            models,
-            progress);
+        saveAll(client, archive);
+      } else {
+        save(client, archive, models);
       }
     }
     if (metricsFile != null) {
       writeMetrics(metricsFile);
     }
     return 0;
+  }
+
+  /** Begins again if that fails because one of the models is gone. */
+  private void saveAll(TensorholdClient client, Archive archive) throws IOException {
+    List<String> models = all(client);
+    if (models.isEmpty() && holdsModels(archive)) {
+      throw new CliFailure(
+          "--all finds no model, and the latest checkpoint of %s has some: check --servers and the token. An empty checkpoint would have prune --keep-last delete that one"
+              .formatted(archive));
+    }
+    try {
+      save(client, archive, models);
+    } catch (TensorholdException e) {
+      if (!e.reason().endsWith("_UNKNOWN") || all(client).containsAll(models)) {
+        throw e;
+      }
+      Output.error("a model was deleted or renamed meanwhile: the checkpoint begins again");
+      saveAll(client, archive);
+    }
+  }
+
+  private List<String> all(TensorholdClient client) {
+    return client.list("", false).stream()
+        .map(ListModelsResponse.Entry::getName)
+        .filter(model -> !except.contains(model))
+        .toList();
+  }
+
+  private void save(TensorholdClient client, Archive archive, List<String> models)
+      throws IOException {
+    long weights = 0;
+    for (String model : models) {
+      ModelHandle handle = ModelAt.of(client, model).model();
+      weights += handle.parameters().stream().mapToLong(p -> p.bytes()).sum();
+    }
+    try (Progress progress = new Progress("checkpoint", weights)) {
+      print(
+          archive.save(client, name, models, archiveOptions.lanes(), progress::add),
+          models,
+          progress);
+    }
   }
 
   private static boolean holdsModels(Archive archive) throws IOException {

@@ -46,15 +46,28 @@ record ConcurrentLoadCheck(ModelVersions versions, ModelAt named, long latest) {
                         .formatted(later.getName(), main.getName(), named.label())));
   }
 
-  /** Fails if a load has begun since. */
+  /** Fails if a load has begun since; for when all is read, and no file is replaced yet. */
+  void requireNone() {
+    if (overtaken()) {
+      throw new CliFailure(
+          "model %s got a new version while it was read, so nothing was replaced: write it again, of %1$s@%s"
+              .formatted(named.label(), NextVersion.MAIN));
+    }
+  }
+
+  /** The same for a file that is written already. */
   void end(Path file) {
-    Map<String, Version> tags = named.version() == null ? versions.tags() : Map.of();
-    Version main = tags.getOrDefault(NextVersion.MAIN, Version.getDefaultInstance());
-    if (tags.containsKey(LoadTags.UNFINISHED)
-        || (main.getId() > latest && main.getModelId() == named.model().id())) {
+    if (overtaken()) {
       throw new CliFailure(
           "model %s got a new version while it was read, and %s may mix the two: write it again, of %1$s@%3$s"
               .formatted(named.label(), file, NextVersion.MAIN));
     }
+  }
+
+  private boolean overtaken() {
+    Map<String, Version> tags = named.version() == null ? versions.tags() : Map.of();
+    Version main = tags.getOrDefault(NextVersion.MAIN, Version.getDefaultInstance());
+    return tags.containsKey(LoadTags.UNFINISHED)
+        || (main.getId() > latest && main.getModelId() == named.model().id());
   }
 }

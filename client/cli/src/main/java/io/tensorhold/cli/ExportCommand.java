@@ -148,8 +148,7 @@ final class ExportCommand implements Callable<Integer> {
     }
     ModelAt named = part.at().fixed(client); // one version, if a tag is moved
     ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, named);
-    double seconds = write(named.source(client), renames);
-    loads.end(file);
+    double seconds = write(named.source(client), renames, loads::requireNone);
     loads.noteEarlierMain();
     report(named.model(), seconds);
   }
@@ -158,7 +157,7 @@ final class ExportCommand implements Callable<Integer> {
     TensorAt part = found.named();
     ModelHandle model = part.at().model();
     if (part.name() == null) {
-      report(model, write(found.source(), renames));
+      report(model, write(found.source(), renames, () -> {}));
       return;
     }
     Table table = model.table(part.requireName());
@@ -174,8 +173,13 @@ final class ExportCommand implements Callable<Integer> {
     return new ExportTableCommand(globals, table.at().label(), table.requireName(), file);
   }
 
-  /** Writes a whole model; returns the seconds that it took. */
-  private double write(ModelSource source, List<Rename> renames) throws IOException {
+  /**
+   * Writes a whole model; returns the seconds that it took.
+   *
+   * @param whenRead may still fail the export, before any file is replaced
+   */
+  private double write(ModelSource source, List<Rename> renames, Runnable whenRead)
+      throws IOException {
     ModelHandle model = source.model();
     ModelExporter.requireFolder(model, file);
     long most = shardSize == null ? 0 : Math.max(1, ByteSize.of("--shard-size", shardSize).bytes());
@@ -193,9 +197,9 @@ final class ExportCommand implements Callable<Integer> {
     }
     try (Progress progress = new Progress("export " + name, ModelExporter.bytes(model))) {
       if (template != null) {
-        fill(template, source, progress);
+        fill(template, source, progress, whenRead);
       } else {
-        new ModelExporter(source, progress::add, renames).write(file, most, "." + tables);
+        new ModelExporter(source, progress::add, renames, whenRead).write(file, most, "." + tables);
       }
       return progress.seconds();
     }
@@ -256,7 +260,8 @@ final class ExportCommand implements Callable<Integer> {
     return bytes;
   }
 
-  private void fill(Path graph, ModelSource source, Progress progress) throws IOException {
+  private void fill(Path graph, ModelSource source, Progress progress, Runnable whenRead)
+      throws IOException {
     ModelHandle model = source.model();
     Set<String> names =
         model.parameters().stream().map(Parameter::name).collect(Collectors.toSet());
@@ -273,6 +278,7 @@ final class ExportCommand implements Callable<Integer> {
             Parameter stored = model.parameter(tensor);
             source.read(stored, Codec.nativeOf(stored.dtype()), offset, target);
             progress.add(count);
+            whenRead.run(); // the template does not tell which piece is the last
           },
           file);
     }

@@ -158,8 +158,9 @@ final class FolderExport {
    * Writes all files as they were uploaded. The folder stays as it is until all have been fetched.
    *
    * @param stale paths of files that are deleted then
+   * @param whenRead may still fail it
    */
-  void writeUploaded(Collection<String> stale) throws IOException {
+  void writeUploaded(Collection<String> stale, Runnable whenRead) throws IOException {
     String whole = weights + ".safetensors";
     try (Batch batch = new Batch()) {
       addAttachments(batch);
@@ -172,6 +173,7 @@ final class FolderExport {
           batch.add(name, ByteString.EMPTY, List.of(model.attachments().get(name)), _ -> {});
         }
       }
+      whenRead.run();
       Set<String> gone = new TreeSet<>(stale);
       if (!model.uploadedWeights().isEmpty()) { // readers would prefer those of an earlier export
         gone.addAll(List.of(whole, whole + ".index.json"));

@@ -323,7 +323,7 @@ final class FollowingFile implements FollowingCopy {
   }
 
   private void writeCommit(Version now) throws IOException {
-    files(now).writeUploaded(mayBeThere());
+    files(now).writeUploaded(mayBeThere(), () -> {});
     Files.write(written(), FolderExport.files(model, isCommit()));
   }
 

@@ -43,6 +43,7 @@ final class ModelExporter {
   private final ModelHandle model;
   private final LongConsumer progress;
   private final List<Rename> renames;
+  private final Runnable whenRead;
 
   /** Every name with its tensor: first those that have bytes. */
   private final Map<String, Parameter> named = new LinkedHashMap<>();
@@ -54,11 +55,17 @@ final class ModelExporter {
    * @param progress told how many bytes were written
    */
   ModelExporter(ModelSource source, LongConsumer progress) {
-    this(source, progress, List.of());
+    this(source, progress, List.of(), () -> {});
   }
 
-  /** The same with other names in the file. */
-  ModelExporter(ModelSource source, LongConsumer progress, List<Rename> renames) {
+  /**
+   * The same with other names in the file.
+   *
+   * @param whenRead may still fail the export, before any file is replaced
+   */
+  ModelExporter(
+      ModelSource source, LongConsumer progress, List<Rename> renames, Runnable whenRead) {
+    this.whenRead = whenRead;
     this.source = source;
     this.model = source.model();
     this.progress = progress;
@@ -116,7 +123,7 @@ final class ModelExporter {
       Files.createDirectories(target);
       FolderExport folder = new FolderExport(source, target, progress);
       if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
-        folder.writeUploaded(folder.replacedWeights());
+        folder.writeUploaded(folder.replacedWeights(), whenRead);
         return;
       }
       if (FolderExport.isUploaded(model) && specs.isEmpty()) {
@@ -217,6 +224,7 @@ final class ModelExporter {
           writer.write(piece.tensor.name, piece.at, bytes);
         }
       }
+      whenRead.run();
       writer.finish();
     }
   }

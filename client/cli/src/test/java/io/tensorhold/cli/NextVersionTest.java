@@ -34,13 +34,16 @@ import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.channels.FileChannel;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.LongConsumer;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
@@ -264,6 +267,93 @@ class NextVersionTest {
     done("load", file(2), "--name=overtaken read", "--seal=v2");
     sealed.end(folder);
     assertThatThrownBy(() -> present.end(folder)).hasMessageEndingWith("of overtaken read@main");
+  }
+
+  @Test
+  void exportThatALoadOvertakesLeavesTheFormerFiles() throws IOException {
+    done("load", file(1), "--name=overtaken export", "--seal=v1");
+    ModelAt named = ModelAt.of(client, "overtaken export");
+    ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, named);
+    done("load", file(2), "--name=overtaken export", "--seal=v2");
+    Path out = Files.createDirectory(folder.resolve("out"));
+    Path former = Files.writeString(out.resolve("model.safetensors"), "former");
+    for (Path target : List.of(former, out)) {
+      var export = new ModelExporter(named.source(client), _ -> {}, List.of(), loads::requireNone);
+      assertThatThrownBy(() -> export.write(target, 0))
+          .hasMessageContaining("nothing was replaced");
+      assertThat(former).hasContent("former");
+    }
+  }
+
+  @Test
+  void exportDeletesWhatAKilledOneHasLeft() throws IOException {
+    done("load", file(1), "--name=exported twice");
+    Path left = Files.writeString(folder.resolve(".out.pt.ffffff-123.tmp"), "part");
+    Path other = Files.writeString(folder.resolve(".other.pt.ffffff-123.tmp"), "part");
+    Path held = Files.writeString(folder.resolve(".out.pt.fffffe-123.tmp"), "part");
+    try (FileChannel writer = FileChannel.open(held, StandardOpenOption.WRITE);
+        var _ = writer.lock()) {
+      done("export", "exported twice", folder.resolve("out.pt").toString());
+    }
+    assertThat(left).doesNotExist();
+    assertThat(List.of(other, held)).allMatch(Files::exists);
+  }
+
+  /** Takes a checkpoint of a model, and does something while another one before it is written. */
+  private String savedAfter(String model, Runnable meanwhile) throws IOException {
+    String first = "before " + model.replace('@', ' ');
+    done("load", file(9), "--name", first);
+    String where = folder.resolve("archive").toString();
+    try (Archive archive = Archive.open(where)) {
+      AtomicBoolean begun = new AtomicBoolean();
+      LongConsumer once =
+          bytes -> {
+            if (!begun.getAndSet(true)) {
+              meanwhile.run();
+            }
+          };
+      archive.save(client, "saved", List.of(first, model), 1, once);
+    }
+    return where;
+  }
+
+  @Test
+  void backupHasMainAlthoughItWasMovedToAnotherEdition() throws IOException {
+    String good = file(1);
+    done("load", good, "--name=taken back", "--seal=good");
+    done("load", file(2, 2), "--name=taken back", "--seal=bad");
+    String archive = savedAfter("taken back", () -> done("tag", "taken back@good", "main"));
+    done("verify", good, "--model=taken back@main", "--archive", archive);
+    done("verify", good, "--model=taken back", "--archive", archive);
+  }
+
+  @Test
+  void backupOfATagHasTheVersionThatItBeganWith() throws IOException {
+    String first = file(1);
+    String next = file(2, 2);
+    done("load", first, "--name=moving", "--seal=v1");
+    String archive =
+        savedAfter("moving@main", () -> done("load", next, "--name=moving", "--seal=v2"));
+    done("verify", first, "--model=moving", "--archive", archive);
+  }
+
+  @Test
+  void backupNamesTheModelThatWasDeletedMeanwhile() throws IOException {
+    done("load", file(1), "--name=short-lived");
+    assertThatThrownBy(() -> savedAfter("short-lived", () -> done("rm", "short-lived")))
+        .hasMessageContaining("model \"short-lived\" was deleted");
+  }
+
+  @Test
+  void partOfALoadIsKnownAsSuchWithoutMain() throws IOException {
+    String whole = file(1);
+    done("load", whole, "--name=torn alone", "--seal=v1");
+    done("tag", "torn alone@v1", "unfinished-load");
+    done("tag", "torn alone@main", "--delete");
+    String archive = folder.resolve("archive").toString();
+    done("checkpoint", "torn alone", archive);
+    assertThat(run("stat", "torn alone", "--archive", archive).err()).contains("part of a load");
+    done("verify", whole, "--model=torn alone@v1", "--archive", archive);
   }
 
   /** Pushes need no worker, so a load can't keep them out. */

@@ -10,6 +10,7 @@ import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.LoadTags;
 import java.io.IOException;
 import java.io.OutputStream;
 import java.lang.ref.WeakReference;
@@ -184,7 +185,8 @@ final class Revisions {
 
   /** What main is, without the 40 digits of a present state, which take a look at all blocks. */
   Revision main(TensorholdClient client, ModelHandle model) {
-    Version tagged = client.versions(model).tags().get(MAIN);
+    Map<String, Version> tags = client.versions(model).tags();
+    Version tagged = tags.getOrDefault(MAIN, tags.get(LoadTags.UNFINISHED)); // never a mixture
     return tagged == null ? present(client, model) : of(client, model, tagged);
   }
 

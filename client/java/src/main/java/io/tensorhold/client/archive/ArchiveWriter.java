@@ -1,5 +1,7 @@
 package io.tensorhold.client.archive;
 
+import static io.tensorhold.client.checkpoint.CheckpointException.quote;
+
 import com.google.protobuf.ByteString;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
@@ -179,10 +181,34 @@ final class ArchiveWriter {
   Manifest write(List<String> models) throws IOException {
     List<Written> written = new ArrayList<>();
     for (SavedState state : SavedState.of(client, models)) {
-      written.add(
-          state.version() == null ? sealed(state) : write(state, state.version(), null, false));
+      try {
+        written.add(
+            state.version() == null
+                ? sealed(state.with(now(state.model())))
+                : write(state, state.version(), null, false));
+      } catch (TensorholdException e) {
+        if (e.reason().equals("MODEL_UNKNOWN") || e.reason().equals("VERSION_UNKNOWN")) {
+          throw new TensorholdException(
+              e.reason(),
+              "what was to be saved of model %s was deleted or renamed meanwhile: take the checkpoint again (%s)"
+                  .formatted(quote(state.model().name()), e.getMessage()));
+        }
+        throw e;
+      }
     }
     return manifest(written);
+  }
+
+  /** What the name of a model stands for when its turn comes; the model, if it was renamed. */
+  private ModelHandle now(ModelHandle model) {
+    try {
+      return client.model(model.name());
+    } catch (TensorholdException e) {
+      if (e.reason().equals("MODEL_UNKNOWN")) {
+        return model;
+      }
+      throw e;
+    }
   }
 
   /** Writes a model as it is now, by way of a version that is gone afterwards. */
@@ -194,7 +220,26 @@ final class ArchiveWriter {
     versions.seal(name);
     try {
       loading |= hasUnfinishedLoad(versions); // a load may begin or end during the seal
-      return write(state, name, main(model, versions.reader(name)), loading);
+      while (true) {
+        Version tagged = tagged(model);
+        if (tagged == null && loading) {
+          throw new TensorholdException(
+              "REQUEST_INVALID",
+              "model %s has a part of a load, and no version to save beside it: load again, or delete the tag %s"
+                  .formatted(quote(model.name()), LoadTags.UNFINISHED));
+        } else if (tagged == null) {
+          return write(state, name, null, false);
+        } else if (tagged.getModelId() != model.id()) { // the name now stands for that edition
+          return sealed(state.with(versions.model(tagged)));
+        }
+        try {
+          return write(state, name, main(model, versions.reader(name), tagged), loading);
+        } catch (TensorholdException e) {
+          if (!e.reason().equals("VERSION_UNKNOWN") || tagged.equals(tagged(model))) {
+            throw e;
+          } // else the tag was moved, and its version deleted
+        }
+      }
     } finally {
       try {
         versions.delete(name);
@@ -210,28 +255,17 @@ final class ArchiveWriter {
   }
 
   /**
-   * Writes what readers of the tag main have, as over HTTP. The present state can be another one:
-   * newer, rolled back, or part of a next version that is being loaded.
+   * What readers of the tag main have, as over HTTP; models with tables have no such readers. The
+   * present state can be another one: newer, rolled back, or part of a version that is being
+   * loaded.
    */
-  private @Nullable Main main(ModelHandle model, Reader present) throws IOException {
-    Version tagged = client.versions(model).tags().get(MainVersion.TAG);
-    if (tagged == null || !model.tables().isEmpty()) { // models with tables have no such readers
-      return null;
-    }
-    if (tagged.getModelId() != model.id()) { // uploaded since the backup began
-      return null;
-    }
-    try {
-      return main(model, present, tagged);
-    } catch (TensorholdException e) {
-      boolean moved = !tagged.equals(client.versions(model).tags().get(MainVersion.TAG));
-      if (moved && e.reason().equals("VERSION_UNKNOWN")) { // and deleted meanwhile
-        return main(model, present);
-      }
-      throw e;
-    }
+  private @Nullable Version tagged(ModelHandle model) {
+    Map<String, Version> tags = client.versions(model).tags();
+    Version beforeLoad = tags.get(LoadTags.UNFINISHED);
+    return model.tables().isEmpty() ? tags.getOrDefault(MainVersion.TAG, beforeLoad) : null;
   }
 
+  /** Writes the tensors in which that version differs from the present state. */
   private Main main(ModelHandle model, Reader present, Version tagged) throws IOException {
     Reader reader = client.versions(model).reader(tagged.getName());
     List<ParameterSpec> all = model.model().getSpec().getParametersList();

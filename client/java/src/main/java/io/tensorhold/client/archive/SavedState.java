@@ -13,7 +13,7 @@ import org.jspecify.annotations.Nullable;
 /**
  * A state of a model that a checkpoint is to have.
  *
- * @param version null: the present state
+ * @param version its own name, since tags move; null: the present state
  * @param name of the model in the checkpoint, which has each name once
  */
 record SavedState(ModelHandle model, @Nullable String version, String name) {
@@ -24,12 +24,15 @@ record SavedState(ModelHandle model, @Nullable String version, String name) {
    * @throws IllegalArgumentException if two would get one name
    */
   static List<SavedState> of(TensorholdClient client, List<String> named) {
-    List<SavedState> states = named.stream().distinct().map(text -> of(client, text)).toList();
+    List<String> texts = named.stream().distinct().toList();
+    List<SavedState> states = texts.stream().map(text -> of(client, text)).toList();
     List<SavedState> distinct = new ArrayList<>();
     Set<String> names = new HashSet<>();
-    for (SavedState state : states) {
+    for (String text : texts) {
+      SavedState state = states.get(distinct.size());
       boolean again = states.stream().filter(one -> one.name.equals(state.name)).count() > 1;
-      String name = again && state.version != null ? state.name + "-" + state.version : state.name;
+      String asked = text.substring(text.lastIndexOf('@') + 1);
+      String name = again && state.version != null ? state.name + "-" + asked : state.name;
       if (!names.add(name)) {
         throw new IllegalArgumentException(
             "the checkpoint would have two models named %s: take one of them in another checkpoint"
@@ -52,6 +55,11 @@ record SavedState(ModelHandle model, @Nullable String version, String name) {
     }
     ModelVersions versions = client.versions(model);
     Version version = versions.get(text.substring(at + 1));
-    return new SavedState(versions.model(version), text.substring(at + 1), model.name());
+    return new SavedState(versions.model(version), version.getName(), model.name());
+  }
+
+  /** The same of another edition. */
+  SavedState with(ModelHandle edition) {
+    return new SavedState(edition, version, name);
   }
 }
