@@ -22,10 +22,8 @@ record ConcurrentLoadCheck(ModelVersions versions, ModelAt named, long latest) {
       return new ConcurrentLoadCheck(versions, named, 0);
     }
     long latest = versions.list().stream().mapToLong(Version::getId).max().orElse(0);
-    if (versions.tags().containsKey(LoadTags.UNFINISHED)) {
-      throw new CliFailure(
-          "model %s has a part of a load that has not finished: name a version, such as %1$s@%s"
-              .formatted(named.label(), NextVersion.MAIN));
+    if (named.isPartlyLoaded(client)) {
+      throw new CliFailure(named.partlyLoaded());
     }
     return new ConcurrentLoadCheck(versions, named, latest);
   }

@@ -7,6 +7,7 @@ import io.tensorhold.client.Reader;
 import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.wire.LoadTags;
 import java.time.Duration;
 import org.jspecify.annotations.Nullable;
 
@@ -90,9 +91,23 @@ record ModelAt(ModelHandle model, @Nullable String version) {
     return version == null ? model.name() : model.name() + "@" + version;
   }
 
-  /** The model as it is named, from the leaders. */
+  /** The model as it is named, from the leaders. Warns if that is a mixture of two versions. */
   ModelSource source(TensorholdClient client) {
+    if (isPartlyLoaded(client)) {
+      Output.error(partlyLoaded());
+    }
     return reader(client, Duration.ZERO).source(model);
+  }
+
+  /** Whether this is a present state that a load has written a part of. */
+  boolean isPartlyLoaded(TensorholdClient client) {
+    return version == null && client.versions(model).tags().containsKey(LoadTags.UNFINISHED);
+  }
+
+  /** What to tell of such a state. */
+  String partlyLoaded() {
+    return "model %s has a part of a load that has not finished: name a version, such as %1$s@%s"
+        .formatted(label(), NextVersion.MAIN);
   }
 
   /** Pulls the model as it is named. */

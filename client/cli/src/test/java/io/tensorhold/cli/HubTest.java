@@ -19,6 +19,7 @@ import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.wire.LoadTags;
 import java.lang.foreign.MemorySegment;
 import java.net.InetAddress;
 import java.net.Socket;
@@ -292,6 +293,19 @@ class HubTest {
     assertThat(info.at("/siblings/1/rfilename").asText()).isEqualTo("model.safetensors");
     JsonNode tree = json("/api/models/trained/tree/epoch-1?recursive=true");
     assertThat(tree.at("/1/size").asInt()).isEqualTo(sealed.body().length);
+  }
+
+  @Test
+  void partOfALoadIsNotServedAsMain() throws Exception {
+    ModelHandle model = create("partly-loaded");
+    client.versions(model).seal("whole");
+    client.versions(model).tag("whole", LoadTags.UNFINISHED);
+    try (Session session = client.openSession("load")) {
+      push(session, model.parameter("half"), 2);
+      session.flush();
+    }
+    assertThat(get("/partly-loaded/resolve/main/model.safetensors").body())
+        .isEqualTo(get("/partly-loaded/resolve/whole/model.safetensors").body());
   }
 
   @Test

@@ -249,6 +249,10 @@ class NextVersionTest {
     assertThat(run("export", "torn again", copy).err()).contains("has not finished");
     assertThat(run("seal", "torn again", "v2").err()).contains("has not finished");
     assertThat(run("pull", "torn", "--since=v1", "--out", copy).err()).contains("has not finished");
+    assertThat(run("stat", "torn").err()).contains("has not finished");
+    assertThat(run("diff", "torn@v1", "torn").err()).contains("has not finished");
+    assertThat(run("verify", copy, "--model=torn").err()).contains("has not finished");
+    assertThat(run("stat", "torn@v1").err()).isEmpty();
 
     done("load", file(2, 2), "--name=torn again", "--seal=v2");
     done("checkpoint", "torn again", archive, "--name=whole");
