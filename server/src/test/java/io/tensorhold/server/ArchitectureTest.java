@@ -17,17 +17,20 @@ import org.junit.jupiter.api.Test;
 class ArchitectureTest {
   private static final String ROOT = "io.tensorhold.server.";
   private static final List<String> PACKAGES =
-      List.of("base", "catalog", "store", "shard", "raft", "training", "admin", "rpc", "app");
+      List.of(
+          "base", "catalog", "store", "shard", "lookup", "raft", "training", "admin", "rpc", "app");
   private static final Map<String, List<String>> MAY_IMPORT =
       Map.of(
           "base", List.of(),
           "catalog", List.of("base"),
           "store", List.of("base"),
           "shard", List.of("base", "store", "catalog"),
-          "raft", List.of("base", "catalog", "store", "shard"),
-          "training", List.of("base", "catalog", "store", "shard", "raft"),
-          "admin", List.of("base", "catalog", "store", "shard", "raft", "training"),
-          "rpc", List.of("base", "catalog", "store", "shard", "raft", "training", "admin"),
+          "lookup", List.of("base", "catalog", "shard"),
+          "raft", List.of("base", "catalog", "store", "shard", "lookup"),
+          "training", List.of("base", "catalog", "store", "shard", "lookup", "raft"),
+          "admin", List.of("base", "catalog", "store", "shard", "lookup", "raft", "training"),
+          "rpc",
+              List.of("base", "catalog", "store", "shard", "lookup", "raft", "training", "admin"),
           "app", PACKAGES);
   private static JavaClasses classes;
 

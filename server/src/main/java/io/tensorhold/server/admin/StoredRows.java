@@ -6,7 +6,7 @@ import io.tensorhold.server.catalog.AccessTable;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.OwnedModels;
 import io.tensorhold.server.catalog.StoredModel;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.wire.RowShards;

@@ -3,7 +3,7 @@ package io.tensorhold.server.app;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.StoredModel;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.training.WritePath;

@@ -1,29 +1,16 @@
 package io.tensorhold.server.raft;
 
-import io.tensorhold.server.catalog.CatalogState;
+import io.tensorhold.server.catalog.CatalogView;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.BooleanSupplier;
 
 /** The replicated log of the catalog, and this server's replica of it. */
-public interface CatalogLog {
+public interface CatalogLog extends CatalogView {
   /** Appends a command; fails with a {@link io.tensorhold.server.base.Refusal} if it is invalid. */
   CompletableFuture<CatalogReply> append(CatalogCommand command);
-
-  /**
-   * Completes once this replica, leader or follower, has applied all that was acknowledged before;
-   * fails with a {@link io.tensorhold.server.base.Refusal} if no leader answers.
-   */
-  CompletableFuture<Void> fence();
-
-  /**
-   * Completes once the state of this replica meets a condition; fails with a {@link
-   * java.util.concurrent.TimeoutException} after some seconds.
-   */
-  CompletableFuture<Void> until(BooleanSupplier condition);
 
   /** Ids of the servers that vote on the log, as this replica knows them; empty without one. */
   List<String> members();
@@ -56,7 +43,4 @@ public interface CatalogLog {
   default long memoryLimit() {
     return Long.MAX_VALUE;
   }
-
-  /** The state of this server's replica; empty if it has none. */
-  CatalogState state();
 }

@@ -1,6 +1,7 @@
 package io.tensorhold.server.raft;
 
 import io.tensorhold.proto.v1.Server;
+import io.tensorhold.server.lookup.CatalogCache;
 import java.util.List;
 import java.util.function.Predicate;
 import java.util.stream.IntStream;

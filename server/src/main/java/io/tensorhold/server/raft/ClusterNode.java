@@ -5,6 +5,7 @@ import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.log.CatalogCommand;
+import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.log.ExternalPayloads;
 import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.raft.log.LogHeap;

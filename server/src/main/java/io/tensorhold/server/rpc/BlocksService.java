@@ -15,7 +15,7 @@ import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.proto.v1.PushResponse;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.BlockChecks;

@@ -4,6 +4,7 @@ import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
+import io.tensorhold.server.lookup.CatalogCache;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;

@@ -19,7 +19,7 @@ import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
-import io.tensorhold.server.raft.CatalogCache;
+import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.server.rpc.access.AccessControl;
 import io.tensorhold.server.rpc.access.AuditLog;

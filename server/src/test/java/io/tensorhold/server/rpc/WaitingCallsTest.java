@@ -26,7 +26,7 @@ import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.admin.StoredRows;
 import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.catalog.log.CatalogCommand;
-import io.tensorhold.server.raft.CatalogCache;
+import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.server.rpc.access.AccessControl;
 import io.tensorhold.server.rpc.access.AuditLog;

@@ -5,7 +5,7 @@ import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.catalog.ModelHyper;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.ScaleFactors;

@@ -9,7 +9,7 @@ import io.tensorhold.server.admin.StoredRows;
 import io.tensorhold.server.catalog.AccessTable;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.Principal;
-import io.tensorhold.server.raft.CatalogCache;
+import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.CatalogLog;
 import java.nio.file.Path;
 import java.util.Map;

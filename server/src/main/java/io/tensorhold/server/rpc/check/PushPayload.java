@@ -8,7 +8,7 @@ import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.BlockPushValidator;

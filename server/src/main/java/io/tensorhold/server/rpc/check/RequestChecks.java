@@ -11,7 +11,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.catalog.StoredModel;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Push.Tag;

@@ -16,7 +16,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelHyper;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;

@@ -8,7 +8,7 @@ import io.tensorhold.proto.v1.RowPieces;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.RowRange;
 import io.tensorhold.wire.RowShards;

@@ -6,7 +6,7 @@ import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.ShardLog;

@@ -8,7 +8,7 @@ import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.rpc.call.FrameWindow;
 import io.tensorhold.server.rpc.call.FrameWindow.Response;
 import io.tensorhold.server.rpc.call.SendWindow;

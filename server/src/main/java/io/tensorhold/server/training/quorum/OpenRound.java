@@ -1,7 +1,7 @@
 package io.tensorhold.server.training.quorum;
 
 import io.tensorhold.proto.v1.ModelSpec;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.training.worker.Roster;

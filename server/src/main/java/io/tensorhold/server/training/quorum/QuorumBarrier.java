@@ -5,7 +5,7 @@ import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ParameterIds;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;

@@ -4,7 +4,7 @@ import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.catalog.ParameterIds;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;

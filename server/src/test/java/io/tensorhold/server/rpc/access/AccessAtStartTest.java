@@ -13,7 +13,7 @@ import io.tensorhold.proto.v1.Server;
 import io.tensorhold.proto.v1.ServerStatus;
 import io.tensorhold.server.admin.StoredRows;
 import io.tensorhold.server.catalog.log.CatalogCommand;
-import io.tensorhold.server.raft.CatalogCache;
+import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.wire.BearerToken;
 import java.nio.file.Path;

@@ -22,7 +22,7 @@ import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
-import io.tensorhold.server.raft.CatalogCache;
+import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.server.rpc.access.AccessControl;
 import io.tensorhold.server.rpc.access.AuditLog;

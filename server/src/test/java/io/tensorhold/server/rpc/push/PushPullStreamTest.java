@@ -13,7 +13,7 @@ import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.catalog.ModelHyper;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.LeadingNode;

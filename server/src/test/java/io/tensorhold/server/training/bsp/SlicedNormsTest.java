@@ -17,7 +17,7 @@ import io.tensorhold.proto.v1.StragglerPolicy;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.catalog.ModelHyper;
-import io.tensorhold.server.raft.CachedModel;
+import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;

@@ -1,4 +1,4 @@
-package io.tensorhold.server.raft;
+package io.tensorhold.server.lookup;
 
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;

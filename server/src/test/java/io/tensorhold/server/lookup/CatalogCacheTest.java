@@ -1,4 +1,4 @@
-package io.tensorhold.server.raft;
+package io.tensorhold.server.lookup;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatCode;
@@ -9,9 +9,9 @@ import io.tensorhold.proto.v1.OpenSessionRequest;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.CatalogState;
+import io.tensorhold.server.catalog.CatalogView;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
-import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.BooleanSupplier;
@@ -22,18 +22,13 @@ import org.junit.jupiter.api.Test;
 /** Lookups in a replica of the catalog that changes, or is behind. */
 class CatalogCacheTest {
   /** A replica of the catalog whose leader answers as a test says. */
-  private static final class Follower implements CatalogLog {
+  private static final class Follower implements CatalogView {
     private final CatalogState state = new CatalogState();
     private Supplier<CompletableFuture<Void>> fence = () -> CompletableFuture.completedFuture(null);
 
     void applyOpenSession() {
       CatalogCommand.Builder open = CatalogCommand.newBuilder();
       state.apply(1, 0, open.setOpenSession(OpenSessionRequest.getDefaultInstance()).build());
-    }
-
-    @Override
-    public CompletableFuture<CatalogReply> append(CatalogCommand command) {
-      throw new UnsupportedOperationException();
     }
 
     @Override
@@ -44,16 +39,6 @@ class CatalogCacheTest {
     @Override
     public CompletableFuture<Void> until(BooleanSupplier condition) {
       throw new UnsupportedOperationException();
-    }
-
-    @Override
-    public List<String> members() {
-      return List.of();
-    }
-
-    @Override
-    public Leadership leadership() {
-      return new Leadership(false, "s2", 1, "follower");
     }
 
     @Override

@@ -1,4 +1,4 @@
-package io.tensorhold.server.raft;
+package io.tensorhold.server.lookup;
 
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.WorkerSession;
@@ -6,6 +6,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RefusedModel;
 import io.tensorhold.server.catalog.CatalogState;
+import io.tensorhold.server.catalog.CatalogView;
 import io.tensorhold.server.catalog.StoredModel;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -15,8 +16,8 @@ import java.util.concurrent.atomic.AtomicReferenceArray;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The catalog as requests look it up: decoded models, and verified sessions. A server has one, from
- * {@link ClusterLogs#catalogCache}, for all of its services and pushes. Thread-safe.
+ * The catalog as requests look it up: decoded models, and verified sessions. A server has one, for
+ * all of its services and pushes. Thread-safe.
  *
  * <p>The catalog keeps the specification of a model as bytes, and a session's number has a message
  * authentication code: to decode the one or verify the other for each push would take longer than
@@ -68,7 +69,7 @@ public final class CatalogCache {
    */
   public record Session(long number, boolean ended, @Nullable WorkerSession worker, long validAt) {}
 
-  private final CatalogLog catalog;
+  private final CatalogView catalog;
   private final CatalogState state;
   private final long maxParameters =
       Runtime.getRuntime().maxMemory() / HEAP_SHARE / PARAMETER_BYTES;
@@ -80,7 +81,7 @@ public final class CatalogCache {
       new AtomicReferenceArray<>(1 << SESSION_BITS);
 
   /** An empty cache of this server's replica of the catalog. */
-  public CatalogCache(CatalogLog catalog) {
+  public CatalogCache(CatalogView catalog) {
     this.catalog = catalog;
     this.state = catalog.state();
   }
