@@ -148,7 +148,7 @@ final class ExportCommand implements Callable<Integer> {
     }
     ModelAt named = part.at().fixed(client); // one version, if a tag is moved
     ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, named);
-    double seconds = write(named.source(client), renames, loads::requireNone);
+    double seconds = write(loads.source(), renames, loads::requireNone);
     loads.noteEarlierMain();
     report(named.model(), seconds);
   }
@@ -278,9 +278,9 @@ final class ExportCommand implements Callable<Integer> {
             Parameter stored = model.parameter(tensor);
             source.read(stored, Codec.nativeOf(stored.dtype()), offset, target);
             progress.add(count);
-            whenRead.run(); // the template does not tell which piece is the last
           },
-          file);
+          file,
+          whenRead);
     }
   }
 

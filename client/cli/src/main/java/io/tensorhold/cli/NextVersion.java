@@ -43,6 +43,9 @@ final class NextVersion {
   /** What readers get over HTTP who name no revision. */
   static final String MAIN = "main";
 
+  /** What the label of a load's worker begins with. */
+  static final String LABEL = "load ";
+
   /** Makes the specification that the checkpoint would have as a new model; it may be large. */
   interface AsNew {
     ModelSpec get() throws IOException;
@@ -167,7 +170,7 @@ final class NextVersion {
   /** Writes a checkpoint that fits to the model's own parameters. */
   void loadInPlace(TensorholdClient client, Checkpoint checkpoint, LongConsumer progress)
       throws IOException {
-    try (Worker writer = client.joinAlone(model, "load " + name)) {
+    try (Worker writer = client.joinAlone(model, LABEL + name)) {
       requireNewName(); // now that no other load can take it
       ModelLoader.requireFinite(checkpoint, model);
       keepPresentState();

@@ -110,6 +110,7 @@ final class PullCommand implements Callable<Integer> {
   private void update(TensorholdClient client, ModelAt given, String from, Path file)
       throws IOException {
     ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, given);
+    loads.coverAllTensors();
     ModelAt named = given.fixed(client); // tensors and tables of one version, if a tag is moved
     try (Progress progress = new Progress("pull " + name, ModelExporter.bytes(named.model()))) {
       ModelTables tables = ModelTables.of(file, named.model());

@@ -267,10 +267,35 @@ class NextVersionTest {
         ConcurrentLoadCheck.begin(client, ModelAt.of(client, "overtaken read"));
     ConcurrentLoadCheck sealed =
         ConcurrentLoadCheck.begin(client, ModelAt.of(client, "overtaken read@v1"));
+    present.coverAllTensors();
+    done("seal", "overtaken read", "as it is");
     present.end(folder);
     done("load", file(2), "--name=overtaken read", "--seal=v2");
+    done("tag", "overtaken read@v1", "main");
     sealed.end(folder);
     assertThatThrownBy(() -> present.end(folder)).hasMessageEndingWith("of overtaken read@main");
+  }
+
+  @Test
+  void readOfAModelThatWorkersChangeAndSealDoesNotFail() throws IOException {
+    done("load", file(1), "--name=read in training", "--seal=v1");
+    ModelAt named = ModelAt.of(client, "read in training");
+    ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, named);
+    loads.coverAllTensors();
+    try (Worker worker = client.joinModel("read in training", new JoinOptions(null, 0))) {
+      var _ =
+          worker
+              .session()
+              .push(
+                  named.model().parameter("t0"),
+                  Operation.ASSIGN,
+                  Codec.F32,
+                  MemorySegment.ofArray(new float[1024]));
+      worker.session().flush();
+      done("seal", "read in training", "v2");
+      loads.requireNone();
+    }
+    assertThatThrownBy(loads::requireNone).hasMessageContaining("got a new version");
   }
 
   @Test
@@ -278,11 +303,13 @@ class NextVersionTest {
     done("load", file(1), "--name=overtaken export", "--seal=v1");
     ModelAt named = ModelAt.of(client, "overtaken export");
     ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, named);
+    loads.source().read(named.model().tensors().getFirst(), Codec.F32, 0, ByteBuffer.allocate(4));
     done("load", file(2), "--name=overtaken export", "--seal=v2");
+    done("tag", "overtaken export@v1", "main");
     Path out = Files.createDirectory(folder.resolve("out"));
     Path former = Files.writeString(out.resolve("model.safetensors"), "former");
     for (Path target : List.of(former, out)) {
-      var export = new ModelExporter(named.source(client), _ -> {}, List.of(), loads::requireNone);
+      var export = new ModelExporter(loads.source(), _ -> {}, List.of(), loads::requireNone);
       assertThatThrownBy(() -> export.write(target, 0))
           .hasMessageContaining("nothing was replaced");
       assertThat(former).hasContent("former");

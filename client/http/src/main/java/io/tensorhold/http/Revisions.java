@@ -185,9 +185,16 @@ final class Revisions {
 
   /** What main is, without the 40 digits of a present state, which take a look at all blocks. */
   Revision main(TensorholdClient client, ModelHandle model) {
-    Map<String, Version> tags = client.versions(model).tags();
-    Version tagged = tags.getOrDefault(MAIN, tags.get(LoadTags.UNFINISHED)); // never a mixture
+    Version tagged = tagged(client, model, MAIN);
     return tagged == null ? present(client, model) : of(client, model, tagged);
+  }
+
+  /**
+   * What a tag points to. Without its tag, main is the present state, but never a half-loaded one.
+   */
+  private static @Nullable Version tagged(TensorholdClient client, ModelHandle model, String tag) {
+    Map<String, Version> tags = client.versions(model).tags();
+    return tags.getOrDefault(tag, tag.equals(MAIN) ? tags.get(LoadTags.UNFINISHED) : null);
   }
 
   /** The present state of a model, without those digits. */
@@ -231,7 +238,7 @@ final class Revisions {
     Map<String, Version> all = versions(client, model);
     Version named = all.get(name); // no name or tag can stand in for the digits of another
     if (named == null) {
-      named = client.versions(model).tags().get(name);
+      named = tagged(client, model, name);
     }
     if (named == null && !name.equals(MAIN)) {
       named =

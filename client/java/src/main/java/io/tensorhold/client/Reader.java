@@ -4,6 +4,7 @@ import io.tensorhold.client.internal.CallerMemory;
 import io.tensorhold.client.internal.TransferFuture;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Slice;
+import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.BlockRange;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.ScanRowsRequest;
@@ -14,6 +15,7 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
 import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
 
@@ -242,11 +244,23 @@ public final class Reader {
 
   /** A model as this reader has it, for code that also reads models in archives. */
   public ModelSource source(ModelHandle model) {
+    return source(model, _ -> {});
+  }
+
+  /** The same, which shows the header of each block that it reads to an observer, on any thread. */
+  public ModelSource source(ModelHandle model, Consumer<BlockHeader> observer) {
     return new ModelSource(model) {
       @Override
       protected void readBlocks(
           Parameter tensor, List<BlockRange> ranges, Codec codec, BlockSink sink) {
-        pullBlocks(tensor.model(), ranges, codec, sink);
+        pullBlocks(
+            tensor.model(),
+            ranges,
+            codec,
+            (header, payload) -> {
+              observer.accept(header);
+              sink.accept(header, payload);
+            });
       }
 
       @Override

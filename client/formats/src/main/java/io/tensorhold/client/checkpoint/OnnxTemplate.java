@@ -110,6 +110,15 @@ public final class OnnxTemplate implements AutoCloseable {
 
   /** Writes the filled model to a file, which appears whole or not at all. */
   public void fill(TensorSource source, Path target) throws IOException {
+    fill(source, target, () -> {});
+  }
+
+  /**
+   * The same with a last check.
+   *
+   * @param whenRead runs when all weights are read; if it throws, the target stays as it was
+   */
+  public void fill(TensorSource source, Path target, Runnable whenRead) throws IOException {
     try (NewFile file = NewFile.create(target)) {
       long[] at = {0};
       write(
@@ -119,6 +128,7 @@ public final class OnnxTemplate implements AutoCloseable {
             file.write(at[0], bytes);
             at[0] += n;
           });
+      whenRead.run();
       file.commit();
     }
   }
