@@ -38,8 +38,12 @@ tensorhold_run() {
   case "${1:-}" in --version | -V | version | status | ls | describe | versions | seal | fork | rm | du | create-table | drain-server | remove-server)
     brief=-XX:TieredStopAtLevel=1 ;;
   esac
-  # Without a locale, as in containers, the JVM could not open files whose names have other letters than ASCII's.
-  case "${LC_ALL:-${LC_CTYPE:-${LANG:-}}}" in "" | C | POSIX) export LC_ALL=C.UTF-8 ;; esac
+  # Without a locale, as in containers, or with one that is not installed, as after ssh, the JVM would lose the letters
+  # of names and paths that ASCII lacks.
+  case "${LC_ALL:-${LC_CTYPE:-${LANG:-}}}" in
+    "" | C | POSIX) export LC_ALL=C.UTF-8 ;;
+    *) [[ $(locale charmap 2>&1 || true) != locale:* ]] || export LC_ALL=C.UTF-8 ;;
+  esac
   [ ! -r "$lib/commit" ] || commit=-Dtensorhold.commit=$(<"$lib/commit")
   archive=$(tensorhold_archive "$lib" "$archive")
   jars=$(tensorhold_jars "$lib")${tensorhold_examples:+$tensorhold_examples/*}

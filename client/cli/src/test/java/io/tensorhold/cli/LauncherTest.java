@@ -28,7 +28,12 @@ class LauncherTest {
   @TempDir private Path folder;
 
   @ParameterizedTest
-  @CsvSource({"LANG,C,C.UTF-8", "LC_ALL,POSIX,C.UTF-8", "LANG,de_DE.UTF-8,''"})
+  @CsvSource({
+    "LANG,C,C.UTF-8",
+    "LC_ALL,POSIX,C.UTF-8",
+    "LANG,C.UTF-8,''",
+    "LANG,xx_XX.UTF-8,C.UTF-8"
+  })
   void filesWithAnyNameAreFoundWithoutALocale(String variable, String value, String expected)
       throws Exception {
     Path java = folder.resolve("java");
