@@ -1,5 +1,5 @@
 # Sourced. In both, LIB is the folder with all jars of the command.
-# The environment may set TENSORHOLD_HEAP (default 336m for a server and load, 192m for other commands) and TENSORHOLD_JVM (more flags).
+# The environment may set TENSORHOLD_HEAP (default 336m for a server, 192m for most other commands) and TENSORHOLD_JVM (more flags).
 
 # tensorhold_jars LIB is the class path: sorted, since the JVM uses an archive of classes only with the order that it was
 # made with, and lists a folder as the file system does, which differs from host to host.
@@ -31,6 +31,10 @@ tensorhold_run() {
   local lib=$1 heap=192m least= archive=commands brief= commit= jars
   shift
   case "${1:-}" in server | load) heap=336m ;; demo | demo-worker | compare) heap=768m ;; esac
+  case "${1:-}" in stat | diff | verify | export) # they hold something of each of up to 100,000 tensors
+    heap=768m
+    [ -n "${TENSORHOLD_HEAP:-}" ] || least=-Xms192m ;;
+  esac
   # The JVM would begin with all of the heap, and an idle server would in time have written to most of it.
   [ "${1:-}" != server ] || [ -n "${TENSORHOLD_HEAP:-}" ] || least=-Xms48m
   case "${1:-}" in server | load | demo | demo-worker | compare) archive=server ;; esac

@@ -107,6 +107,11 @@ final class ExportCommand implements Callable<Integer> {
 
   @Override
   public Integer call() throws Exception {
+    if (target.isEmpty() || target.contains("://")) { // empty: a script's variable was not set
+      throw new CliFailure(
+          "what to write: value=\"%s\" allowed=a file or folder of this host, . for the present one"
+              .formatted(target));
+    }
     file = Path.of(target); // which drops a slash at the end
     if (!tables.equals("safetensors") && !tables.equals("parquet")) {
       throw new CliFailure("--tables: value=%s allowed=safetensors, parquet".formatted(tables));

@@ -94,6 +94,7 @@ final class StatCommand implements Callable<Integer> {
     ByteBuffer buffer = ByteBuffer.allocateDirect(ModelExporter.CHUNK_BYTES);
     List<Map<String, Object>> documents = new ArrayList<>();
     List<List<String>> rows = new ArrayList<>();
+    Output output = globals.output();
     ElementSummary summary = new ElementSummary();
     long bytes =
         tensors.stream()
@@ -120,24 +121,24 @@ final class StatCommand implements Callable<Integer> {
           }
           document.putAll(summary.document(part.elements()));
         }
-        documents.add(document);
-        rows.add(row(tensor, part, document));
+        if (output.json()) { // both would be much for 100,000 tensors
+          documents.add(document);
+        } else {
+          rows.add(row(tensor, part, document));
+        }
       }
     }
     ElementSummary last = summary;
-    globals
-        .output()
-        .print(
-            documents,
-            () -> {
-              Output.table(
-                  List.of(
-                      "TENSOR", "SHAPE", "NORM", "MEAN", "STD", "MIN", "MAX", "ZEROS", "NAN, INF"),
-                  rows);
-              if (named.name() != null) {
-                histogram(last);
-              }
-            });
+    output.print(
+        documents,
+        () -> {
+          Output.table(
+              List.of("TENSOR", "SHAPE", "NORM", "MEAN", "STD", "MIN", "MAX", "ZEROS", "NAN, INF"),
+              rows);
+          if (named.name() != null) {
+            histogram(last);
+          }
+        });
   }
 
   private static void read(

@@ -317,16 +317,25 @@ class NextVersionTest {
   }
 
   @Test
+  void exportTakesNoEmptyNameOrAddressForAFolder() throws IOException {
+    done("load", file(1), "--name=exported nowhere");
+    for (String target : List.of("", "s3://bucket/folder/")) {
+      assertThat(run("export", "exported nowhere", target).err()).contains("of this host");
+    }
+  }
+
+  @Test
   void exportDeletesWhatAKilledOneHasLeft() throws IOException {
     done("load", file(1), "--name=exported twice");
     Path left = Files.writeString(folder.resolve(".out.pt.ffffff-123.tmp"), "part");
+    Path part = Files.writeString(folder.resolve(".out-00001-of-00002.pt.fffffd-1.tmp"), "part");
     Path other = Files.writeString(folder.resolve(".other.pt.ffffff-123.tmp"), "part");
     Path held = Files.writeString(folder.resolve(".out.pt.fffffe-123.tmp"), "part");
     try (FileChannel writer = FileChannel.open(held, StandardOpenOption.WRITE);
         var _ = writer.lock()) {
       done("export", "exported twice", folder.resolve("out.pt").toString());
     }
-    assertThat(left).doesNotExist();
+    assertThat(List.of(left, part)).noneMatch(Files::exists);
     assertThat(List.of(other, held)).allMatch(Files::exists);
   }
 

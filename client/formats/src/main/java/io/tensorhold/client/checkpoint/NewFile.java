@@ -20,6 +20,7 @@ import java.util.regex.Pattern;
  */
 final class NewFile implements Closeable {
   private static final int WRITE_BYTES = 1 << 20;
+  private static final Pattern PART = Pattern.compile("-\\d+-of-\\d+(?=\\.)");
 
   private final Path target;
   private final Path temporary;
@@ -42,7 +43,7 @@ final class NewFile implements Closeable {
     }
     String prefix = "." + absolute.getFileName() + ".";
     String process = Long.toHexString(ProcessHandle.current().pid()) + "-";
-    deleteAbandoned(folder, prefix, process);
+    deleteAbandoned(folder, String.valueOf(absolute.getFileName()), process);
     Path temporary = folder.resolve(prefix + process + System.nanoTime() + ".tmp");
     FileChannel channel =
         FileChannel.open(temporary, StandardOpenOption.CREATE_NEW, StandardOpenOption.WRITE);
@@ -51,15 +52,16 @@ final class NewFile implements Closeable {
   }
 
   /**
-   * Deletes what killed processes have written for a target: nobody holds its lock. Files of this
-   * process are not opened, as closing them would release their locks.
+   * Deletes what killed processes have written for a target, in however many parts: nobody holds
+   * its lock. Files of this process are not opened, as closing them would release their locks.
    */
-  private static void deleteAbandoned(Path folder, String prefix, String process) {
-    Pattern others =
-        Pattern.compile(Pattern.quote(prefix) + "(?!" + process + ")\\p{XDigit}+--?\\d+\\.tmp");
+  private static void deleteAbandoned(Path folder, String name, String process) {
+    String prefix = Pattern.quote("." + withoutPart(name) + ".");
+    Pattern others = Pattern.compile(prefix + "(?!" + process + ")\\p{XDigit}+--?\\d+\\.tmp");
     try (DirectoryStream<Path> files =
         Files.newDirectoryStream(
-            folder, file -> others.matcher(String.valueOf(file.getFileName())).matches())) {
+            folder,
+            file -> others.matcher(withoutPart(String.valueOf(file.getFileName()))).matches())) {
       for (Path file : files) {
         try (FileChannel channel =
             FileChannel.open(file, StandardOpenOption.WRITE, LinkOption.NOFOLLOW_LINKS)) {
@@ -71,6 +73,10 @@ final class NewFile implements Closeable {
     } catch (IOException | DirectoryIteratorException e) {
       return; // they are another user's, or gone; none is in the way
     }
+  }
+
+  private static String withoutPart(String name) {
+    return PART.matcher(name).replaceFirst("");
   }
 
   /** Takes the lock of a file until its channel is closed; not every file system has locks. */

@@ -14,6 +14,7 @@ import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.FileTime;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -88,6 +89,25 @@ class SafetensorsReadTest {
             + "}";
     Path path = write(folder, "a.safetensors", safetensors(header, 2));
     assertThat(Fixtures.readAll(path)).containsOnlyKeys("a", "b", "c");
+  }
+
+  @Test
+  void fileThatIsSavedAgainWhileItIsOpenGivesNoMixture() throws IOException {
+    byte[] bytes = golden("golden.safetensors");
+    Path path = write(folder, "saved.safetensors", bytes);
+    Files.setLastModifiedTime(path, FileTime.fromMillis(0)); // the clock of files is coarse
+    try (Checkpoint replaced = Checkpoint.open(path)) {
+      Files.delete(path);
+      Files.setLastModifiedTime(Files.write(path, bytes), FileTime.fromMillis(1000));
+      try (Checkpoint overwritten = Checkpoint.open(path)) {
+        Files.write(path, new byte[bytes.length]);
+        ByteBuffer values = ByteBuffer.allocate(24);
+        assertThatThrownBy(() -> overwritten.read(entry(overwritten, "a.weight"), 0, values))
+            .hasMessageContaining("changed while it was being read");
+        replaced.read(entry(replaced, "a.weight"), 0, values.clear());
+        assertThat(values.array()).isNotEqualTo(new byte[24]);
+      }
+    }
   }
 
   @Test
