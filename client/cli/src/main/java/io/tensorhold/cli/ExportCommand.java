@@ -132,7 +132,10 @@ final class ExportCommand implements Callable<Integer> {
     List<Rename> renames = rename.stream().map(Rename::parse).toList();
     if (archived.given()) {
       try (Archive archive = archived.open()) {
-        export(archived.find(archive, archived.checkpoint(archive), name), renames);
+        String checkpoint = archived.checkpoint(archive);
+        ArchivedModelOptions.Found found = archived.find(archive, checkpoint, name);
+        export(found, renames);
+        noteOtherMain(archive, checkpoint, found.named().at());
       }
     } else {
       try (TensorholdClient client = globals.connect()) {
@@ -172,6 +175,19 @@ final class ExportCommand implements Callable<Integer> {
               .formatted(table.name(), model.name()));
     }
     tableCommand(part).write(new TableExport(found.source(), table, false));
+  }
+
+  private static void noteOtherMain(Archive archive, String checkpoint, ModelAt named)
+      throws IOException {
+    if (named.version() == null) {
+      archive
+          .differingMain(checkpoint, named.label())
+          .ifPresent(
+              main ->
+                  Output.error(
+                      "this is the state that was saved; main is %s, which differs: %s@main has that"
+                          .formatted(main, named.label())));
+    }
   }
 
   private ExportTableCommand tableCommand(TensorAt table) {

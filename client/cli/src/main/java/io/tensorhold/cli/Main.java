@@ -289,7 +289,7 @@ public final class Main implements Callable<Integer> {
 
   /** Runs a command as a process of its own. */
   public static void main(String[] args) {
-    int status = run(args);
+    int status = RawArguments.areDecoded(args) ? run(args) : 2;
     boolean server = args.length > 0 && args[0].equals("server"); // its output is no result
     if (!server && System.out.checkError() && !Terminal.outputIsPipe()) {
       Output.error(

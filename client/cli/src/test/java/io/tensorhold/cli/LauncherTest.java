@@ -106,6 +106,17 @@ class LauncherTest {
     assertThat(Files.readAllLines(folder.resolve("log"))).hasSize(1);
   }
 
+  @ParameterizedTest
+  @CsvSource({"\\xe8,no text in UTF-8", "\\xef\\xbf\\xbd,Usage"})
+  void argumentThatHasLostLettersIsRefused(String bytes, String expected) throws Exception {
+    String script = "\"$0\" %s rm $'%s' --help || true".formatted(Main.class.getName(), bytes);
+    String java = ProcessHandle.current().info().command().orElseThrow();
+    ProcessBuilder command = new ProcessBuilder("bash", "-c", script, java);
+    command.environment().put("CLASSPATH", System.getProperty("java.class.path"));
+    command.environment().put("LC_ALL", "C.UTF-8");
+    assertThat(output(command)).contains(expected);
+  }
+
   @Test
   void helpNeedsNoBuild() throws Exception {
     String help =

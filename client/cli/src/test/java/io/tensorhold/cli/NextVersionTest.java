@@ -368,6 +368,18 @@ class NextVersionTest {
   }
 
   @Test
+  void exportFromAnArchiveTellsOfAMainThatDiffers() throws IOException {
+    done("load", file(1), "--name=withdrawn", "--seal=v1");
+    done("load", file(2), "--name=withdrawn", "--seal=v2");
+    done("tag", "withdrawn@v1", "main");
+    String archive = "--archive=" + folder.resolve("archive");
+    done("checkpoint", "withdrawn", folder.resolve("archive").toString());
+    String out = folder.resolve("out.pt").toString();
+    assertThat(done("export", "withdrawn", out, archive).err()).contains("main is v1");
+    assertThat(done("export", "withdrawn@main", out, archive).err()).doesNotContain("main is");
+  }
+
+  @Test
   void backupOfATagHasTheVersionThatItBeganWith() throws IOException {
     String first = file(1);
     String next = file(2, 2);

@@ -14,6 +14,7 @@ import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.wire.BackupVersion;
+import io.tensorhold.wire.LoadTags;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.HashSet;
@@ -168,6 +169,12 @@ final class Committer {
 
   /** Once the next edition has stopped all pushes, refuses a model that had any since a version. */
   private static void requireUnchanged(ModelVersions versions, ModelHandle model, Version sealed) {
+    if (versions.tags().containsKey(LoadTags.UNFINISHED)) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          "\"%s\" has a part of a load that has not finished: wait for it, or load again"
+              .formatted(model.name()));
+    }
     String now = versions.seal(BackupVersion.name()).getName(); // which nobody follows
     try {
       if (!versions.diff(sealed.getName(), now).isEmpty()) {

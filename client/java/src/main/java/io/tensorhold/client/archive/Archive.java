@@ -351,6 +351,14 @@ public final class Archive implements Closeable {
     return new ArchivedModel(store, where, manifest, MainVersion.at(where, found, version), lanes);
   }
 
+  /** The name of a model's version main, if that differs from the state that was saved. */
+  public Optional<String> differingMain(String checkpoint, String model) throws IOException {
+    ManifestModel found = find(manifest(checkpoint), checkpoint, model);
+    return found.getMain().getTensorsCount() == 0
+        ? Optional.empty()
+        : Optional.of(found.getMain().getVersion());
+  }
+
   private ManifestModel find(Manifest manifest, String checkpoint, String model)
       throws ArchiveException {
     return manifest.getModelsList().stream()
