@@ -93,6 +93,7 @@ final class CheckpointCommand implements Callable<Integer> {
     private int lanes = 4;
 
     Archive open(String where) throws IOException {
+      CliFailure.requireName("the archive", where);
       if ("".equals(keyFile)) { // a variable of a script that was not set, or meant so
         Output.error("the name of the key file is empty: %s is not encrypted".formatted(where));
       }

@@ -8,7 +8,6 @@ import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.archive.Archive;
-import io.tensorhold.client.checkpoint.Checkpoint;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -79,8 +78,8 @@ final class DiffCommand implements Callable<Integer> {
     } else if (otherCheckpoint != null) {
       throw new CliFailure("--other-name is the checkpoint of an archive: add --archive ARCHIVE");
     } else if (file) {
-      try (Checkpoint checkpoint = Checkpoint.open(Path.of(from))) {
-        withStored(FileSource.of(Path.of(from), checkpoint), from);
+      try (FileSource source = FileSource.open(Path.of(from))) {
+        withStored(source, from);
       }
       return 0;
     }

@@ -107,10 +107,10 @@ final class ExportCommand implements Callable<Integer> {
 
   @Override
   public Integer call() throws Exception {
-    if (target.isEmpty() || target.contains("://")) { // empty: a script's variable was not set
+    CliFailure.requireName("what to write", target);
+    if (target.contains("://")) {
       throw new CliFailure(
-          "what to write: value=\"%s\" allowed=a file or folder of this host, . for the present one"
-              .formatted(target));
+          "what to write: value=\"%s\" allowed=a file or folder of this host".formatted(target));
     }
     file = Path.of(target); // which drops a slash at the end
     if (!tables.equals("safetensors") && !tables.equals("parquet")) {

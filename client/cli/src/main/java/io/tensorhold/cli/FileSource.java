@@ -9,6 +9,7 @@ import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TableVersion;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.TensorEntry;
+import io.tensorhold.client.internal.file.FileStamp;
 import io.tensorhold.numerics.Blocks;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
@@ -18,6 +19,7 @@ import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.BlockRange;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
+import java.io.Closeable;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.foreign.Arena;
@@ -33,11 +35,11 @@ import java.util.Objects;
 import org.jspecify.annotations.Nullable;
 
 /** A checkpoint on disk, read as a model. It lives as long as the checkpoint is open. */
-final class FileSource extends ModelSource {
+final class FileSource extends ModelSource implements Closeable {
   private static final int BATCH_VALUES = 1 << 20;
 
   private final Checkpoint checkpoint;
-  private final Map<String, Path> tables;
+  private final ModelTables tables;
   private final Map<Long, TensorEntry> entries = new HashMap<>();
 
   /** A block as the file has it, as f32, and as it was asked for. Guarded by this. */
@@ -45,7 +47,7 @@ final class FileSource extends ModelSource {
     MemorySegment.NULL, MemorySegment.NULL, MemorySegment.NULL
   };
 
-  private FileSource(ModelSpec spec, Checkpoint checkpoint, Map<String, Path> tables) {
+  private FileSource(ModelSpec spec, Checkpoint checkpoint, ModelTables tables) {
     super(spec);
     this.checkpoint = checkpoint;
     this.tables = tables;
@@ -66,16 +68,32 @@ final class FileSource extends ModelSource {
 
   /** A checkpoint's tensors and files in the blocks of a model that they are to be loaded into. */
   static FileSource shaped(ModelHandle model, Checkpoint checkpoint) {
-    return new FileSource(model.model().getSpec(), checkpoint, Map.of());
+    return new FileSource(model.model().getSpec(), checkpoint, ModelTables.NONE);
   }
 
-  /** A checkpoint as it is, with its tables. Each alias is a tensor of its own. */
-  static FileSource of(Path path, Checkpoint checkpoint) throws IOException {
-    Map<String, Path> tables = ModelTables.of(path, checkpoint).files();
+  /** Opens a checkpoint as it is, with its tables. Each alias is a tensor of its own. */
+  static FileSource open(Path path) throws IOException {
+    Map<Path, FileStamp> stamps = ModelTables.stamps(path);
+    Checkpoint checkpoint = Checkpoint.open(path);
+    try {
+      return of(path, checkpoint, ModelTables.of(path, checkpoint, stamps));
+    } catch (Throwable e) {
+      checkpoint.close();
+      throw e;
+    }
+  }
+
+  @Override
+  public void close() throws IOException {
+    checkpoint.close();
+  }
+
+  private static FileSource of(Path path, Checkpoint checkpoint, ModelTables tables)
+      throws IOException {
     ModelSpec.Builder spec = ModelSpec.newBuilder().setName(path.toString());
     checkpoint.tensors().forEach(tensor -> add(spec, tensor));
     checkpoint.attachments().forEach(file -> add(spec, file).setAttachment(true));
-    for (Map.Entry<String, Path> table : tables.entrySet()) {
+    for (Map.Entry<String, Path> table : tables.files().entrySet()) {
       try (Checkpoint file = TableFile.open(table.getValue())) {
         int dim = new TableRows(file).dim();
         add(spec, new TensorEntry(table.getKey(), DType.F32, Shape.of(0, dim), 0))
@@ -167,16 +185,17 @@ final class FileSource extends ModelSource {
 
   @Override
   public void scanValues(Table table, TableScan.Values sink) {
-    Path path = Objects.requireNonNull(tables.get(table.name()));
+    Path path = Objects.requireNonNull(tables.files().get(table.name()));
     try (Checkpoint file = TableFile.open(path)) {
       TableRows rows = new TableRows(file);
       int most = Math.max(1, BATCH_VALUES / Math.max(1, rows.dim()));
       for (long from = 0; from < rows.count(); from += most) {
         int count = (int) Math.min(most, rows.count() - from);
         if (!sink.rows(rows.keys(from, count), rows.values(from, count))) {
-          return;
+          break;
         }
       }
+      tables.requireUnchanged(path);
     } catch (BadTable bad) {
       throw new UncheckedIOException(bad.of(path));
     } catch (IOException e) {

@@ -70,11 +70,23 @@ final class FolderExport {
 
   /** Replaces the files of the weights, or fails and leaves them as they are. */
   interface Weights {
-    void write() throws IOException;
+    /**
+     * Writes them.
+     *
+     * @param whenFetched runs before any of their files is replaced
+     */
+    void write(Step whenFetched) throws IOException;
+  }
+
+  /** Something that is done to the folder. */
+  interface Step {
+    void run() throws IOException;
   }
 
   /**
    * Writes attachments, tables and weights. The folder stays as it is until all have been fetched.
+   * Tables are replaced while it has no weights, so that it never holds a mixture that can be
+   * loaded.
    *
    * @param tables as {@link ModelTables#names} gives them
    */
@@ -84,9 +96,25 @@ final class FolderExport {
       for (Table table : model.tables()) {
         batch.add(tables.get(ModelTables.ENTRY + table.name()), table);
       }
-      tensors.write();
+      tensors.write(
+          () -> {
+            if (!tables.isEmpty()) {
+              deleteWeights();
+              batch.rename();
+            }
+          });
       batch.rename();
     }
+  }
+
+  private void deleteWeights() throws IOException {
+    try (DirectoryStream<Path> files =
+        Files.newDirectoryStream(folder, file -> isAsWeights(file.getFileName().toString()))) {
+      for (Path file : files) {
+        Files.deleteIfExists(file);
+      }
+    }
+    Batch.force(folder);
   }
 
   private void addAttachments(Batch batch) throws IOException {
@@ -179,6 +207,11 @@ final class FolderExport {
         gone.addAll(List.of(whole, whole + ".index.json"));
       }
       deleteOthers(gone, true);
+      if (model.uploadedWeights().size() > 1) { // or a kill would leave parts of two versions
+        for (UploadedFile file : model.uploadedWeights()) {
+          Files.deleteIfExists(folder.resolve(file.getName()));
+        }
+      }
       batch.rename();
     }
   }
@@ -342,6 +375,7 @@ final class FolderExport {
           .map(file -> file.resolveSibling("."))
           .distinct()
           .forEach(Batch::force);
+      temporaries.clear();
     }
 
     private static void force(Path folder) {

@@ -8,6 +8,7 @@ import io.tensorhold.client.checkpoint.CheckpointException;
 import io.tensorhold.client.checkpoint.TensorAlias;
 import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.internal.copy.ModelWriter;
+import io.tensorhold.client.internal.file.FileStamp;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.proto.v1.ClusterMap;
@@ -174,8 +175,11 @@ final class LoadCommand implements Callable<Integer> {
     if (version != null) {
       NextVersion.checkName(version);
     }
+    CliFailure.requireName("what to load", file.toString());
+    Map<Path, FileStamp> stamps = ModelTables.stamps(file);
     try (Checkpoint whole = Checkpoint.open(file)) {
-      ModelTables tables = selection.takesAll() ? ModelTables.of(file, whole) : ModelTables.NONE;
+      ModelTables tables =
+          selection.takesAll() ? ModelTables.of(file, whole, stamps) : ModelTables.NONE;
       load(selection.select(file, whole), tables, turned);
       whole.leftOut().forEach(what -> Output.error("left out: " + what));
     }

@@ -135,16 +135,19 @@ final class ModelExporter {
       FolderLayout layout = FolderLayout.of(metadata, model.attachments().keySet());
       folder.writeAllWith(
           tables,
-          () -> copy(ShardedSafetensorsWriter.create(target, most, specs, aliases, layout)));
+          whenFetched ->
+              copy(
+                  ShardedSafetensorsWriter.create(target, most, specs, aliases, layout),
+                  whenFetched));
     } else if (FolderExport.isUploaded(model) && specs.isEmpty()) {
       throw noTensors();
     } else if (name.endsWith(".safetensors")) {
-      copy(SafetensorsWriter.create(target, specs, aliases, metadata));
+      copy(SafetensorsWriter.create(target, specs, aliases, metadata), () -> {});
     } else if (name.endsWith(".pt") || name.endsWith(".pth") || name.endsWith(".bin")) {
-      copy(TorchWriter.create(target, specs, aliases));
+      copy(TorchWriter.create(target, specs, aliases), () -> {});
     } else if (name.endsWith(".gguf")) {
       GgufExport file = GgufExport.of(target, source, named);
-      copy(GgufWriter.create(target, file.entries(), file.stored()), file.tensors());
+      copy(GgufWriter.create(target, file.entries(), file.stored()), file.tensors(), () -> {});
     } else {
       throw new CliFailure(
           target
@@ -160,12 +163,13 @@ final class ModelExporter {
   }
 
   /** Copies the tensors that have bytes of their own, in their own dtypes. */
-  private void copy(CheckpointWriter writer) throws IOException {
+  private void copy(CheckpointWriter writer, FolderExport.Step whenFetched) throws IOException {
     copy(
         writer,
         model.tensors().stream()
             .map(p -> new Tensor(renamed(p.name()), p, Codec.nativeOf(p.dtype()), 0))
-            .toList());
+            .toList(),
+        whenFetched);
   }
 
   /**
@@ -202,7 +206,8 @@ final class ModelExporter {
   }
 
   /** Writes each piece while the next one is on its way. */
-  private void copy(CheckpointWriter writer, List<Tensor> tensors) throws IOException {
+  private void copy(CheckpointWriter writer, List<Tensor> tensors, FolderExport.Step whenFetched)
+      throws IOException {
     try (writer;
         ExecutorService pulls = Executors.newVirtualThreadPerTaskExecutor()) {
       List<Piece> pieces = pieces(tensors);
@@ -225,6 +230,7 @@ final class ModelExporter {
         }
       }
       whenRead.run();
+      whenFetched.run();
       writer.finish();
     }
   }

@@ -8,11 +8,14 @@ import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.checkpoint.CheckpointException;
+import io.tensorhold.client.internal.file.FileStamp;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import java.io.IOException;
+import java.nio.file.DirectoryStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -30,12 +33,47 @@ final class ModelTables {
   static final String ENTRY = "tensorhold.table:";
   private static final Pattern NAME = Pattern.compile(FOLDER + "/[A-Za-z0-9_-][A-Za-z0-9._-]*");
 
-  static final ModelTables NONE = new ModelTables(Map.of());
+  static final ModelTables NONE = new ModelTables(Map.of(), Map.of());
 
   private final Map<String, Path> files;
 
-  private ModelTables(Map<String, Path> files) {
+  /** Of the files, from before the tensors were opened. */
+  private final Map<Path, FileStamp> stamps;
+
+  private ModelTables(Map<String, Path> files, Map<Path, FileStamp> stamps) {
     this.files = files;
+    this.stamps = stamps;
+  }
+
+  /**
+   * The stamps of what may be tables of a checkpoint; to be taken before that is opened. An export
+   * replaces tables only while the folder has no tensors, so those that keep their stamps belong to
+   * the tensors that are opened next.
+   */
+  static Map<Path, FileStamp> stamps(Path checkpoint) throws IOException {
+    Map<Path, FileStamp> stamps = new HashMap<>();
+    Path tables = folder(checkpoint).resolve(FOLDER);
+    if (Files.isDirectory(tables) && Files.isReadable(tables)) {
+      try (DirectoryStream<Path> files = Files.newDirectoryStream(tables, Files::isRegularFile)) {
+        for (Path file : files) {
+          stamps.put(file, FileStamp.of(file));
+        }
+      }
+    }
+    return stamps;
+  }
+
+  private static Path folder(Path checkpoint) {
+    return Files.isDirectory(checkpoint)
+        ? checkpoint
+        : checkpoint.toAbsolutePath().resolveSibling(".");
+  }
+
+  /** Refuses a file that was read, if it may be of another export than the tensors. */
+  void requireUnchanged(Path file) throws IOException {
+    if (!FileStamp.of(file).equals(stamps.get(file))) {
+      throw new CheckpointException(file, "it was changed while it was being read; load it again");
+    }
   }
 
   /**
@@ -64,7 +102,7 @@ final class ModelTables {
    */
   static ModelTables of(Path tensors, ModelHandle model) throws IOException {
     try (Checkpoint file = Checkpoint.open(tensors)) {
-      ModelTables tables = of(tensors, file);
+      ModelTables tables = of(tensors, file, Map.of());
       for (String table : tables.files.keySet()) {
         if (model.tables().stream().noneMatch(own -> own.name().equals(table))) {
           throw new CheckpointException(
@@ -87,10 +125,12 @@ final class ModelTables {
   /**
    * The tables that belong to a checkpoint.
    *
+   * @param stamps see {@link #stamps}
    * @throws IOException CheckpointException if one is missing, or is not in the folder
    */
-  static ModelTables of(Path path, Checkpoint checkpoint) throws IOException {
-    Path folder = Files.isDirectory(path) ? path : path.toAbsolutePath().resolveSibling(".");
+  static ModelTables of(Path path, Checkpoint checkpoint, Map<Path, FileStamp> stamps)
+      throws IOException {
+    Path folder = folder(path);
     Map<String, Path> files = new TreeMap<>();
     for (Map.Entry<String, String> entry : checkpoint.metadata().entrySet()) {
       if (!entry.getKey().startsWith(ENTRY)) {
@@ -106,7 +146,7 @@ final class ModelTables {
       }
       files.put(table, file);
     }
-    return new ModelTables(files);
+    return new ModelTables(files, stamps);
   }
 
   /** Their files by name. */
@@ -167,6 +207,7 @@ final class ModelTables {
         if (inherits) {
           load.evictOthers(table);
         }
+        requireUnchanged(named.getValue());
         weights += rows * table.rowBytes(table.codec());
       } catch (BadTable bad) {
         throw bad.of(named.getValue());

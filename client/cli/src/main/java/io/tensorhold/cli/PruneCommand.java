@@ -58,6 +58,9 @@ final class PruneCommand implements Callable<Integer> {
       List<String> all = archive.checkpoints();
       List<String> old =
           names.isEmpty() ? all.subList(0, Math.max(0, all.size() - keepLast)) : names;
+      if (names.isEmpty()) {
+        archive.requireCheckpoints(old);
+      }
       Archive.Pruned pruned = archive.prune(old, dryRun, archiveOptions.lanes());
       Map<String, Object> document = new LinkedHashMap<>();
       document.put("checkpoints", pruned.checkpoints());

@@ -4,7 +4,6 @@ import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
-import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.ElementSummary;
 import io.tensorhold.numerics.Slice;
@@ -65,8 +64,7 @@ final class StatCommand implements Callable<Integer> {
     if (file && archived.given()) {
       throw new CliFailure("stat reads a file or an archive: leave --file or --archive out");
     } else if (file) {
-      try (Checkpoint checkpoint = Checkpoint.open(Path.of(what))) {
-        ModelSource source = FileSource.of(Path.of(what), checkpoint);
+      try (FileSource source = FileSource.open(Path.of(what))) {
         show(source, TensorAt.in(new ModelAt(source.model(), null), ""));
       }
     } else if (archived.given()) {

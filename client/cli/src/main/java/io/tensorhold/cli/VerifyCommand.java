@@ -4,7 +4,6 @@ import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
-import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import java.io.IOException;
@@ -154,8 +153,7 @@ final class VerifyCommand implements Callable<Integer> {
    * @param codecs receives the codec of each tensor
    */
   private Map<String, String> digests(Path file, Map<String, Codec> codecs) throws IOException {
-    try (Checkpoint checkpoint = Checkpoint.open(file)) {
-      ModelSource source = FileSource.of(file, checkpoint);
+    try (FileSource source = FileSource.open(file)) {
       source.model().tensors().forEach(tensor -> codecs.put(tensor.name(), tensor.codec()));
       return digests(source, codecs);
     }

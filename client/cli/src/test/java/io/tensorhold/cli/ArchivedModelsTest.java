@@ -2,6 +2,7 @@ package io.tensorhold.cli;
 
 import static java.lang.foreign.ValueLayout.JAVA_BYTE;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.KeyTexts;
 import io.tensorhold.client.ModelHandle;
@@ -12,13 +13,13 @@ import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
-import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.proto.v1.Manifest;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.wire.LoadTags;
+import java.io.File;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
@@ -26,8 +27,10 @@ import java.nio.ByteOrder;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.FileTime;
 import java.time.Duration;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import java.util.concurrent.ConcurrentHashMap;
@@ -189,8 +192,8 @@ class ArchivedModelsTest {
         .containsExactlyInAnyOrderElementsOf(online("stat", "filed").lines().toList());
     assertThat(refused("stat", "--file", path("out"))).contains("leave --file or --archive out");
     assertThat(refused("diff", "--file", path("out"), "filed")).contains("leave --file");
-    try (Checkpoint exported = Checkpoint.open(folder.resolve("out"))) {
-      assertThat(wholeRows(FileSource.of(folder.resolve("out"), exported)))
+    try (FileSource exported = FileSource.open(folder.resolve("out"))) {
+      assertThat(wholeRows(exported))
           .hasSize(9)
           .isEqualTo(wholeRows(client.reader(Duration.ZERO).source(model)));
     }
@@ -201,6 +204,38 @@ class ArchivedModelsTest {
         .contains("300,000 of 300,000")
         .containsPattern("rows +rows")
         .doesNotContain("quantized");
+  }
+
+  @Test
+  void folderGivesNoTensorsWithTheTablesOfAnotherExport() throws IOException {
+    ModelHandle model = client.create(new NewModel("filed twice").tensor("w", 3).table("rows", 2));
+    assign(model.table("rows"), 0, 9);
+    Path out = folder.resolve("out");
+    online("export", "filed twice", out + "/");
+    try (FileSource former = FileSource.open(out)) {
+      online("export", "filed twice", out + "/");
+      assertThatThrownBy(() -> wholeRows(former)).hasMessageContaining("was changed while");
+    }
+
+    Runnable loseWeights = // the export then ends between its tables and its tensors
+        () ->
+            assertThat(out.toFile().listFiles((_, name) -> name.startsWith(".model")))
+                .singleElement()
+                .matches(File::delete);
+    ModelSource source = client.reader(Duration.ZERO).source(model);
+    var export = new ModelExporter(source, _ -> {}, List.of(), loseWeights);
+    assertThatThrownBy(() -> export.write(out, 0)).isInstanceOf(IOException.class);
+    assertThat(out.resolve("model.safetensors")).doesNotExist();
+  }
+
+  @Test
+  void pruneOfTheOldestSparesFilesOfOthers() throws IOException {
+    client.create(new NewModel("beside others").tensor("w", 3));
+    online("checkpoint", "beside others", archive());
+    Path other = Files.writeString(Path.of(archive(), "checkpoints", "best.pt"), "a trainer's");
+    Files.setLastModifiedTime(other, FileTime.fromMillis(0));
+    assertThat(RanCommand.of("prune", archive(), "--keep-last=1").err()).contains("no checkpoint");
+    assertThat(other).exists();
   }
 
   @Test

@@ -319,9 +319,10 @@ class NextVersionTest {
   @Test
   void exportTakesNoEmptyNameOrAddressForAFolder() throws IOException {
     done("load", file(1), "--name=exported nowhere");
-    for (String target : List.of("", "s3://bucket/folder/")) {
-      assertThat(run("export", "exported nowhere", target).err()).contains("of this host");
-    }
+    assertThat(run("export", "exported nowhere", "s3://bucket/a/").err()).contains("of this host");
+    assertThat(run("export", "exported nowhere", "").err()).contains("has an empty name");
+    assertThat(run("checkpoint", "exported nowhere", "").err()).contains("has an empty name");
+    assertThat(run("load", "", "--name=from nowhere").err()).contains("has an empty name");
   }
 
   @Test

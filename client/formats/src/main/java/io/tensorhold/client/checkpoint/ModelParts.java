@@ -1,13 +1,16 @@
 package io.tensorhold.client.checkpoint;
 
+import io.tensorhold.client.internal.file.FileStamp;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Collection;
 import java.util.HashSet;
 import java.util.Iterator;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
+import java.util.Map;
 import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
@@ -145,10 +148,27 @@ record ModelParts(String stem, int number, int count, int digits, String ending)
               .formatted(names.size(), ReferencedFiles.MAX_FILES));
     }
     ReferencedFiles files = new ReferencedFiles(path);
-    Iterator<String> first = names.iterator();
-    return !first.hasNext() || FileKind.of(files.resolve(first.next())) == FileKind.SAFETENSORS
-        ? SafetensorsCheckpoint.openAll(path, files, names, index, heap)
-        : JoinedCheckpoint.open(path, files, names, index, heap);
+    Map<Path, FileStamp> before = new LinkedHashMap<>();
+    for (String name : names) {
+      Path part = files.resolve(name);
+      before.put(part, FileStamp.of(part));
+    }
+    Iterator<Path> first = before.keySet().iterator();
+    Checkpoint all =
+        !first.hasNext() || FileKind.of(first.next()) == FileKind.SAFETENSORS
+            ? SafetensorsCheckpoint.openAll(path, files, names, index, heap)
+            : JoinedCheckpoint.open(path, files, names, index, heap);
+    try {
+      for (Map.Entry<Path, FileStamp> part : before.entrySet()) {
+        if (!FileStamp.of(part.getKey()).equals(part.getValue())) { // others may be of the next set
+          throw UnchangedChannel.changed(part.getKey());
+        }
+      }
+      return all;
+    } catch (Throwable e) {
+      all.close();
+      throw e;
+    }
   }
 
   /** Refuses a GGUF file that says it is a part, and whose name does not lead to the others. */

@@ -12,6 +12,9 @@ import java.nio.file.LinkOption;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
 import java.nio.file.StandardOpenOption;
+import java.nio.file.attribute.PosixFilePermission;
+import java.util.HashSet;
+import java.util.Set;
 import java.util.regex.Pattern;
 
 /**
@@ -48,6 +51,7 @@ final class NewFile implements Closeable {
     FileChannel channel =
         FileChannel.open(temporary, StandardOpenOption.CREATE_NEW, StandardOpenOption.WRITE);
     var _ = locked(channel);
+    keepPermissions(absolute, temporary);
     return new NewFile(absolute, temporary, channel);
   }
 
@@ -72,6 +76,17 @@ final class NewFile implements Closeable {
       }
     } catch (IOException | DirectoryIteratorException e) {
       return; // they are another user's, or gone; none is in the way
+    }
+  }
+
+  /** A file that only its owner could read stays so. */
+  private static void keepPermissions(Path replaced, Path temporary) {
+    try {
+      Set<PosixFilePermission> former = new HashSet<>(Files.getPosixFilePermissions(replaced));
+      former.add(PosixFilePermission.OWNER_WRITE); // or it could not be found abandoned
+      Files.setPosixFilePermissions(temporary, former);
+    } catch (IOException | UnsupportedOperationException e) {
+      return; // there is no such file, or the file system has no permissions
     }
   }
 

@@ -8,9 +8,6 @@ import java.nio.channels.FileChannel;
 import java.nio.file.Files;
 import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
-import java.nio.file.StandardOpenOption;
-import java.nio.file.attribute.BasicFileAttributes;
-import java.util.Objects;
 
 /**
  * One regular file held open for positioned reads, by any number of threads. Its size is taken
@@ -50,34 +47,10 @@ final class OpenFile implements Closeable {
       throw new CheckpointException(path, "not a regular file");
     }
     try {
-      BasicFileAttributes opened = Files.readAttributes(path, BasicFileAttributes.class);
-      FileChannel channel = FileChannel.open(path, StandardOpenOption.READ);
-      Content unchanged =
-          (dst, position) -> {
-            int count = channel.read(dst, position);
-            if (count >= 0 && isWrittenSince(path, opened)) {
-              throw new CheckpointException(
-                  path, "it was changed while it was being read; load it again");
-            }
-            return count;
-          };
-      return new OpenFile(path, unchanged, channel, 0, channel.size());
+      UnchangedChannel channel = new UnchangedChannel(path);
+      return new OpenFile(path, channel::read, channel, 0, channel.size());
     } catch (NoSuchFileException e) {
       throw new CheckpointException(path, "no such file", e);
-    }
-  }
-
-  /**
-   * A file that has been deleted, or replaced by another one, stays as it was for who has it open.
-   */
-  private static boolean isWrittenSince(Path path, BasicFileAttributes opened) throws IOException {
-    try {
-      BasicFileAttributes now = Files.readAttributes(path, BasicFileAttributes.class);
-      return Objects.equals(now.fileKey(), opened.fileKey())
-          && (now.size() != opened.size()
-              || !now.lastModifiedTime().equals(opened.lastModifiedTime()));
-    } catch (NoSuchFileException e) {
-      return false;
     }
   }
 

@@ -6,10 +6,8 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.regex.Pattern;
 
 /**
@@ -17,15 +15,15 @@ import java.util.regex.Pattern;
  * model-00001-of-00003.safetensors} and so on beside {@code model.safetensors.index.json}. A tensor
  * that is larger has a file of its own; what fits in one file is {@code model.safetensors} alone.
  *
- * <p>They replace what an earlier export has left in the folder, and nobody reads files of both. An
- * index is removed before the files that it names are replaced, and the new one comes last. Readers
- * prefer {@code model.safetensors} to an index, so that goes when the new index is there.
+ * <p>They replace what an earlier export has left in the folder, and nobody reads files of both.
+ * The former index and parts are removed before the first new part is there, and the new index
+ * comes last. Readers prefer {@code model.safetensors} to an index, so that goes when the new index
+ * is there.
  */
 public final class ShardedSafetensorsWriter implements CheckpointWriter {
   private final Path folder;
   private final List<SafetensorsWriter> files = new ArrayList<>();
   private final Map<String, SafetensorsWriter> fileOf = new HashMap<>();
-  private final Set<String> names = new HashSet<>();
   private final Pattern parts;
   private final Path whole;
   private final Path indexFile;
@@ -88,7 +86,6 @@ public final class ShardedSafetensorsWriter implements CheckpointWriter {
       throws IOException {
     SafetensorsWriter file = SafetensorsWriter.create(folder.resolve(name), tensors, text);
     files.add(file);
-    names.add(name);
     for (TensorSpec tensor : tensors) {
       fileOf.put(tensor.name(), file);
     }
@@ -108,7 +105,8 @@ public final class ShardedSafetensorsWriter implements CheckpointWriter {
     for (SafetensorsWriter file : files) {
       file.prepare();
     }
-    if (files.size() > 1 && Files.deleteIfExists(indexFile)) {
+    if (files.size() > 1) {
+      deleteIndexAndParts();
       NewFile.force(folder);
     }
     for (SafetensorsWriter file : files) {
@@ -121,10 +119,14 @@ public final class ShardedSafetensorsWriter implements CheckpointWriter {
       }
       Files.deleteIfExists(whole);
     } else {
-      Files.deleteIfExists(indexFile);
+      deleteIndexAndParts();
     }
+  }
+
+  private void deleteIndexAndParts() throws IOException {
+    Files.deleteIfExists(indexFile);
     for (String name : ModelFolder.list(folder)) { // without an index, engines read all files
-      if (parts.matcher(name).matches() && !names.contains(name)) {
+      if (parts.matcher(name).matches()) {
         Files.deleteIfExists(folder.resolve(name));
       }
     }

@@ -104,6 +104,10 @@ class SafetensorsReadTest {
         ByteBuffer values = ByteBuffer.allocate(24);
         assertThatThrownBy(() -> overwritten.read(entry(overwritten, "a.weight"), 0, values))
             .hasMessageContaining("changed while it was being read");
+        Files.move(path, folder.resolve("moved"));
+        assertThatThrownBy(
+                () -> overwritten.read(entry(overwritten, "a.weight"), 0, values.clear()))
+            .hasMessageContaining("changed while it was being read");
         replaced.read(entry(replaced, "a.weight"), 0, values.clear());
         assertThat(values.array()).isNotEqualTo(new byte[24]);
       }

@@ -5,9 +5,12 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Shape;
+import java.io.File;
 import java.io.IOException;
 import java.nio.ByteBuffer;
+import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermissions;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
@@ -46,6 +49,32 @@ class ShardedSafetensorsWriterTest {
       assertHolds(number);
     }
     assertThat(folder.resolve(SafetensorsFiles.INDEX)).doesNotExist(); // some engines prefer it
+  }
+
+  @Test
+  void exportThatEndsBetweenItsPartsLeavesNoMixture() throws IOException {
+    export(1, 1, TENSORS);
+    try (ShardedSafetensorsWriter writer =
+        ShardedSafetensorsWriter.create(folder, 1, TENSORS, List.of(), Map.of())) {
+      for (TensorSpec tensor : TENSORS) {
+        writer.write(tensor.name(), 0, ByteBuffer.wrap(new byte[] {2}));
+      }
+      assertThat(folder.toFile().listFiles((_, name) -> name.startsWith(".model-00002")))
+          .singleElement()
+          .matches(File::delete);
+      assertThatThrownBy(writer::finish).isInstanceOf(IOException.class);
+    }
+    assertThatThrownBy(() -> Checkpoint.open(folder).close()).hasMessageContaining("is missing");
+  }
+
+  @Test
+  void privateFileStaysPrivate() throws IOException {
+    export(1, 2, TENSORS);
+    Path file = folder.resolve("model.safetensors");
+    Files.setPosixFilePermissions(file, PosixFilePermissions.fromString("rw-------"));
+    export(2, 2, TENSORS);
+    assertThat(PosixFilePermissions.toString(Files.getPosixFilePermissions(file)))
+        .isEqualTo("rw-------");
   }
 
   @Test

@@ -156,16 +156,34 @@ public final class Archive implements Closeable {
     return manifest.name().substring(FOLDER.length());
   }
 
+  /**
+   * Refuses those of some {@link #checkpoints} that do not begin as a checkpoint does: they are
+   * damaged, or files of somebody else.
+   */
+  public void requireCheckpoints(List<String> names) throws IOException {
+    for (ObjectStore.Entry entry : manifests()) {
+      if (names.contains(name(entry)) && recordedTime(entry).isEmpty()) {
+        throw new ArchiveException(
+            store + "/" + entry.name(),
+            "is damaged, or no checkpoint: move it away, or prune it by its name");
+      }
+    }
+  }
+
   /** When a checkpoint was taken; the time of its file if its manifest does not say. */
   private Instant time(ObjectStore.Entry manifest) throws IOException {
+    return recordedTime(manifest).orElse(manifest.written());
+  }
+
+  private Optional<Instant> recordedTime(ObjectStore.Entry manifest) throws IOException {
     ByteBuffer start =
         ByteBuffer.allocate((int) Math.min(manifest.bytes(), ManifestFile.START_BYTES));
     try {
       store.read(manifest.name(), 0, start);
     } catch (ArchiveException | EOFException unreadable) { // reported when the manifest is needed
-      return manifest.written();
+      return Optional.empty();
     }
-    return ManifestFile.time(start.flip()).orElse(manifest.written());
+    return ManifestFile.time(start.flip());
   }
 
   /**
