@@ -38,6 +38,10 @@ final class CheckpointFit {
               + "(?![a-z])[^/]*",
           Pattern.CASE_INSENSITIVE);
 
+  /** Settings and arrays that code beside transformers may read: former ones are not kept. */
+  private static final Pattern DATA =
+      Pattern.compile(".*config[^/]*\\.(ya?ml|toml)|.*\\.np[yz]", Pattern.CASE_INSENSITIVE);
+
   private final Checkpoint checkpoint;
   private final ModelHandle model;
   private final Map<String, TensorEntry> files = new LinkedHashMap<>();
@@ -61,6 +65,10 @@ final class CheckpointFit {
       return true;
     }
     return !FolderLayout.isOptional(file) && !REPORT.matcher(file).matches();
+  }
+
+  private static boolean isData(String file) {
+    return DATA.matcher(file).matches() && !REPORT.matcher(file).matches();
   }
 
   /** The model's files that the checkpoint lacks. */
@@ -135,7 +143,7 @@ final class CheckpointFit {
 
   private Optional<String> otherLength() {
     return resizedFiles().stream()
-        .filter(file -> isNeeded(file.name()))
+        .filter(file -> isNeeded(file.name()) || isData(file.name()))
         .findFirst()
         .map(
             file ->

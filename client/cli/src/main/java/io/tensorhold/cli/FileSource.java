@@ -38,6 +38,9 @@ import org.jspecify.annotations.Nullable;
 final class FileSource extends ModelSource implements Closeable {
   private static final int BATCH_VALUES = 1 << 20;
 
+  /** The least value that f16 rounds to infinity. */
+  private static final float F16_OVERFLOW = 65520;
+
   private final Checkpoint checkpoint;
   private final ModelTables tables;
   private final Map<Long, TensorEntry> entries = new HashMap<>();
@@ -171,9 +174,25 @@ final class FileSource extends ModelSource implements Closeable {
     } else {
       own.decode(Kernels.best(), raw, 0, f32, 0, elements);
     }
+    if (tensor.dtype() == DType.F16 && entry.dtype() != DType.F16 && codec != Codec.F16) {
+      requireF16(tensor, block, f32);
+    }
     MemorySegment encoded = scratch(2, codec.bytes(tensor.dtype(), elements));
     codec.encode(Kernels.best(), f32, 0, encoded, 0, elements);
     return encoded;
+  }
+
+  /** Servers check what is stored, but an export has the tensor's dtype. */
+  private void requireF16(Parameter tensor, int block, MemorySegment f32) {
+    boolean allowed = model().model().getSpec().getAllowNonfinite();
+    for (int i = 0; !allowed && i < tensor.elementsIn(block); i++) {
+      float value = f32.getAtIndex(ValueLayout.JAVA_FLOAT_UNALIGNED, i);
+      if (Math.abs(value) >= F16_OVERFLOW && Float.isFinite(value)) {
+        throw new CliFailure(
+            "element %d of %s would be infinite as f16: value=%s limit=65504; choose bf16"
+                .formatted((long) block * tensor.blockElements() + i, tensor.name(), value));
+      }
+    }
   }
 
   private MemorySegment scratch(int which, long bytes) {

@@ -3,8 +3,10 @@ package io.tensorhold.cli;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Table;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.AliasSpec;
+import io.tensorhold.proto.v1.InitializerSpec;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.util.ArrayList;
@@ -87,15 +89,31 @@ final class ModelDifference {
     if (first == null || second == null) {
       add(name, "only in " + (first == null ? rightLabel : leftLabel), null, null);
     } else if (first.isTable() && second.isTable()) {
-      String before = RowsDigest.of(left, left.model().table(name));
-      if (!before.equals(RowsDigest.of(right, right.model().table(name)))) {
-        add(name, "rows", null, null);
-      }
+      tables(name, left.model().table(name), right.model().table(name));
     } else if (!first.isTable() && !second.isTable() && type(first).equals(type(second))) {
       values(name, first, second, progress);
     } else {
       add(name, "%s, not %s".formatted(shown(second), shown(first)), null, null);
     }
+  }
+
+  private void tables(String name, Table before, Table after) {
+    boolean described = !(left instanceof FileSource || right instanceof FileSource);
+    if (!RowsDigest.of(left, before).equals(RowsDigest.of(right, after))) {
+      add(name, "rows", null, null);
+    } else if (described && before.dim() != after.dim()) {
+      add(name, "rows of %d, not %d".formatted(after.dim(), before.dim()), null, null);
+    } else if (described && !unwritten(before).equals(unwritten(after))) {
+      add(name, "the initializer of unwritten rows", null, null);
+    }
+  }
+
+  /** What decides the rows of a table that were never written. */
+  private static InitializerSpec unwritten(Table table) {
+    InitializerSpec.Builder spec = table.table().getInitializer().toBuilder();
+    spec.setKind(spec.getKind().isEmpty() ? "zeros" : spec.getKind());
+    boolean random = !Set.of("zeros", "constant").contains(spec.getKind());
+    return spec.setSeed(random ? TableFile.seed(table) : 0).build();
   }
 
   /**

@@ -175,18 +175,8 @@ final class TableFile {
   /** A model of a table alone, whose rows begin as its do. */
   static ModelSpec alone(Table table) {
     ModelSpec whole = table.model().model().getSpec();
-    ParameterSpec own =
-        whole.getParametersList().stream()
-            .filter(parameter -> parameter.getId() == table.id())
-            .findFirst()
-            .orElseThrow();
-    ParameterSpec.Builder alone = own.toBuilder().clearId().clearDims();
-    if (table.table().getInitializer().getSeed() == 0) {
-      alone
-          .getTableBuilder()
-          .getInitializerBuilder()
-          .setSeed(own.getPlacedAs() == 0 ? own.getId() : own.getPlacedAs());
-    }
+    ParameterSpec.Builder alone = own(table).toBuilder().clearId().clearDims();
+    alone.getTableBuilder().getInitializerBuilder().setSeed(seed(table));
     return whole.toBuilder()
         .clearParameters()
         .addParameters(alone)
@@ -235,5 +225,19 @@ final class TableFile {
       }
     }
     return null;
+  }
+
+  private static ParameterSpec own(Table table) {
+    return table.model().model().getSpec().getParametersList().stream()
+        .filter(parameter -> parameter.getId() == table.id())
+        .findFirst()
+        .orElseThrow();
+  }
+
+  /** The seed of a table's initializer; by default its id, or that of the base of a fork. */
+  static long seed(Table table) {
+    long named = table.table().getInitializer().getSeed();
+    long base = own(table).getPlacedAs();
+    return named != 0 ? named : base != 0 ? base : table.id();
   }
 }

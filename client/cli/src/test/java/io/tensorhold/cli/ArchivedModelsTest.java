@@ -229,6 +229,26 @@ class ArchivedModelsTest {
   }
 
   @Test
+  void tablesWithoutRowsDifferInWhatAPullWouldGive() {
+    client.create(new NewModel("narrow rows").table("rows", 2));
+    client.create(new NewModel("wide rows").table("rows", 4));
+    assertThat(online("diff", "narrow rows", "wide rows")).contains("rows of 4, not 2");
+    for (String name : List.of("random rows", "other random rows")) {
+      NewModel described = new NewModel(name).table("rows", 2);
+      described
+          .spec()
+          .getParametersBuilder(0)
+          .getTableBuilder()
+          .getInitializerBuilder()
+          .setKind("uniform");
+      client.versions(client.create(described)).seal("v");
+    }
+    assertThat(online("diff", "random rows", "other random rows")).contains("initializer");
+    online("fork", "random rows@v", "forked rows");
+    assertThat(online("diff", "random rows", "forked rows")).contains("are the same");
+  }
+
+  @Test
   void pruneOfTheOldestSparesFilesOfOthers() throws IOException {
     client.create(new NewModel("beside others").tensor("w", 3));
     online("checkpoint", "beside others", archive());

@@ -326,6 +326,26 @@ class NextVersionTest {
   }
 
   @Test
+  void valueThatAnExportCouldNotHoldIsNotLoaded() throws IOException {
+    assertThat(run("load", file(1e5f), "--name=beyond f16", "--dtype=f16", "--codec=q8_0").err())
+        .contains("infinite as f16");
+    done("load", file(6e4f), "--name=beyond f16", "--dtype=f16", "--codec=q8_0");
+  }
+
+  @Test
+  void nextVersionHasItsOwnSettingsOfAnotherLength() throws IOException {
+    for (String scale : List.of("1", "10")) {
+      Path next = Files.createDirectory(folder.resolve(scale));
+      Files.move(Path.of(file(1)), next.resolve("model.safetensors"));
+      Files.writeString(next.resolve("config.json"), "{}");
+      Files.writeString(next.resolve("config.yaml"), "scale: " + scale);
+      done("load", next.toString(), "--name=with settings", "--seal=v" + scale);
+    }
+    done("export", "with settings@main", folder.resolve("out") + "/");
+    assertThat(folder.resolve("out/config.yaml")).hasContent("scale: 10");
+  }
+
+  @Test
   void exportDeletesWhatAKilledOneHasLeft() throws IOException {
     done("load", file(1), "--name=exported twice");
     Path left = Files.writeString(folder.resolve(".out.pt.ffffff-123.tmp"), "part");
