@@ -11,6 +11,7 @@ import io.grpc.ManagedChannel;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
@@ -51,6 +52,8 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Checkpoints that are loaded as the next version of a model. */
 @ExtendWith(SharedServer.class)
@@ -325,11 +328,22 @@ class NextVersionTest {
     assertThat(run("load", "", "--name=from nowhere").err()).contains("has an empty name");
   }
 
-  @Test
-  void valueThatAnExportCouldNotHoldIsNotLoaded() throws IOException {
-    assertThat(run("load", file(1e5f), "--name=beyond f16", "--dtype=f16", "--codec=q8_0").err())
+  @ParameterizedTest
+  @ValueSource(strings = {"f32", "bf16", "fp8_e4m3", "q8_0", "q4_0", "nf4", "q8_linear"})
+  void modelOfF16HasNoValueThatItsExportCouldNotHold(String codec) throws IOException {
+    String name = "--name=f16 as " + codec;
+    assertThat(run("load", file(1e5f), name, "--dtype=f16", "--codec", codec).err())
         .contains("infinite as f16");
-    done("load", file(6e4f), "--name=beyond f16", "--dtype=f16", "--codec=q8_0");
+    done("load", file(-65504, 65504), name, "--dtype=f16", "--codec", codec);
+    Path out = folder.resolve("out.safetensors");
+    done("export", "f16 as " + codec, out.toString());
+    try (FileSource exported = FileSource.open(out)) {
+      for (Parameter tensor : exported.model().tensors()) {
+        ByteBuffer first = ByteBuffer.allocate(Float.BYTES).order(ByteOrder.LITTLE_ENDIAN);
+        assertThat(Math.abs(exported.read(tensor, Codec.F32, 0, first).getFloat(0)))
+            .isBetween(61440f, 65504f);
+      }
+    }
   }
 
   @Test
