@@ -85,7 +85,7 @@ final class FolderExport {
 
   /**
    * Writes attachments, tables and weights. The folder stays as it is until all have been fetched.
-   * Tables are replaced while it has no weights, so that it never holds a mixture that can be
+   * Other files change only while it has no weights, so that it never holds a mixture that can be
    * loaded.
    *
    * @param tables as {@link ModelTables#names} gives them
@@ -98,12 +98,11 @@ final class FolderExport {
       }
       tensors.write(
           () -> {
-            if (!tables.isEmpty()) {
+            if (!batch.changing().isEmpty()) {
               deleteWeights();
-              batch.rename();
             }
+            batch.rename();
           });
-      batch.rename();
     }
   }
 
@@ -207,9 +206,10 @@ final class FolderExport {
         gone.addAll(List.of(whole, whole + ".index.json"));
       }
       deleteOthers(gone, true);
-      if (model.uploadedWeights().size() > 1) { // or a kill would leave parts of two versions
-        for (UploadedFile file : model.uploadedWeights()) {
-          Files.deleteIfExists(folder.resolve(file.getName()));
+      List<Path> changing = batch.changing();
+      if (changing.size() > 1) { // a kill then leaves some missing, but none of the former version
+        for (Path file : changing.reversed()) {
+          Files.deleteIfExists(file);
         }
       }
       batch.rename();
@@ -366,6 +366,20 @@ final class FolderExport {
       new TableExport(source, table, false).write(temporary);
     }
 
+    /** The names under which the folder has other bytes, or none. */
+    List<Path> changing() throws IOException {
+      List<Path> changing = new ArrayList<>();
+      for (Map.Entry<Path, Path> file : temporaries.entrySet()) {
+        Path former = file.getValue();
+        if (!Files.isRegularFile(former)
+            || !Files.isReadable(former)
+            || Files.mismatch(file.getKey(), former) >= 0) {
+          changing.add(former);
+        }
+      }
+      return changing;
+    }
+
     void rename() throws IOException {
       for (Map.Entry<Path, Path> file : temporaries.entrySet()) {
         Files.createDirectories(file.getValue().toAbsolutePath().getParent());
@@ -375,7 +389,6 @@ final class FolderExport {
           .map(file -> file.resolveSibling("."))
           .distinct()
           .forEach(Batch::force);
-      temporaries.clear();
     }
 
     private static void force(Path folder) {

@@ -121,24 +121,12 @@ final class ModelExporter {
     Map<String, String> metadata = new HashMap<>(model.model().getSpec().getMetadataMap());
     if (shardBytes > 0 || Files.isDirectory(target) || !model.tables().isEmpty()) {
       Files.createDirectories(target);
-      FolderExport folder = new FolderExport(source, target, progress);
-      if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
-        folder.writeUploaded(folder.replacedWeights(), whenRead);
-        return;
+      try (FolderLock lock = FolderLock.take(target)) {
+        if (lock.isHeld()) {
+          FolderExport.deleteUnfinished(target);
+        }
+        writeFolder(target, shardBytes, ending, metadata);
       }
-      if (FolderExport.isUploaded(model) && specs.isEmpty()) {
-        throw noTensors();
-      }
-      Map<String, String> tables = ModelTables.names(model, ending);
-      metadata.putAll(tables);
-      long most = shardBytes == 0 ? Long.MAX_VALUE : shardBytes;
-      FolderLayout layout = FolderLayout.of(metadata, model.attachments().keySet());
-      folder.writeAllWith(
-          tables,
-          whenFetched ->
-              copy(
-                  ShardedSafetensorsWriter.create(target, most, specs, aliases, layout),
-                  whenFetched));
     } else if (FolderExport.isUploaded(model) && specs.isEmpty()) {
       throw noTensors();
     } else if (name.endsWith(".safetensors")) {
@@ -154,6 +142,29 @@ final class ModelExporter {
               + ": unknown kind of file; known are *.safetensors, *.pt, *.pth, *.bin, *.gguf,"
               + " *.onnx, and a folder: one that is there, or a name with / at its end");
     }
+  }
+
+  private void writeFolder(
+      Path target, long shardBytes, String ending, Map<String, String> metadata)
+      throws IOException {
+    FolderExport folder = new FolderExport(source, target, progress);
+    if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
+      folder.writeUploaded(folder.replacedWeights(), whenRead);
+      return;
+    }
+    if (FolderExport.isUploaded(model) && specs.isEmpty()) {
+      throw noTensors();
+    }
+    Map<String, String> tables = ModelTables.names(model, ending);
+    metadata.putAll(tables);
+    long most = shardBytes == 0 ? Long.MAX_VALUE : shardBytes;
+    FolderLayout layout = FolderLayout.of(metadata, model.attachments().keySet());
+    folder.writeAllWith(
+        tables,
+        whenFetched ->
+            copy(
+                ShardedSafetensorsWriter.create(target, most, specs, aliases, layout),
+                whenFetched));
   }
 
   private CliFailure noTensors() {

@@ -47,7 +47,7 @@ final class ModelTables {
 
   /**
    * The stamps of what may be tables of a checkpoint; to be taken before that is opened. An export
-   * replaces tables only while the folder has no tensors, so those that keep their stamps belong to
+   * changes tables only while the folder has no tensors, so those that keep their stamps belong to
    * the tensors that are opened next.
    */
   static Map<Path, FileStamp> stamps(Path checkpoint) throws IOException {

@@ -217,6 +217,7 @@ class ArchivedModelsTest {
       assertThatThrownBy(() -> wholeRows(former)).hasMessageContaining("was changed while");
     }
 
+    assign(model.table("rows"), 9, 10);
     Runnable loseWeights = // the export then ends between its tables and its tensors
         () ->
             assertThat(out.toFile().listFiles((_, name) -> name.startsWith(".model")))
@@ -226,6 +227,35 @@ class ArchivedModelsTest {
     var export = new ModelExporter(source, _ -> {}, List.of(), loseWeights);
     assertThatThrownBy(() -> export.write(out, 0)).isInstanceOf(IOException.class);
     assertThat(out.resolve("model.safetensors")).doesNotExist();
+  }
+
+  @Test
+  void exportsToOneFolderTakeTurns() throws Exception {
+    client.create(new NewModel("in turns").tensor("w", 3));
+    Path out = Files.createDirectory(folder.resolve("out"));
+    Path left = Files.writeString(out.resolve(".tensorhold-1.tmp"), "of a killed export");
+    String java = ProcessHandle.current().info().command().orElseThrow();
+    ProcessBuilder second =
+        new ProcessBuilder(
+                java,
+                Main.class.getName(),
+                "export",
+                "in turns",
+                out.toString(),
+                "-s",
+                SharedServer.address())
+            .redirectOutput(ProcessBuilder.Redirect.DISCARD);
+    second.environment().put("CLASSPATH", System.getProperty("java.class.path"));
+    Process started;
+    try (FolderLock _ = FolderLock.take(out)) {
+      started = second.start();
+      assertThat(
+              started.errorReader().lines().anyMatch(line -> line.contains("waiting for another")))
+          .isTrue();
+      assertThat(left).exists();
+    }
+    assertThat(started.waitFor()).isZero();
+    assertThat(out.toFile().list()).containsExactly("model.safetensors");
   }
 
   @Test

@@ -2,6 +2,7 @@ package io.tensorhold.client.checkpoint;
 
 import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonToken;
+import io.tensorhold.client.internal.file.FileStamp;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Shape;
 import java.io.Closeable;
@@ -50,6 +51,7 @@ final class FolderCheckpoint implements Checkpoint {
   static FolderCheckpoint open(Path folder) throws IOException {
     String name = ModelFolder.find(folder);
     ReferencedFiles files = new ReferencedFiles(folder.resolve("."));
+    FileStamp before = FileStamp.of(folder.resolve(name));
     Checkpoint weights =
         name.equals(DistributedCheckpoint.METADATA)
             ? DistributedCheckpoint.open(folder)
@@ -74,6 +76,9 @@ final class FolderCheckpoint implements Checkpoint {
         whole.metadata.remove(FolderLayout.WEIGHTS); // of a file that was renamed
       }
       whole.nameIfReplaced(name);
+      if (!FileStamp.of(folder.resolve(name)).equals(before)) { // its files may be the next ones'
+        throw UnchangedChannel.changed(folder.resolve(name));
+      }
       return whole;
     } catch (Throwable e) {
       whole.close();

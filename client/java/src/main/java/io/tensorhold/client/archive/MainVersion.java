@@ -56,7 +56,7 @@ final class MainVersion {
                   name,
                   model.hasMain()
                       ? CheckpointException.quote(saved) + ", which is " + TAG
-                      : "one state, which is named without a version"));
+                      : "one state, without the name of the version that it may have been: leave the @ out"));
     }
     return of(model);
   }
