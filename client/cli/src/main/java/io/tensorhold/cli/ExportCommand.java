@@ -14,6 +14,7 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Shape;
 import io.tensorhold.server.base.ByteSize;
 import java.io.IOException;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -23,6 +24,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.concurrent.Callable;
+import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 import picocli.CommandLine.Command;
@@ -62,7 +64,17 @@ final class ExportCommand implements Callable<Integer> {
   private static final Map<String, String> OVERRIDING =
       Map.of(
           "generation_config.json", "config.json",
-          "chat_template.jinja", "tokenizer_config.json");
+          "chat_template.jinja", "tokenizer_config.json",
+          "tokenizer.json", "tokenizer_config.json",
+          "added_tokens.json", "tokenizer_config.json",
+          "special_tokens_map.json", "tokenizer_config.json");
+
+  /** Names of the tensors that transformers ties to its embeddings by itself. */
+  private static final Pattern HEAD =
+      Pattern.compile(
+          "(?i).*(embed|wte|shared|lm_head|output|proj_out|predictions|decoder\\.(weight|bias)).*");
+
+  private static final Pattern UNTIED = Pattern.compile("\"tie_word_embeddings\"\\s*:\\s*false");
 
   @Mixin private Globals globals = new Globals();
 
@@ -234,6 +246,7 @@ final class ExportCommand implements Callable<Integer> {
               + " file to keep them");
     }
     warnOfForeignFiles(model.attachments().keySet());
+    warnOfAliases(model);
     long size = Files.isDirectory(file) ? folderBytes(model) : Files.size(file);
     globals
         .output()
@@ -264,6 +277,26 @@ final class ExportCommand implements Callable<Integer> {
             "%s is not of %s, and transformers would prefer it to %s: delete it unless it is meant"
                 .formatted(file.resolve(other), name, overridden));
       }
+    }
+  }
+
+  /** An alias is metadata, which transformers does not read: it fills the tensor at random. */
+  private void warnOfAliases(ModelHandle model) throws IOException {
+    Path config = file.resolve("config.json");
+    if (model.aliases().isEmpty()
+        || !model.attachments().containsKey("config.json")
+        || !Files.isRegularFile(config)) {
+      return;
+    }
+    boolean untied = UNTIED.matcher(Files.readString(config, StandardCharsets.ISO_8859_1)).find();
+    List<String> lost =
+        model.aliases().keySet().stream()
+            .filter(one -> untied || !HEAD.matcher(one).matches())
+            .toList();
+    if (!lost.isEmpty()) {
+      Output.error(
+          "transformers may not find %s, such as %s, which config.json does not tie: export to a .pt file, or load over HTTP"
+              .formatted(Output.few(lost.size(), "shared tensor"), lost.getFirst()));
     }
   }
 

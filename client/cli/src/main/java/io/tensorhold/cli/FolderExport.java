@@ -19,6 +19,7 @@ import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
 import java.nio.file.DirectoryStream;
 import java.nio.file.Files;
+import java.nio.file.LinkOption;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
 import java.nio.file.StandardOpenOption;
@@ -99,6 +100,7 @@ final class FolderExport {
       tensors.write(
           () -> {
             if (!batch.changing().isEmpty()) {
+              batch.requirePlaces();
               deleteWeights();
             }
             batch.rename();
@@ -378,6 +380,18 @@ final class FolderExport {
         }
       }
       return changing;
+    }
+
+    /** Fails for what would fail a rename, while the former weights are still there. */
+    void requirePlaces() throws IOException {
+      for (Path file : temporaries.values()) {
+        Path parent = Files.createDirectories(file.toAbsolutePath().getParent());
+        if (Files.isDirectory(file, LinkOption.NOFOLLOW_LINKS) || !Files.isWritable(parent)) {
+          throw new CliFailure(
+              "%s is a folder, or in one that can't be written to: move it away; nothing was replaced"
+                  .formatted(file));
+        }
+      }
     }
 
     void rename() throws IOException {

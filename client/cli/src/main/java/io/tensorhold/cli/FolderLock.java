@@ -4,9 +4,13 @@ import io.tensorhold.client.internal.file.FileStamp;
 import java.io.Closeable;
 import java.io.IOException;
 import java.nio.channels.FileChannel;
+import java.nio.file.AccessDeniedException;
 import java.nio.file.Files;
+import java.nio.file.LinkOption;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
+import java.nio.file.attribute.PosixFileAttributeView;
+import java.nio.file.attribute.PosixFilePermissions;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -31,7 +35,12 @@ final class FolderLock implements Closeable {
       while (true) {
         FileStamp before = FileStamp.of(file);
         FileChannel channel =
-            FileChannel.open(file, StandardOpenOption.CREATE, StandardOpenOption.WRITE);
+            FileChannel.open(
+                file,
+                StandardOpenOption.CREATE,
+                StandardOpenOption.WRITE,
+                LinkOption.NOFOLLOW_LINKS);
+        share(file);
         boolean held = false;
         try {
           if (channel.tryLock() == null) {
@@ -48,8 +57,26 @@ final class FolderLock implements Closeable {
           }
         }
       }
-    } catch (IOException noLocks) {
+    } catch (IOException e) {
+      if (e instanceof AccessDeniedException && Files.exists(file)) {
+        throw new CliFailure(
+            "another user's export is writing to %s: try again, or delete %s if that has ended"
+                .formatted(folder, file));
+      }
       return new FolderLock(file, null);
+    }
+  }
+
+  /** Lets other users wait for the lock; the folder decides who gets that far. */
+  private static void share(Path file) {
+    var view =
+        Files.getFileAttributeView(file, PosixFileAttributeView.class, LinkOption.NOFOLLOW_LINKS);
+    try {
+      if (view != null && Files.size(file) == 0) {
+        view.setPermissions(PosixFilePermissions.fromString("rw-rw-rw-"));
+      }
+    } catch (IOException ofAnotherUser) {
+      return; // who has shared it
     }
   }
 

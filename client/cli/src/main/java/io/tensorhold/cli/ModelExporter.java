@@ -161,10 +161,15 @@ final class ModelExporter {
     FolderLayout layout = FolderLayout.of(metadata, model.attachments().keySet());
     folder.writeAllWith(
         tables,
-        whenFetched ->
-            copy(
-                ShardedSafetensorsWriter.create(target, most, specs, aliases, layout),
-                whenFetched));
+        whenFetched -> {
+          var writer = ShardedSafetensorsWriter.create(target, most, specs, aliases, layout);
+          copy(
+              writer,
+              () -> {
+                writer.prepare();
+                whenFetched.run();
+              });
+        });
   }
 
   private CliFailure noTensors() {

@@ -13,6 +13,7 @@ import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.proto.v1.Manifest;
@@ -256,6 +257,30 @@ class ArchivedModelsTest {
     }
     assertThat(started.waitFor()).isZero();
     assertThat(out.toFile().list()).containsExactly("model.safetensors");
+  }
+
+  @Test
+  void folderTellsWhatTransformersWouldGetWrong() throws IOException {
+    NewModel described = new NewModel("shared layers").tensor("a", 4).tensor("b", 4);
+    ModelSpec.Builder spec = described.spec();
+    for (String file : List.of("config.json", "tokenizer_config.json")) {
+      spec.addParametersBuilder()
+          .setName(file)
+          .setDtypeValue(DType.U8.id())
+          .addDims(2)
+          .setAttachment(true);
+    }
+    spec.addAliasesBuilder().setName("c").setOf("a");
+    client.create(described);
+    Path out = Files.createDirectory(folder.resolve("out"));
+    Files.writeString(out.resolve("tokenizer.json"), "of another model");
+    RanCommand export =
+        RanCommand.of(
+            "export", "shared layers", "" + out, "--shard-size=16B", "-s", SharedServer.address());
+    assertThat(export.err()).contains("tokenizer.json is not of", "such as c, which config.json");
+    try (Checkpoint byPart = Checkpoint.open(out.resolve("model-00001-of-00002.safetensors"))) {
+      assertThat(byPart.aliases()).hasSize(1);
+    }
   }
 
   @Test

@@ -357,6 +357,12 @@ class NextVersionTest {
     }
     done("export", "with settings@main", folder.resolve("out") + "/");
     assertThat(folder.resolve("out/config.yaml")).hasContent("scale: 10");
+
+    Files.delete(folder.resolve("out/config.yaml"));
+    Files.createDirectory(folder.resolve("out/config.yaml"));
+    assertThat(run("export", "with settings@main", folder.resolve("out") + "/").err())
+        .contains("is a folder");
+    assertThat(folder.resolve("out/model.safetensors")).exists();
   }
 
   @Test

@@ -100,11 +100,18 @@ public final class ShardedSafetensorsWriter implements CheckpointWriter {
     file.write(tensor, byteOffset, data);
   }
 
-  @Override
-  public void finish() throws IOException {
+  /**
+   * Puts all bytes on disk, so that {@link #finish} has little left that can fail, or take long.
+   */
+  public void prepare() throws IOException {
     for (SafetensorsWriter file : files) {
       file.prepare();
     }
+  }
+
+  @Override
+  public void finish() throws IOException {
+    prepare();
     if (files.size() > 1) {
       deleteIndexAndParts();
       NewFile.force(folder);
