@@ -118,6 +118,7 @@ final class CheckpointCommand implements Callable<Integer> {
     }
     try (Archive archive = archiveOptions.open(named.getLast());
         TensorholdClient client = globals.connect()) {
+      warnOfSlips(client);
       if (all) {
         saveAll(client, archive);
       } else {
@@ -128,6 +129,22 @@ final class CheckpointCommand implements Callable<Integer> {
       writeMetrics(metricsFile);
     }
     return 0;
+  }
+
+  private void warnOfSlips(TensorholdClient client) {
+    String where = named.getLast();
+    boolean newFolder = !where.contains("://") && !Files.exists(Path.of(where));
+    if (!newFolder && except.isEmpty()) {
+      return;
+    }
+    List<String> known =
+        client.list("", false).stream().map(ListModelsResponse.Entry::getName).toList();
+    if (newFolder && known.contains(where)) {
+      Output.error(where + " is a model, but as the last argument it is taken as a new archive");
+    }
+    except.stream()
+        .filter(model -> !known.contains(model))
+        .forEach(model -> Output.error("--except: no model has the name " + model));
   }
 
   /** Begins again if that fails because one of the models is gone. */

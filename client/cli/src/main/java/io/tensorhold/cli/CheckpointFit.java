@@ -42,6 +42,12 @@ final class CheckpointFit {
   private static final Pattern DATA =
       Pattern.compile(".*config[^/]*\\.(ya?ml|toml)|.*\\.np[yz]", Pattern.CASE_INSENSITIVE);
 
+  /** The weights once more in another format, as an upload may have them; or their index. */
+  private static final Pattern WEIGHTS =
+      Pattern.compile(
+          "(consolidated|(pytorch_|tf_|flax_|adapter_|diffusion_pytorch_)?model)([-.][^/]*)?"
+              + "\\.(safetensors|bin|pth|h5|msgpack|onnx|gguf)(\\.index\\.json)?");
+
   private final Checkpoint checkpoint;
   private final ModelHandle model;
   private final Map<String, TensorEntry> files = new LinkedHashMap<>();
@@ -83,7 +89,8 @@ final class CheckpointFit {
    * files gets documentation alone, so that logs with new names don't pile up.
    */
   boolean carriesOver(Parameter file) {
-    return files.isEmpty() || FolderLayout.isDocumentation(file.name());
+    return (files.isEmpty() && !WEIGHTS.matcher(file.name()).matches())
+        || FolderLayout.isDocumentation(file.name());
   }
 
   /** The model's files that it keeps if the checkpoint is written to its own parameters. */
@@ -121,7 +128,15 @@ final class CheckpointFit {
 
   /** The first reason why the model's parameters can't take the checkpoint. */
   Optional<String> misfit() {
-    return otherTensors().or(this::otherLength).or(this::addedFile);
+    return otherTensors().or(this::otherLength).or(this::addedFile).or(this::formerWeights);
+  }
+
+  private Optional<String> formerWeights() {
+    return unwrittenFiles().stream()
+        .map(Parameter::name)
+        .filter(WEIGHTS.asMatchPredicate())
+        .findFirst()
+        .map("would go with the former weights in %s"::formatted);
   }
 
   private Optional<String> addedFile() {

@@ -366,6 +366,28 @@ class NextVersionTest {
   }
 
   @Test
+  void nextVersionHasNoFormerWeightsInAnotherFormat() throws IOException {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("in two formats");
+    spec.addParametersBuilder().setName("t0").setDtype(DType.F32).addDims(32).addDims(32);
+    spec.addParametersBuilder()
+        .setName("pytorch_model.bin")
+        .setDtype(DType.U8)
+        .addDims(2)
+        .setAttachment(true);
+    client.create(spec.build());
+    done("load", file(2), "--name=in two formats", "--seal=v2");
+    assertThat(client.model("in two formats").attachments()).isEmpty();
+  }
+
+  @Test
+  void backupTellsOfNamesThatMayBeSlips() throws IOException {
+    String archive = folder.resolve("archive").toString();
+    done("load", file(1), "--name=saved alone");
+    done("load", file(1), "--name", archive);
+    assertThat(done("checkpoint", "saved alone", archive).err()).contains("is a model");
+  }
+
+  @Test
   void exportDeletesWhatAKilledOneHasLeft() throws IOException {
     done("load", file(1), "--name=exported twice");
     Path left = Files.writeString(folder.resolve(".out.pt.ffffff-123.tmp"), "part");
