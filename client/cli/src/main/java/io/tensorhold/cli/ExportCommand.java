@@ -72,7 +72,7 @@ final class ExportCommand implements Callable<Integer> {
   /** Names of the tensors that transformers ties to its embeddings by itself. */
   private static final Pattern HEAD =
       Pattern.compile(
-          "(?i).*(embed|wte|shared|lm_head|output|proj_out|predictions|decoder\\.(weight|bias)).*");
+          ".*(embed|wte|lm_head|proj_out|predictions).*|(.*\\.)?(shared|decoder|output\\w*)\\.(weight|bias)");
 
   private static final Pattern UNTIED = Pattern.compile("\"tie_word_embeddings\"\\s*:\\s*false");
 

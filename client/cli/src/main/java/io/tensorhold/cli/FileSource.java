@@ -38,15 +38,6 @@ import org.jspecify.annotations.Nullable;
 final class FileSource extends ModelSource implements Closeable {
   private static final int BATCH_VALUES = 1 << 20;
 
-  /** The least value that f16 rounds to infinity. */
-  private static final float F16_OVERFLOW = 65520;
-
-  /** The largest bf16 within f16. */
-  private static final float F16_LARGEST_BF16 = 65280;
-
-  /** No codec rounds this beyond f16. */
-  private static final float F16_SAFE = 57344;
-
   private final Checkpoint checkpoint;
   private final ModelTables tables;
   private final Map<Long, TensorEntry> entries = new HashMap<>();
@@ -134,7 +125,7 @@ final class FileSource extends ModelSource implements Closeable {
   @Override
   public ByteBuffer read(Parameter tensor, Codec codec, long offset, ByteBuffer target) {
     TensorEntry entry = Objects.requireNonNull(entry(tensor));
-    if (codec != entry.codec() || tensor.isView() || isWiderThanItsDtype(tensor, codec)) {
+    if (codec != entry.codec() || tensor.isView() || F16Range.applies(tensor, codec)) {
       return super.read(tensor, codec, offset, target);
     }
     int bytes = Math.clamp(entry.bytes() - offset, 0, target.remaining());
@@ -167,7 +158,7 @@ final class FileSource extends ModelSource implements Closeable {
     MemorySegment raw = scratch(0, own.bytes(entry.dtype(), elements));
     read(
         entry, own.bytes(entry.dtype(), (long) block * tensor.blockElements()), raw.asByteBuffer());
-    if (codec == own && !isWiderThanItsDtype(tensor, codec)) {
+    if (codec == own && !F16Range.applies(tensor, codec)) {
       return raw;
     }
     MemorySegment f32 = scratch(1, (long) Float.BYTES * elements);
@@ -180,64 +171,16 @@ final class FileSource extends ModelSource implements Closeable {
     } else {
       own.decode(Kernels.best(), raw, 0, f32, 0, elements);
     }
-    boolean large = isWiderThanItsDtype(tensor, codec) && isNearF16Limit(tensor, block, f32);
+    boolean large = F16Range.applies(tensor, codec) && F16Range.isNear(tensor, block, f32);
     if (codec == own) {
       return raw;
     }
     MemorySegment encoded = scratch(2, codec.bytes(tensor.dtype(), elements));
     codec.encode(Kernels.best(), f32, 0, encoded, 0, elements);
     if (large) {
-      keepWithinF16(codec, f32, encoded, elements);
+      F16Range.keepWithin(codec, f32, encoded, scratch(0, f32.byteSize()));
     }
     return encoded;
-  }
-
-  /** Servers check what is stored, but exports have the dtype, in which it may be infinite. */
-  private static boolean isWiderThanItsDtype(Parameter tensor, Codec codec) {
-    return tensor.dtype() == DType.F16 && codec == tensor.codec() && codec != Codec.F16;
-  }
-
-  /** Whether a codec may round a value of a block beyond f16. Refuses one that is beyond it. */
-  private boolean isNearF16Limit(Parameter tensor, int block, MemorySegment f32) {
-    boolean near = false;
-    int elements = tensor.elementsIn(block);
-    for (int i = 0; i < elements; i++) {
-      float value = f32.getAtIndex(ValueLayout.JAVA_FLOAT_UNALIGNED, i);
-      near |= Math.abs(value) > F16_SAFE;
-      if (overflows(value) && !model().model().getSpec().getAllowNonfinite()) {
-        throw new CliFailure(
-            "element %d of %s would be infinite as f16: value=%s limit=65504; choose bf16"
-                .formatted((long) block * tensor.blockElements() + i, tensor.name(), value));
-      }
-    }
-    return near;
-  }
-
-  private static boolean overflows(float value) {
-    return Math.abs(value) >= F16_OVERFLOW && Float.isFinite(value);
-  }
-
-  /**
-   * Encodes a block again, with its largest values made smaller, while the codec rounds one beyond
-   * f16, such as the -65504 of a mask.
-   */
-  private void keepWithinF16(Codec codec, MemorySegment f32, MemorySegment encoded, int elements) {
-    MemorySegment decoded = scratch(0, (long) Float.BYTES * elements);
-    for (float limit = F16_LARGEST_BF16; limit > F16_SAFE; limit -= limit / 32) {
-      codec.decode(Kernels.best(), encoded, 0, decoded, 0, elements);
-      boolean beyond = false;
-      for (int i = 0; i < elements; i++) {
-        float value = f32.getAtIndex(ValueLayout.JAVA_FLOAT_UNALIGNED, i);
-        if (Math.abs(value) < F16_OVERFLOW) {
-          beyond |= overflows(decoded.getAtIndex(ValueLayout.JAVA_FLOAT_UNALIGNED, i));
-          f32.setAtIndex(ValueLayout.JAVA_FLOAT_UNALIGNED, i, Math.clamp(value, -limit, limit));
-        }
-      }
-      if (!beyond) {
-        return;
-      }
-      codec.encode(Kernels.best(), f32, 0, encoded, 0, elements);
-    }
   }
 
   private MemorySegment scratch(int which, long bytes) {
