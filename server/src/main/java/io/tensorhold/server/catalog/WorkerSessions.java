@@ -108,8 +108,12 @@ final class WorkerSessions {
     }
     WorkerSession holder = ranks.getOrDefault(model.id(), new TreeMap<>()).get(rank);
     CatalogWorker former = holder == null ? null : remove(holder.getSession());
-    int ended =
-        request.getAlone() ? 0 : gone.joined(model.id(), rank, request, earliest(model.id()));
+    int rounds = 0;
+    if (former != null) { // its rank was never gone, nor the model without a worker
+      rounds = former.getRounds();
+    } else if (!request.getAlone()) {
+      rounds = gone.joined(model.id(), rank, request, earliest(model.id()));
+    }
     WorkerSession worker =
         WorkerSession.newBuilder()
             .setSession(session)
@@ -124,7 +128,7 @@ final class WorkerSessions {
             .setSession(worker)
             .setNonce(request.getNonce())
             .setProcess(request.getProcess())
-            .setRounds(former == null ? ended : former.getRounds())
+            .setRounds(rounds)
             .build());
     if (!worker.getAlone()) {
       gone.update(model.id(), earliest(model.id()));

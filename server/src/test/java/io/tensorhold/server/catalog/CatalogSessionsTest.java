@@ -251,6 +251,15 @@ class CatalogSessionsTest {
         .isEqualTo(next ? Map.of(model, Map.of(0, GoneRank.BETWEEN_ROUNDS)) : Map.of());
   }
 
+  @Test
+  void takingOverTheLastLiveRankKeepsTheOthersFinished() {
+    long model = model("m");
+    joinAs("killed", 1, model, 1);
+    end(joinAs("a", 2, model, 0), true);
+    joinAs("restarted", 3, model, 1);
+    assertThat(state.goneRanks()).isEqualTo(Map.of(model, Map.of(0, GoneRank.FINISHED)));
+  }
+
   /** Process 1 has ended two epochs when the other rank's is lost in its first. */
   @ParameterizedTest
   @CsvSource({"2, 1, true", "2, 3, false", "1, 1, false"})
