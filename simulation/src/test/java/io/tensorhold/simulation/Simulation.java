@@ -5,6 +5,7 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Comparator;
 import java.util.HashMap;
+import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
 import java.util.PriorityQueue;
@@ -311,7 +312,21 @@ public final class Simulation {
     trace = trace * 0x9E3779B97F4A7C15L + nanos * 31 + host.hashCode();
     host.run(slice);
     if (slice instanceof Slice of) {
+      while (Monitors.awaitJvm(of.thread)) {
+        unschedule(of.thread, ready);
+        unschedule(of.thread, fromOutside);
+        host.run(slice);
+      }
       monitors.ended(host, of.thread);
+    }
+  }
+
+  /** Without a lambda, for the reason that {@link Monitors} gives. */
+  private static void unschedule(Thread thread, Iterable<Task> tasks) {
+    for (Iterator<Task> each = tasks.iterator(); each.hasNext(); ) {
+      if (threadId(each.next()) == thread.threadId()) {
+        each.remove();
+      }
     }
   }
 }
