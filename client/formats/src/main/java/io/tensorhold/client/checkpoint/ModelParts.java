@@ -125,26 +125,20 @@ record ModelParts(String stem, int number, int count, int digits, String ending)
       }
     }
     List<String> names = IntStream.rangeClosed(1, count).mapToObj(this::name).toList();
-    Checkpoint indexed = withAliases(path.resolveSibling(stem + ending + ".index.json"), names);
-    return indexed != null ? indexed : open(path, names, null, HeapBudget.ofHeap(path));
+    Path index = path.resolveSibling(stem + ending + ".index.json");
+    return hasAliases(index, names)
+        ? openIndex(index)
+        : open(path, names, null, HeapBudget.ofHeap(path));
   }
 
-  /** The parts by way of their index if that has aliases, which no part has; else null. */
-  private static @Nullable Checkpoint withAliases(Path index, List<String> names)
-      throws IOException {
+  /** Whether an index is that of these parts and has aliases, which no part has. */
+  private static boolean hasAliases(Path index, List<String> names) throws IOException {
     try (OpenFile file = OpenFile.open(index)) {
       SafetensorsIndex read = SafetensorsIndex.parse(file, HeapBudget.ofHeap(index));
-      if (read.metadata().isEmpty() || !Set.copyOf(read.files()).equals(Set.copyOf(names))) {
-        return null;
-      }
-      Checkpoint all = openIndex(index);
-      if (!all.aliases().isEmpty()) {
-        return all;
-      }
-      all.close();
-      return null;
+      return Set.copyOf(read.files()).equals(Set.copyOf(names))
+          && SafetensorsAliases.any(read.metadata(), read.fileOf().keySet());
     } catch (CheckpointException missingOrOfOthers) {
-      return null;
+      return false;
     }
   }
 

@@ -9,6 +9,7 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.stream.Collectors;
 
@@ -44,6 +45,15 @@ final class SafetensorsAliases {
       }
     }
     return all;
+  }
+
+  /** Whether metadata speaks of an alias, given the names of the tensors. */
+  static boolean any(Map<String, String> metadata, Set<String> tensors) {
+    return metadata.entrySet().stream()
+        .anyMatch(
+            text ->
+                text.getKey().startsWith(PREFIX)
+                    || (tensors.contains(text.getValue()) && !tensors.contains(text.getKey())));
   }
 
   /**

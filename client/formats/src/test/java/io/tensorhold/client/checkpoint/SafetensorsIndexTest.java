@@ -55,6 +55,15 @@ class SafetensorsIndexTest {
   }
 
   @Test
+  void aPartIsNeverReadWithoutTheAliasesOfItsIndex() throws IOException {
+    Path index = index("{'b':'" + SECOND + "','a':'" + FIRST + "'}");
+    Files.writeString(index, Files.readString(index).replace(":8", ":8,\"tied\":\"a\""));
+    assertThat(Fixtures.readAll(folder.resolve(FIRST))).containsOnlyKeys("a", "b", "tied");
+    write(folder, SECOND, shard("c"));
+    refusal(folder.resolve(FIRST)).contains("\"c\"", "not in the index");
+  }
+
+  @Test
   void filesInAFolderBelowAreAllowed() throws IOException {
     write(folder, "shards/one.safetensors", shard("a"));
     assertThat(Fixtures.readAll(index("{'a':'shards/one.safetensors'}"))).containsOnlyKeys("a");
