@@ -88,7 +88,8 @@ final class FolderLock implements Closeable {
   @Override
   public void close() throws IOException {
     try (FileChannel _ = channel) {
-      Files.deleteIfExists(file);
+      // Another user's file stays in a sticky folder, and is locked by the next export as it is.
+      var _ = file.toFile().delete();
     }
   }
 }
