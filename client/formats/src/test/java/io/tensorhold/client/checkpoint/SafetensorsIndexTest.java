@@ -4,6 +4,7 @@ import static io.tensorhold.client.checkpoint.Fixtures.refusal;
 import static io.tensorhold.client.checkpoint.Fixtures.safetensors;
 import static io.tensorhold.client.checkpoint.Fixtures.write;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
@@ -60,7 +61,8 @@ class SafetensorsIndexTest {
     Files.writeString(index, Files.readString(index).replace(":8", ":8,\"tied\":\"a\""));
     assertThat(Fixtures.readAll(folder.resolve(FIRST))).containsOnlyKeys("a", "b", "tied");
     write(folder, SECOND, shard("c"));
-    refusal(folder.resolve(FIRST)).contains("\"c\"", "not in the index");
+    assertThatThrownBy(() -> Fixtures.readAll(folder.resolve(FIRST)))
+        .hasMessageContainingAll("\"c\"", "not in the index");
   }
 
   @Test
