@@ -45,7 +45,7 @@ public final class TransferFuture<T> extends CompletableFuture<T> {
   public void end(@Nullable T value, @Nullable Throwable failure) {
     if (failure == null) {
       super.complete(value);
-    } else {
+    } else if (!takenBack) { // or its caller ends it, and may have caused this failure
       if (getNumberOfDependents() > 0) {
         seen = true;
       }
