@@ -151,6 +151,15 @@ class WorkerCore:
                 joined.rank,
                 worker.last_step,
             )
+        if 0 < joined.finished_step < worker.last_step:
+            logger.warning(
+                'steps %d to %d of model "%s" were made without rank %d, whose worker was closed. '
+                "One that stays open between epochs is waited for",
+                joined.finished_step + 1,
+                worker.last_step,
+                model.name,
+                joined.rank,
+            )
         for shard, term in terms.items():
             worker.session.terms[model.id, shard] = term
             cluster.unsaved.lost(model.id, shard, term)
@@ -551,6 +560,7 @@ class WorkerCore:
             finished: it makes no more steps, and the other ranks go on without it, unless its last
                 one has failed. Otherwise it is missing, as if killed.
             patient: if no server answers, a finished one tries to leave until its lease is over.
+                One that others would wait for always tries for the client's deadline.
         """
         if self.closed:
             return
@@ -578,17 +588,29 @@ class WorkerCore:
             await self._aside.aclose()
         if leave:
             lost = self.cluster.unsaved.refusals[self.model.id] != self._refusals
-            finished = finished and not self.failed and not lost
-            # If no server answers, its lease expires, and the others wait for a worker that has
-            # finished.
-            lease = self.joined.lease_ms / 1000
-            seconds = max(LEAVE_SECONDS, lease if finished and patient else 0)
-            with contextlib.suppress(TensorholdError, asyncio.TimeoutError):
-                await asyncio.wait_for(
-                    self.cluster.catalog(
-                        "Training/Leave",
-                        training_pb2.LeaveRequest(session=self.joined.session, finished=finished),
-                        training_pb2.LeaveResponse,
-                    ),
-                    seconds,
+            await self._leave(finished and not self.failed and not lost, patient)
+
+    async def _leave(self, finished: bool, patient: bool) -> None:
+        """Ends the session. If no server answers, its lease does, and the rank is missing."""
+        request = training_pb2.LeaveRequest(
+            session=self.joined.session,
+            finished=finished,
+            last_step=self.last_step if finished else 0,
+        )
+        waiting = self.model.consistency in ("bsp", "ssp")
+        awaited = finished and waiting and self.joined.workers > 1
+        seconds = max(LEAVE_SECONDS, self.joined.lease_ms / 1000 if finished and patient else 0)
+        try:
+            # The others' steps outlast an outage for the client's deadline, and so does the call.
+            await asyncio.wait_for(
+                self.cluster.catalog("Training/Leave", request, training_pb2.LeaveResponse),
+                None if awaited else seconds,
+            )
+        except (TensorholdError, asyncio.TimeoutError) as failure:
+            if awaited and not isinstance(failure, ExistsError):  # else the rank has a successor
+                logger.warning(
+                    'rank %d of model "%s" could not tell the servers that it has finished, and '
+                    "other ranks may wait for it: join under it and close again",
+                    self.joined.rank,
+                    self.model.name,
                 )

@@ -48,7 +48,7 @@ public final class Worker implements AutoCloseable {
   /**
    * Least timeout for telling the catalog that the worker leaves. One that has failed is as good as
    * killed when its lease ends; for one that has finished the others would wait, so it tries as
-   * long as it has its lease.
+   * long as their steps outlast an outage: for the client's deadline.
    */
   private static final Duration LEAVE_DEADLINE = Duration.ofSeconds(2);
 
@@ -130,11 +130,26 @@ public final class Worker implements AutoCloseable {
       claimed.forEach((shard, answer) -> session.terms().join(model.id(), shard, answer.getTerm()));
       long lastStep =
           claimed.values().stream().mapToLong(ClaimRankResponse::getLastStep).min().orElse(0);
+      warnOfMissedSteps(model, joined, lastStep);
       return new Worker(cluster, model, joined, heartbeat, session, lastStep);
     } catch (RuntimeException | Error e) {
       heartbeat.stop();
-      leave(cluster, joined, cluster.deadlineNanos(), false); // frees the rank for the next attempt
+      drop(cluster, joined, cluster.deadlineNanos()); // frees the rank for the next attempt
       throw e;
+    }
+  }
+
+  private static void warnOfMissedSteps(
+      ModelHandle model, JoinModelResponse joined, long lastStep) {
+    long before = joined.getFinishedStep();
+    if (before > 0 && before < lastStep) {
+      logger.warn(
+          "steps {} to {} of model \"{}\" were made without rank {}, whose worker was closed. One that"
+              + " stays open between epochs is waited for",
+          before + 1,
+          lastStep,
+          model.model().getSpec().getName(),
+          joined.getRank());
     }
   }
 
@@ -434,9 +449,11 @@ public final class Worker implements AutoCloseable {
       abandon();
       if (!leftStep) { // with the session the servers would forget the step
         // Whatever else the session has pushed. Steps that were reported lost are to be repeated.
-        boolean finished =
-            progress.finished() && cluster.unsaved().refusals(model.id()) == refusals;
-        leave(cluster, joined, deadline, finished);
+        if (progress.finished() && cluster.unsaved().refusals(model.id()) == refusals) {
+          finish(deadline);
+        } else {
+          drop(cluster, joined, deadline);
+        }
       }
     }
   }
@@ -464,24 +481,48 @@ public final class Worker implements AutoCloseable {
     }
   }
 
-  private static void leave(
-      ClusterConnection cluster, JoinModelResponse joined, long deadline, boolean finished) {
-    long now = System.nanoTime();
-    long brief = Math.min(LEAVE_DEADLINE.toNanos(), cluster.options().deadline().toNanos());
-    long lease = TimeUnit.MILLISECONDS.toNanos(joined.getLeaseMs());
-    long left =
-        finished // pending pushes may have used up the deadline
-            ? Math.max(brief, Math.min(deadline - now, lease))
-            : Math.min(brief, deadline - now);
-    if (left <= 0) {
-      return; // Its lease ends by itself.
+  /** Tells the catalog that the rank has finished. */
+  private void finish(long deadline) {
+    LeaveRequest request =
+        LeaveRequest.newBuilder()
+            .setSession(joined.getSession())
+            .setFinished(true)
+            .setLastStep(Math.max(lastStep, progress.highest()))
+            .build();
+    if (!model.synchronous() || model.hasRounds() || workers() < 2) { // nobody waits past its lease
+      long now = System.nanoTime();
+      long lease = TimeUnit.MILLISECONDS.toNanos(joined.getLeaseMs());
+      var _ =
+          leave(cluster, request, now + Math.max(brief(cluster), Math.min(deadline - now, lease)));
+    } else if (!leave(cluster, request, cluster.deadlineNanos())) {
+      logger.warn(
+          "rank {} of model \"{}\" could not tell the servers that it has finished, and other ranks"
+              + " may wait for it: join under it and close again",
+          rank(),
+          model.model().getSpec().getName());
     }
+  }
+
+  /** Frees the rank, which is missing then; else the end of its lease does. */
+  private static void drop(ClusterConnection cluster, JoinModelResponse joined, long deadline) {
+    long now = System.nanoTime();
+    if (deadline - now > 0) {
+      LeaveRequest request = LeaveRequest.newBuilder().setSession(joined.getSession()).build();
+      var _ = leave(cluster, request, now + Math.min(brief(cluster), deadline - now));
+    }
+  }
+
+  private static long brief(ClusterConnection cluster) {
+    return Math.min(LEAVE_DEADLINE.toNanos(), cluster.options().deadline().toNanos());
+  }
+
+  /** Ends the session; returns whether the catalog has answered. */
+  private static boolean leave(ClusterConnection cluster, LeaveRequest request, long deadline) {
     try {
-      LeaveRequest request =
-          LeaveRequest.newBuilder().setSession(joined.getSession()).setFinished(finished).build();
-      cluster.training(now + left, stub -> stub.leave(request));
+      var _ = cluster.training(deadline, stub -> stub.leave(request));
+      return true;
     } catch (TensorholdException e) {
-      // Its lease ends by itself.
+      return e.reason().equals("RANK_TAKEN"); // its lease was over, and it has a successor
     }
   }
 }

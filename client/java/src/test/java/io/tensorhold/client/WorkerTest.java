@@ -40,6 +40,7 @@ import java.util.Map;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -63,7 +64,11 @@ class WorkerTest {
   /** Pushes that are no steps; only a test answers them. */
   private final BlockingQueue<Received> received = new LinkedBlockingQueue<>();
 
-  private volatile boolean finished;
+  private volatile LeaveRequest left = LeaveRequest.getDefaultInstance();
+  private volatile int leaseMillis = 3_600_000;
+
+  /** Attempts to leave that find no leader. */
+  private final AtomicInteger outage = new AtomicInteger();
 
   private record Received(PushHeader push, StreamObserver<PushResponse> call) {
     void acknowledge() {
@@ -84,6 +89,19 @@ class WorkerTest {
       MemorySegment zeros = MemorySegment.ofArray(new float[ELEMENTS]);
       assertThat(worker.step(1, Map.of(worker.model().parameter("w"), zeros)).join()).isNotNull();
     }
+    assertThat(left.getLastStep()).isEqualTo(1);
+  }
+
+  @Test
+  @Tag("long")
+  void workerFinishesAfterAnOutageThatIsLongerThanItsLease() throws IOException {
+    leaseMillis = 1000;
+    outage.set(45); // each is followed by a pause of 50 ms or more
+    try (TensorholdClient client =
+        TensorholdClient.connect("127.0.0.1:" + server.start().getPort())) {
+      client.joinModel("m", 0, 2).close();
+    }
+    assertThat(left.getFinished()).isTrue();
   }
 
   @Test
@@ -99,7 +117,7 @@ class WorkerTest {
       MemorySegment zeros = MemorySegment.ofArray(new float[ELEMENTS]);
       var _ = worker.session().push(worker.model().parameter("w"), Operation.ADD, Codec.F32, zeros);
       assertThatThrownBy(worker::close).hasMessageContaining("not acknowledged in time");
-      assertThat(finished).isTrue();
+      assertThat(left.getFinished()).isTrue();
     }
   }
 
@@ -175,7 +193,13 @@ class WorkerTest {
   private final class Training extends TrainingGrpc.TrainingImplBase {
     @Override
     public void joinModel(JoinModelRequest request, StreamObserver<JoinModelResponse> to) {
-      answer(to, JoinModelResponse.newBuilder().setSession(1).setLeaseMs(3_600_000).build());
+      answer(
+          to,
+          JoinModelResponse.newBuilder()
+              .setSession(1)
+              .setWorkers(2)
+              .setLeaseMs(leaseMillis)
+              .build());
     }
 
     @Override
@@ -185,7 +209,11 @@ class WorkerTest {
 
     @Override
     public void leave(LeaveRequest request, StreamObserver<LeaveResponse> to) {
-      finished = request.getFinished();
+      if (outage.getAndDecrement() > 0) {
+        to.onError(Status.UNAVAILABLE.asException());
+        return;
+      }
+      left = request;
       answer(to, LeaveResponse.getDefaultInstance());
     }
   }

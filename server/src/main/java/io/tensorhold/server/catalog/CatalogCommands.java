@@ -560,6 +560,7 @@ final class CatalogCommands {
               .setRank(worker.getRank())
               .setWorkers(model.workers())
               .setLeaseMs(worker.getLeaseMs())
+              .setFinishedStep(workers.finishedStep(worker.getSession()))
               .setCatalogIndex(atIndex);
         });
   }

@@ -15,6 +15,8 @@ import java.util.OptionalInt;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.UnaryOperator;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -45,7 +47,7 @@ final class GoneRanks {
    *     it, so no command may depend on it
    */
   private record Mark(
-      int rounds,
+      EndedRounds rounds,
       boolean finished,
       boolean interrupted,
       String program,
@@ -73,10 +75,20 @@ final class GoneRanks {
       return new Mark(rounds, finished, true, goesOn ? program : "", process, only, lost);
     }
 
+    int count() {
+      return rounds.count();
+    }
+
+    Mark with(EndedRounds other) {
+      return new Mark(other, finished, interrupted, program, process, ownProcess, lost);
+    }
+
     CatalogGoneRank.Builder stored() {
       CatalogGoneRank.Builder stored =
           CatalogGoneRank.newBuilder()
-              .setRounds(rounds)
+              .setRounds(rounds.count())
+              .setFinishedStep(rounds.step())
+              .setDoubtful(rounds.doubtful())
               .setFinished(finished)
               .setAwaited(interrupted)
               .setProgram(program)
@@ -89,7 +101,7 @@ final class GoneRanks {
       if (!finished) {
         return interrupted ? GoneRank.AWAITED : GoneRank.LOST;
       }
-      if (rounds <= earliest) {
+      if (count() <= earliest) {
         return GoneRank.BETWEEN_ROUNDS;
       }
       return interrupted ? GoneRank.FINISHED_BEFORE : GoneRank.FINISHED;
@@ -112,7 +124,7 @@ final class GoneRanks {
    * @param earliest fewest rounds that a live worker has ended; empty if there is none
    * @return rounds that the new worker has ended
    */
-  int joined(long model, int rank, JoinModelRequest request, OptionalInt earliest) {
+  EndedRounds joined(long model, int rank, JoinModelRequest request, OptionalInt earliest) {
     TreeMap<Integer, Mark> known = marks.get(model);
     if (known != null
         && earliest.isEmpty()
@@ -122,15 +134,28 @@ final class GoneRanks {
     }
     Mark mark = known == null ? null : take(known, rank, request);
     if (mark == null || (mark.interrupted && !mark.continuedBy(request) && earliest.isPresent())) {
-      return earliest.orElse(0); // a job that was interrupted begins anew with all ranks alike
+      // A job that was interrupted begins anew with all ranks alike.
+      return EndedRounds.of(earliest.orElse(0));
     }
-    return mark.rounds;
+    boolean goesOn = mark.finished && mark.process == request.getProcess();
+    return goesOn ? mark.rounds : mark.rounds.restarted();
+  }
+
+  /** The rounds of a model's ranks that are gone. */
+  Stream<EndedRounds> rounds(long model) {
+    return marks.getOrDefault(model, new TreeMap<>()).values().stream().map(Mark::rounds);
+  }
+
+  void correct(long model, UnaryOperator<EndedRounds> correction) {
+    marks
+        .getOrDefault(model, new TreeMap<>())
+        .replaceAll((rank, mark) -> mark.with(correction.apply(mark.rounds)));
   }
 
   /** Whether all have finished as many rounds. */
   private static boolean abreast(Map<Integer, Mark> known) {
     return known.values().stream().allMatch(Mark::finished)
-        && known.values().stream().mapToInt(Mark::rounds).distinct().count() <= 1;
+        && known.values().stream().mapToInt(Mark::count).distinct().count() <= 1;
   }
 
   /**
@@ -150,12 +175,19 @@ final class GoneRanks {
   }
 
   /** Marks a rank whose worker is gone. */
-  void left(CatalogWorker gone, boolean finished) {
+  void left(CatalogWorker gone, boolean finished, long lastStep) {
     WorkerSession worker = gone.getSession();
-    int rounds = gone.getRounds();
+    EndedRounds rounds = EndedRounds.of(gone);
     Mark mark =
         finished
-            ? new Mark(rounds + 1, true, false, worker.getLabel(), gone.getProcess(), false, null)
+            ? new Mark(
+                rounds.finishedAfter(lastStep),
+                true,
+                false,
+                worker.getLabel(),
+                gone.getProcess(),
+                false,
+                null)
             : new Mark(rounds, false, false, "", gone.getProcess(), false, gone);
     marks.computeIfAbsent(worker.getModelId(), id -> new TreeMap<>()).put(worker.getRank(), mark);
   }
@@ -192,7 +224,7 @@ final class GoneRanks {
       forget(model);
       return;
     }
-    int least = earliest.orElse(known.values().stream().mapToInt(Mark::rounds).min().getAsInt());
+    int least = earliest.orElse(known.values().stream().mapToInt(Mark::count).min().getAsInt());
     Map<Integer, GoneRank> kinds = new TreeMap<>();
     known.forEach((rank, mark) -> kinds.put(rank, mark.kind(least)));
     view.put(model, Collections.unmodifiableMap(kinds));
@@ -223,7 +255,7 @@ final class GoneRanks {
           .put(
               one.getRank(),
               new Mark(
-                  rounds,
+                  new EndedRounds(rounds, one.getFinishedStep(), one.getDoubtful()),
                   one.getFinished(),
                   one.getAwaited(),
                   one.getProgram(),

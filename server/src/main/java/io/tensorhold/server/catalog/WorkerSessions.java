@@ -15,12 +15,15 @@ import java.util.Arrays;
 import java.util.Collection;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.OptionalInt;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.UnaryOperator;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -108,9 +111,9 @@ final class WorkerSessions {
     }
     WorkerSession holder = ranks.getOrDefault(model.id(), new TreeMap<>()).get(rank);
     CatalogWorker former = holder == null ? null : remove(holder.getSession());
-    int rounds = 0;
+    EndedRounds rounds = EndedRounds.of(0);
     if (former != null) { // its rank was never gone, nor the model without a worker
-      rounds = former.getRounds();
+      rounds = EndedRounds.of(former).restarted();
     } else if (!request.getAlone()) {
       rounds = gone.joined(model.id(), rank, request, earliest(model.id()));
     }
@@ -124,12 +127,11 @@ final class WorkerSessions {
             .setAlone(request.getAlone())
             .build();
     add(
-        CatalogWorker.newBuilder()
-            .setSession(worker)
-            .setNonce(request.getNonce())
-            .setProcess(request.getProcess())
-            .setRounds(rounds)
-            .build());
+        rounds.into(
+            CatalogWorker.newBuilder()
+                .setSession(worker)
+                .setNonce(request.getNonce())
+                .setProcess(request.getProcess())));
     if (!worker.getAlone()) {
       gone.update(model.id(), earliest(model.id()));
     }
@@ -232,16 +234,39 @@ final class WorkerSessions {
     long model = worker.getSession().getModelId();
     gone.left(
         end.hasRounds() ? worker.toBuilder().setRounds(end.getRounds()).build() : worker,
-        end.getFinished());
+        end.getFinished(),
+        end.getLastStep());
+    correctRounds(model, end.getLastStep());
     gone.update(model, earliest(model));
+  }
+
+  private void correctRounds(long model, long step) {
+    List<CatalogWorker> workers = workers(model);
+    var all = Stream.concat(gone.rounds(model), workers.stream().map(EndedRounds::of)).toList();
+    UnaryOperator<EndedRounds> correction = EndedRounds.correction(all, step);
+    gone.correct(model, correction);
+    for (CatalogWorker worker : workers) {
+      EndedRounds corrected = correction.apply(EndedRounds.of(worker));
+      live.put(worker.getSession().getSession(), corrected.into(worker.toBuilder()));
+    }
+  }
+
+  /** See {@link EndedRounds#step}; of a live worker. */
+  long finishedStep(long session) {
+    return Objects.requireNonNull(live.get(session)).getFinishedStep();
   }
 
   /** The fewest rounds of a job that a live worker has ended; empty if there is none. */
   private OptionalInt earliest(long model) {
+    return workers(model).stream().mapToInt(CatalogWorker::getRounds).min();
+  }
+
+  /** The live workers that train a model. */
+  private List<CatalogWorker> workers(long model) {
     return ranks.getOrDefault(model, new TreeMap<>()).values().stream()
         .filter(one -> !one.getAlone())
-        .mapToInt(one -> Objects.requireNonNull(live.get(one.getSession())).getRounds())
-        .min();
+        .map(one -> Objects.requireNonNull(live.get(one.getSession())))
+        .toList();
   }
 
   /** Removes a session; null if it is not live. The latest plain ones that ended are kept. */

@@ -122,7 +122,7 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
           return server
               .writePath()
               .workers()
-              .end(request.getSession(), request.getFinished())
+              .end(request.getSession(), request.getFinished(), request.getLastStep())
               .thenApply(
                   done -> {
                     if (worker != null) {

@@ -7,7 +7,12 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.catalog.log.NewSession;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
 import java.util.Map;
+import java.util.Random;
+import java.util.function.IntConsumer;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -258,6 +263,70 @@ class CatalogSessionsTest {
     end(joinAs("a", 2, model, 0), true);
     joinAs("restarted", 3, model, 1);
     assertThat(state.goneRanks()).isEqualTo(Map.of(model, Map.of(0, GoneRank.FINISHED)));
+  }
+
+  private void finish(long session, long lastStep) {
+    CatalogCommand.Builder command = CatalogCommand.newBuilder();
+    command.getEndSessionBuilder().setSession(session).setFinished(true).setLastStep(lastStep);
+    apply(command);
+    state.restore(state.snapshot());
+  }
+
+  /** Ranks with equal epochs are killed or closed anywhere, and end each epoch in any order. */
+  @Test
+  void restartsLeaveNoRankAheadOfOthersThatEndTheSameEpoch() {
+    for (int seed = 0; seed < 60; seed++) {
+      Random random = new Random(seed);
+      long model = model("m" + seed);
+      List<Integer> ranks = new ArrayList<>(List.of(0, 1, 2));
+      long[] processes = {1, 2, 3};
+      long[] sessions = new long[3];
+      IntConsumer join =
+          rank -> sessions[rank] = joinAs("p" + processes[rank], processes[rank], model, rank);
+      ranks.forEach(join::accept);
+      for (long step = 10; step <= 50; step += 10) {
+        for (int restarts = random.nextInt(4); restarts > 0; restarts--) {
+          int rank = random.nextInt(3);
+          switch (random.nextInt(3)) {
+            case 0 -> finish(sessions[rank], step - 5 - restarts);
+            case 1 -> end(sessions[rank], false);
+            default -> {} // taken over
+          }
+          processes[rank] += 3;
+          join.accept(rank);
+        }
+        Collections.shuffle(ranks, random);
+        int evaluates = random.nextInt(3);
+        int killed = random.nextInt(9); // after its last step, before it is closed
+        for (int rank : ranks) {
+          if (rank == killed) {
+            processes[rank] += 3;
+          } else {
+            finish(sessions[rank], step);
+          }
+          if (rank != evaluates) {
+            join.accept(rank);
+          }
+        }
+        if (!ranks.contains(killed)) {
+          assertThat(state.goneRanks().get(model))
+              .as("seed %d, step %d", seed, step)
+              .isEqualTo(Map.of(evaluates, GoneRank.BETWEEN_ROUNDS));
+        }
+        join.accept(evaluates);
+      }
+    }
+  }
+
+  @Test
+  void epochsOfDifferentLengthsThatEndAtOneStepStayApart() {
+    long model = model("m");
+    long slow = joinAs("b", 2, model, 1);
+    finish(joinAs("a", 1, model, 0), 2);
+    finish(joinAs("a", 1, model, 0), 4);
+    finish(slow, 4);
+    joinAs("b", 2, model, 1);
+    assertThat(state.goneRanks()).isEqualTo(Map.of(model, Map.of(0, GoneRank.FINISHED_BEFORE)));
   }
 
   /** Process 1 has ended two epochs when the other rank's is lost in its first. */

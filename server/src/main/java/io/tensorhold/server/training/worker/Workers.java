@@ -207,14 +207,16 @@ public final class Workers implements Roster {
    * Ends a session. A worker may still finish when its lease is over, until its rank has another.
    *
    * @param finished whether its rank makes no more steps, so that the others go on without it
+   * @param lastStep of a rank that has finished; 0: unknown
    */
-  public CompletableFuture<?> end(long session, boolean finished) {
-    CompletableFuture<?> ended = endLive(session, EndSession.newBuilder().setFinished(finished));
-    return finished ? ended.thenCompose(_ -> finishLost(session)) : ended;
+  public CompletableFuture<?> end(long session, boolean finished, long lastStep) {
+    EndSession.Builder end = EndSession.newBuilder().setFinished(finished).setLastStep(lastStep);
+    CompletableFuture<?> ended = endLive(session, end);
+    return finished ? ended.thenCompose(_ -> finishLost(session, end)) : ended;
   }
 
   /** Marks the rank of a lost worker as finished, by a session that joins and leaves for it. */
-  private CompletableFuture<?> finishLost(long session) {
+  private CompletableFuture<?> finishLost(long session, EndSession.Builder end) {
     CatalogWorker lost = catalog.state().lostWorker(session);
     if (lost == null) {
       return CompletableFuture.completedFuture(null);
@@ -227,7 +229,7 @@ public final class Workers implements Roster {
         .setLabel(lost.getSession().getLabel())
         .setProcess(lost.getProcess())
         .setKeepHolder(true);
-    EndSession.Builder end = EndSession.newBuilder().setFinished(true).setRounds(lost.getRounds());
+    end.setRounds(lost.getRounds());
     return catalog
         .append(join.build())
         .thenCompose(reply -> endLive(reply.getJoined().getSession(), end));
@@ -291,7 +293,7 @@ public final class Workers implements Roster {
           Long.toUnsignedString(session),
           worker.getLeaseMs());
       var _ =
-          end(session, false)
+          end(session, false, 0)
               .exceptionally(
                   failure -> {
                     logger.info(

@@ -54,7 +54,7 @@ class WorkersTest {
   }
 
   private void end(long session, boolean finished) {
-    workers.end(session, finished).join();
+    workers.end(session, finished, 0).join();
   }
 
   private void pass(int seconds) {
