@@ -123,6 +123,11 @@ final class DiffCommand implements Callable<Integer> {
     ModelVersions versions = client.versions(named.model());
     if (versions.list().stream().anyMatch(v -> v.getName().equals(to))
         || versions.tags().containsKey(to)) {
+      if (client.list(to, false).stream().anyMatch(model -> model.getName().equals(to))) {
+        Output.error(
+            "comparing with %s@%s, not the model %2$s: for that, name it first or as %2$s@VERSION"
+                .formatted(named.model().name(), to));
+      }
       return ModelAt.at(client, named.model(), to);
     }
     try {
