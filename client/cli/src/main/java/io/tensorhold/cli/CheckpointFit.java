@@ -42,11 +42,18 @@ final class CheckpointFit {
   private static final Pattern DATA =
       Pattern.compile(".*config[^/]*\\.(ya?ml|toml)|.*\\.np[yz]", Pattern.CASE_INSENSITIVE);
 
-  /** The weights once more in another format, as an upload may have them; or their index. */
+  /**
+   * The weights once more in another format, as an upload may have them; or their index. Subfolders
+   * that are not named for a format hold other components, as does the GGUF file of a projector.
+   */
   private static final Pattern WEIGHTS =
       Pattern.compile(
           "(consolidated|(pytorch_|tf_|flax_|adapter_|diffusion_pytorch_)?model)([-.][^/]*)?"
-              + "\\.(safetensors|bin|pth|h5|msgpack|onnx|gguf)(\\.index\\.json)?");
+              + "\\.(safetensors|bin|pth|h5|msgpack|onnx|gguf)(\\.index\\.json)?"
+              + "|(original|onnx|openvino|coreml|metal)/.*\\.(safetensors|bin|pth?|onnx([._]data)?)"
+              + "|(?!.*(mmproj|imatrix)).*\\.gguf");
+
+  private static final String INDEX = ".safetensors.index.json";
 
   private final Checkpoint checkpoint;
   private final ModelHandle model;
@@ -77,10 +84,22 @@ final class CheckpointFit {
     return DATA.matcher(file).matches() && !REPORT.matcher(file).matches();
   }
 
+  private static boolean isWeights(String file) {
+    return WEIGHTS.matcher(file).matches() && !file.equals(GgufExport.ENTRIES);
+  }
+
+  /** Whether a file is the index of the parts that a model's own tensors were uploaded in. */
+  static boolean isOwnIndex(ModelHandle model, String file) {
+    Map<String, String> metadata = model.model().getSpec().getMetadataMap();
+    return file.endsWith(INDEX)
+        && file.equals(FolderLayout.of(metadata, model.attachments().keySet()).weights() + INDEX)
+        && !model.uploadedWeights().isEmpty();
+  }
+
   /** The model's files that the checkpoint lacks. */
   List<Parameter> missingFiles() {
     return model.attachments().values().stream()
-        .filter(file -> !files.containsKey(file.name()))
+        .filter(file -> !files.containsKey(file.name()) && !isOwnIndex(model, file.name()))
         .toList();
   }
 
@@ -89,7 +108,7 @@ final class CheckpointFit {
    * files gets documentation alone, so that logs with new names don't pile up.
    */
   boolean carriesOver(Parameter file) {
-    return (files.isEmpty() && !WEIGHTS.matcher(file.name()).matches())
+    return (files.isEmpty() && !isWeights(file.name()))
         || FolderLayout.isDocumentation(file.name());
   }
 
@@ -134,7 +153,7 @@ final class CheckpointFit {
   private Optional<String> formerWeights() {
     return unwrittenFiles().stream()
         .map(Parameter::name)
-        .filter(WEIGHTS.asMatchPredicate())
+        .filter(CheckpointFit::isWeights)
         .findFirst()
         .map("would go with the former weights in %s"::formatted);
   }

@@ -29,6 +29,9 @@ record FileDifference(String file, String changed) {
       Parameter first = left.model().attachments().get(name);
       Parameter second = right.model().attachments().get(name);
       if (first == null || second == null) {
+        if (CheckpointFit.isOwnIndex((first == null ? right : left).model(), name)) {
+          continue; // a checkpoint's index is read with its tensors, and is none of its files
+        }
         differing.add(
             new FileDifference(name, "only in " + (first == null ? rightLabel : leftLabel)));
       } else if (first.bytes() != second.bytes() || !same(left, first, right, second)) {

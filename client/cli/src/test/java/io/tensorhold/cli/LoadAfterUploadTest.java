@@ -1,0 +1,73 @@
+package io.tensorhold.cli;
+
+import static io.tensorhold.cli.UploadedFiles.safetensors;
+import static io.tensorhold.cli.UploadedFiles.text;
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.cli.UploadedFiles.Tensor;
+import java.nio.file.Files;
+import java.util.List;
+import java.util.Map;
+import java.util.TreeMap;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+
+/** Which files of an upload count as copies of its weights when a fork gets its next version. */
+@Tag("long")
+class LoadAfterUploadTest extends Uploading {
+  private String forkOfUpload(String name, Map<String, byte[]> files) throws Exception {
+    hub.commit(created(name), files).json();
+    done("fork", name + "@main", name + "-fork");
+    return name + "-fork";
+  }
+
+  private String sharded(String name) throws Exception {
+    List<String> parts = List.of("model-1-of-2.safetensors", "model-2-of-2.safetensors");
+    Map<String, byte[]> files = new TreeMap<>();
+    files.put(WEIGHTS + ".index.json", UploadedFiles.index(parts, part -> part + ".w"));
+    parts.forEach(part -> files.put(part, safetensors(new Tensor(part + ".w", "I32", 1, 1))));
+    for (Map.Entry<String, byte[]> file : files.entrySet()) {
+      Files.write(folder.resolve(file.getKey()), file.getValue());
+    }
+    return forkOfUpload(name, files);
+  }
+
+  @Test
+  void ownIndexDoesNotPreventTheNextVersion() throws Exception {
+    String name = sharded("team/own-index");
+    done("load", folder.toString(), "--name=" + name, "--seal=v2");
+    done("export", name + "@v2", folder + "/out/");
+    done("verify", folder + "/out", "--model", name + "@v2");
+  }
+
+  @Test
+  void ownIndexIsNoDifference() throws Exception {
+    assertThat(done("diff", "--file", folder.toString(), sharded("team/same-index")))
+        .doesNotContain("only in");
+  }
+
+  @ParameterizedTest
+  @CsvSource({
+    "llama-Q4.gguf, true",
+    "onnx/model.onnx, true",
+    "original/consolidated.00.pth, true",
+    "mmproj-f16.gguf, false",
+    "2_Dense/pytorch_model.bin, false",
+    "text_encoder/pytorch_model.bin, false",
+    "training_args.bin, false"
+  })
+  void copiesOfTheWeightsAreToldFromOtherComponents(String file, boolean copy) throws Exception {
+    byte[] first = safetensors(new Tensor("w", "I32", 1, 1));
+    String name =
+        forkOfUpload(
+            "team/with-" + file.replaceAll("\\W", "-"), Map.of(WEIGHTS, first, file, text("1")));
+    var next = Files.write(folder.resolve(WEIGHTS), safetensors(new Tensor("w", "I32", 1, 2)));
+    RanCommand ran =
+        RanCommand.of(
+            "load", next.toString(), "--name=" + name, "--seal=v2", "-s", SharedServer.address());
+    assertThat(ran.err().contains("former weights in " + file)).as(ran.err()).isEqualTo(copy);
+    assertThat(ran.status() != 0).as(ran.err()).isEqualTo(copy);
+  }
+}
