@@ -22,7 +22,6 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.TreeSet;
 import java.util.concurrent.Callable;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
@@ -58,17 +57,6 @@ import picocli.CommandLine.Parameters;
       "  tensorhold export bert-q8 bert-q8.onnx --template model.onnx"
     })
 final class ExportCommand implements Callable<Integer> {
-  private static final String ADAPTER = "adapter_config.json";
-
-  /** Files that transformers prefers to what a model's own file says, each with that file. */
-  private static final Map<String, String> OVERRIDING =
-      Map.of(
-          "generation_config.json", "config.json",
-          "chat_template.jinja", "tokenizer_config.json",
-          "tokenizer.json", "tokenizer_config.json",
-          "added_tokens.json", "tokenizer_config.json",
-          "special_tokens_map.json", "tokenizer_config.json");
-
   /** Names of the tensors that transformers ties to its embeddings by itself. */
   private static final Pattern HEAD =
       Pattern.compile(
@@ -245,7 +233,7 @@ final class ExportCommand implements Callable<Integer> {
           "left out: the entries of GGUF, such as architecture and tokenizer: export to a .gguf"
               + " file to keep them");
     }
-    warnOfForeignFiles(model.attachments().keySet());
+    ForeignFiles.warnings(file, name, model.attachments().keySet()).forEach(Output::error);
     warnOfAliases(model);
     long size = Files.isDirectory(file) ? folderBytes(model) : Files.size(file);
     globals
@@ -260,24 +248,6 @@ final class ExportCommand implements Callable<Integer> {
                     Output.more(model.tables().size(), "table", "tables"),
                     Output.bytes(size),
                     seconds));
-  }
-
-  /** Names the files of the folder that are not the model's, and change what it computes. */
-  private void warnOfForeignFiles(Set<String> own) {
-    Path adapter = file.resolve(ADAPTER);
-    if (Files.exists(adapter) && !own.contains(ADAPTER)) {
-      Output.error(
-          "%s is not of %s, and transformers would apply that adapter: delete it unless it is meant"
-              .formatted(adapter, name));
-    }
-    for (String other : new TreeSet<>(OVERRIDING.keySet())) {
-      String overridden = OVERRIDING.get(other);
-      if (own.contains(overridden) && !own.contains(other) && Files.exists(file.resolve(other))) {
-        Output.error(
-            "%s is not of %s, and transformers would prefer it to %s: delete it unless it is meant"
-                .formatted(file.resolve(other), name, overridden));
-      }
-    }
   }
 
   /** An alias is metadata, which transformers does not read: it fills the tensor at random. */
