@@ -61,11 +61,14 @@ final class FolderExport {
     this.weights = weights(model);
   }
 
-  /** Writes all attachments, but those that readers would take for a part of the weights. */
-  void writeAttachments() throws IOException {
-    try (Batch batch = new Batch()) {
-      addAttachments(batch);
-      batch.rename();
+  /** Makes a folder, and writes to it while no other export or watch does. */
+  static void locked(Path folder, Step write) throws IOException {
+    Files.createDirectories(folder);
+    try (FolderLock lock = FolderLock.take(folder)) {
+      if (lock.isHeld()) {
+        deleteUnfinished(folder);
+      }
+      write.run();
     }
   }
 
@@ -90,8 +93,10 @@ final class FolderExport {
    * loaded.
    *
    * @param tables as {@link ModelTables#names} gives them
+   * @param stale paths of files that are deleted, unless the model has them
    */
-  void writeAllWith(Map<String, String> tables, Weights tensors) throws IOException {
+  void writeAllWith(Map<String, String> tables, Collection<String> stale, Weights tensors)
+      throws IOException {
     try (Batch batch = new Batch()) {
       addAttachments(batch);
       for (Table table : model.tables()) {
@@ -99,9 +104,10 @@ final class FolderExport {
       }
       tensors.write(
           () -> {
-            if (!batch.changing().isEmpty()) {
+            if (!batch.changing().isEmpty() || !others(stale, false).isEmpty()) {
               batch.requirePlaces();
               deleteWeights();
+              deleteOthers(stale, false);
             }
             batch.rename();
           });
@@ -265,29 +271,29 @@ final class FolderExport {
         .asMatchPredicate();
   }
 
-  /** Deletes those of some files that are not among the model's {@link #files}. */
-  void deleteOthers(Collection<String> paths, boolean uploaded) throws IOException {
+  /** Those of some files that are in the folder, and not among the model's {@link #files}. */
+  private List<Path> others(Collection<String> paths, boolean uploaded) {
     Set<String> own = files(model, uploaded);
-    for (String path : paths) {
-      if (!own.contains(path)) {
-        delete(path);
-      }
-    }
+    return paths.stream()
+        .filter(path -> !own.contains(path) && FileNames.isInside(path))
+        .map(folder::resolve)
+        .filter(Files::isRegularFile)
+        .toList();
   }
 
-  /** Deletes a file, and folders that it leaves empty: a file may get their name. */
-  private void delete(String path) throws IOException {
-    Path file = folder.resolve(path);
-    if (FileNames.isInside(path) && Files.isRegularFile(file)) {
-      Files.delete(file);
-      while (!file.getParent().equals(folder) && file.getParent().toFile().delete()) {
-        file = file.getParent();
+  /** Deletes them, and folders that they leave empty: a file may get their name. */
+  private void deleteOthers(Collection<String> paths, boolean uploaded) throws IOException {
+    for (Path file : others(paths, uploaded)) {
+      Files.deleteIfExists(file);
+      Path parent = file.getParent();
+      while (!parent.equals(folder) && parent.toFile().delete()) {
+        parent = parent.getParent();
       }
     }
   }
 
   /** Deletes what processes that were killed have begun to write to a folder. */
-  static void deleteUnfinished(Path folder) throws IOException {
+  private static void deleteUnfinished(Path folder) throws IOException {
     deleteMatching(folder, TEMPORARY.formatted("*"));
     Path tables = folder.resolve(ModelTables.FOLDER);
     if (Files.isDirectory(tables)) {
@@ -387,7 +393,7 @@ final class FolderExport {
       for (Path file : temporaries.values()) {
         Path parent = Files.createDirectories(file.toAbsolutePath().getParent());
         if (Files.isDirectory(file, LinkOption.NOFOLLOW_LINKS) || !Files.isWritable(parent)) {
-          throw new CliFailure(
+          throw new IOException( // after which a running watch tries again
               "%s is a folder, or in one that can't be written to: move it away; nothing was replaced"
                   .formatted(file));
         }

@@ -38,6 +38,9 @@ final class FollowingFile implements FollowingCopy {
 
   private boolean whole = true;
 
+  /** Warnings that are not repeated with each version. */
+  private final Set<String> warned = new HashSet<>();
+
   /** Whether the file is that of another model, which may have other tensors and metadata. */
   private boolean replaced;
 
@@ -206,71 +209,74 @@ final class FollowingFile implements FollowingCopy {
               .formatted(model.name(), now.getName()));
     }
     whole = false;
-    write(now);
-    if (folder && !isCommit()) {
-      deleteFormerFiles(now);
-    }
-    if (folder && !model.tensors().isEmpty()) {
-      files(now).redirectIndex(isCommit());
+    ModelSource source = versions.reader(now.getName()).source(model);
+    if (folder) {
+      FolderExport.locked(path, () -> writeFolder(source, now));
+      ForeignFiles.warnings(path, model.name(), model.attachments().keySet()).stream()
+          .filter(warned::add)
+          .forEach(Output::error);
+    } else {
+      writeFile(source, now);
     }
     replaced = false;
     last = now;
     whole = true;
   }
 
-  /**
-   * Deletes what was written for commits, or for a former model of the name: readers would take its
-   * chat template, for example, for that of this one.
-   */
-  private void deleteFormerFiles(Version now) throws IOException {
-    if (Files.exists(written()) || hasEditions()) {
-      files(now).deleteOthers(mayBeThere(), false);
-    }
-    if (model.attachments().isEmpty() && !hasEditions()) {
-      Files.deleteIfExists(written());
-    } else {
-      Files.write(written(), FolderExport.files(model, false));
-    }
-  }
-
-  private void write(Version now) throws IOException {
-    Path file = folder ? path.resolve(weights()) : path;
-    if (file.equals(path)) {
-      writeWeights(file, now);
+  private void writeFile(ModelSource source, Version now) throws IOException {
+    if (needsExport(path)) {
+      new ModelExporter(source, _ -> {}).write(path, 0);
       return;
     }
-    Files.createDirectories(path);
-    FolderExport.deleteUnfinished(path);
-    if (isCommit()) {
-      writeCommit(now);
-      return;
-    }
-    writeWeights(file, now); // first: it takes long, and refuses another model's file
-    files(now).writeAttachments();
-  }
-
-  private FolderExport files(Version now) {
-    return new FolderExport(versions.reader(now.getName()).source(model), path, bytes -> {});
-  }
-
-  private void writeWeights(Path file, Version now) throws IOException {
-    ModelSource source = versions.reader(now.getName()).source(model);
-    if (replaced || !Files.exists(file) || needsExport(file)) {
-      new ModelExporter(source, bytes -> {}).write(model.tables().isEmpty() ? file : path, 0);
-      return;
-    }
-    ModelTables tables = ModelTables.of(file, model);
-    boolean there = last != null && versions.list().contains(last); // it may be deleted by now
-    versions.update(file, there ? last.getName() : null, now.getName(), bytes -> {});
+    ModelTables tables = ModelTables.of(path, model);
+    patched(path, now).write(() -> {});
     tables.write(source);
+  }
+
+  private void writeFolder(ModelSource source, Version now) throws IOException {
+    FolderExport export = new FolderExport(source, path, _ -> {});
+    Set<String> listed = mayBeThere();
+    if (isCommit()) {
+      Files.write(written(), listed);
+      export.writeUploaded(listed, () -> {});
+    } else {
+      Path file = path.resolve(weights());
+      boolean anew = needsExport(file);
+      Map<String, String> tables =
+          anew ? ModelTables.names(model, ".safetensors") : ModelTables.of(file, model).names();
+      FolderExport.Weights weights =
+          anew ? new ModelExporter(source, _ -> {}).asOneFile(file, tables) : patched(file, now);
+      export.writeAllWith(
+          tables,
+          listed,
+          replace ->
+              weights.write(
+                  () -> {
+                    Files.write(
+                        written(), listed); // no sooner: a refused folder must not get a list
+                    replace.run();
+                  }));
+    }
+    if (!model.tensors().isEmpty()) {
+      export.redirectIndex(isCommit());
+    }
+    Files.write(written(), FolderExport.files(model, isCommit()));
+  }
+
+  /** The weights as a copy of a file, for which only changes are fetched. */
+  private FolderExport.Weights patched(Path file, Version now) {
+    boolean there = last != null && versions.list().contains(last); // it may be deleted by now
+    String since = there ? last.getName() : null;
+    return whenFetched -> versions.update(file, since, now.getName(), _ -> {}, whenFetched::run);
   }
 
   /**
    * Whether new values alone would not make a file what an export is: it has another format, or
-   * another edition's tensors, or the model's with other ties, or without its tables.
+   * another edition's tensors, or the model's with other ties, or without its tables. Tensors that
+   * no edition has are replaced only in a folder that this command has written.
    */
   private boolean needsExport(Path file) throws IOException {
-    if (!file.toString().endsWith(".safetensors")) {
+    if (replaced || !Files.exists(file) || !file.toString().endsWith(".safetensors")) {
       return true;
     }
     if (file.equals(path) && !model.tables().isEmpty()) { // only a folder can be exported
@@ -283,7 +289,8 @@ final class FollowingFile implements FollowingCopy {
             (name, of) -> ties.add(new TensorAlias(name, of.tensor().name(), of.firstElement())));
     try (Checkpoint present = Checkpoint.openFile(file)) {
       if (!hasTensors(present)) {
-        return hasEditions() && editions().stream().anyMatch(one -> hasShapes(present, one));
+        return (folder && Files.exists(written()))
+            || (hasEditions() && editions().stream().anyMatch(one -> hasShapes(present, one)));
       }
       return !(ties.equals(Set.copyOf(present.aliases()))
           && present.metadata().keySet().containsAll(ModelTables.names(model, "").keySet()));
@@ -317,25 +324,22 @@ final class FollowingFile implements FollowingCopy {
     return model.model().getEditions() > 0;
   }
 
-  /** Lists what this command has written to a folder, if that is more than the weights. */
+  /** Lists what this command has written to a folder, and marks the folder as its own. */
   private Path written() {
     return path.resolve(".tensorhold-files");
   }
 
-  private void writeCommit(Version now) throws IOException {
-    files(now).writeUploaded(mayBeThere(), () -> {});
-    Files.write(written(), FolderExport.files(model, isCommit()));
-  }
-
-  /** The files that any version may have left in the folder; they are noted before more come. */
+  /**
+   * The files of this version, and those that others may have left: readers would take a former
+   * chat template, for example, for this one's.
+   */
   private Set<String> mayBeThere() throws IOException {
     Set<String> all = new TreeSet<>(FolderExport.files(model, isCommit()));
     if (Files.exists(written())) {
       all.addAll(Files.readAllLines(written()));
-    } else {
+    } else if (isCommit() || hasEditions()) {
       editions().forEach(edition -> all.addAll(FolderExport.files(edition, true)));
     }
-    Files.write(written(), all);
     return all;
   }
 

@@ -120,13 +120,7 @@ final class ModelExporter {
     String name = target.toString();
     Map<String, String> metadata = new HashMap<>(model.model().getSpec().getMetadataMap());
     if (shardBytes > 0 || Files.isDirectory(target) || !model.tables().isEmpty()) {
-      Files.createDirectories(target);
-      try (FolderLock lock = FolderLock.take(target)) {
-        if (lock.isHeld()) {
-          FolderExport.deleteUnfinished(target);
-        }
-        writeFolder(target, shardBytes, ending, metadata);
-      }
+      FolderExport.locked(target, () -> writeFolder(target, shardBytes, ending));
     } else if (FolderExport.isUploaded(model) && specs.isEmpty()) {
       throw noTensors();
     } else if (name.endsWith(".safetensors")) {
@@ -144,9 +138,7 @@ final class ModelExporter {
     }
   }
 
-  private void writeFolder(
-      Path target, long shardBytes, String ending, Map<String, String> metadata)
-      throws IOException {
+  private void writeFolder(Path target, long shardBytes, String ending) throws IOException {
     FolderExport folder = new FolderExport(source, target, progress);
     if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
       folder.writeUploaded(folder.replacedWeights(), whenRead);
@@ -156,11 +148,11 @@ final class ModelExporter {
       throw noTensors();
     }
     Map<String, String> tables = ModelTables.names(model, ending);
-    metadata.putAll(tables);
     long most = shardBytes == 0 ? Long.MAX_VALUE : shardBytes;
-    FolderLayout layout = FolderLayout.of(metadata, model.attachments().keySet());
+    FolderLayout layout = layout(tables);
     folder.writeAllWith(
         tables,
+        List.of(),
         whenFetched -> {
           var writer = ShardedSafetensorsWriter.create(target, most, specs, aliases, layout);
           copy(
@@ -170,6 +162,25 @@ final class ModelExporter {
                 whenFetched.run();
               });
         });
+  }
+
+  /** The weights of a folder as one file, which leaves older parts beside it alone. */
+  FolderExport.Weights asOneFile(Path file, Map<String, String> tables) {
+    return whenFetched -> {
+      var writer = SafetensorsWriter.create(file, specs, aliases, layout(tables).metadata());
+      copy(
+          writer,
+          () -> {
+            writer.prepare();
+            whenFetched.run();
+          });
+    };
+  }
+
+  private FolderLayout layout(Map<String, String> tables) {
+    Map<String, String> metadata = new HashMap<>(model.model().getSpec().getMetadataMap());
+    metadata.putAll(tables);
+    return FolderLayout.of(metadata, model.attachments().keySet());
   }
 
   private CliFailure noTensors() {

@@ -95,6 +95,13 @@ final class ModelTables {
     return names;
   }
 
+  /** The same of the files that these tables are in. */
+  Map<String, String> names() {
+    Map<String, String> names = new LinkedHashMap<>();
+    files.forEach((table, file) -> names.put(ENTRY + table, FOLDER + "/" + file.getFileName()));
+    return names;
+  }
+
   /**
    * The tables that belong to a file of tensors, to be written again.
    *

@@ -149,7 +149,9 @@ class FollowingFileTest {
       assertThat(ran.status()).as(ran.err()).isZero();
       Path wanted = Files.createDirectory(folder.resolve(name));
       assertThat(run("export", "plain@v2", wanted).status()).isZero();
-      UploadedFiles.assertSame(name, UploadedFiles.in(out), UploadedFiles.in(wanted));
+      Map<String, byte[]> found = UploadedFiles.in(out);
+      found.remove(".tensorhold-files");
+      UploadedFiles.assertSame(name, found, UploadedFiles.in(wanted));
     }
   }
 

@@ -184,8 +184,6 @@ class UploadWatchTest extends Uploading {
     done("seal", "team/staged-fork", "v1");
     done("watch", "team/staged-fork", "--out=" + folder, "--count=1");
     assertThat(visible(folder)).containsKey(WEIGHTS).doesNotContainKey(parts.getFirst());
-    assertThat(folder.resolve(WEIGHTS + ".index.json"))
-        .content()
-        .doesNotContain("\"model-1.safetensors\"");
+    assertThat(folder.resolve(WEIGHTS + ".index.json")).doesNotExist();
   }
 }

@@ -286,6 +286,23 @@ public final class ModelVersions {
   public UpdatedFile update(
       Path file, @Nullable String since, @Nullable String to, LongConsumer progress)
       throws IOException {
+    return update(file, since, to, progress, () -> {});
+  }
+
+  /** An action between the last transfer of an update and the replacement of its file. */
+  public interface WhenFetched {
+    /** May delete the file. If it throws, the file is not replaced. */
+    void run() throws IOException;
+  }
+
+  /** The same for a file that has to change together with others, such as its configuration. */
+  public UpdatedFile update(
+      Path file,
+      @Nullable String since,
+      @Nullable String to,
+      LongConsumer progress,
+      WhenFetched whenFetched)
+      throws IOException {
     Version target = to == null ? null : get(to);
     ModelHandle edition = target == null ? model : model(target);
     Version had = since == null ? null : get(since);
@@ -310,6 +327,8 @@ public final class ModelVersions {
             }
           };
       UpdatedFile updated = new CopyUpdater(cluster, edition, copy, from, state, progress).run();
+      edit.prepare();
+      whenFetched.run();
       edit.commit();
       return updated;
     }

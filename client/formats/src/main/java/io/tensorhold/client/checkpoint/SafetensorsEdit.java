@@ -11,10 +11,12 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
 import java.nio.file.StandardOpenOption;
+import java.nio.file.attribute.PosixFilePermission;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -29,6 +31,7 @@ public final class SafetensorsEdit implements Closeable {
   private final Path copy;
   private final FileChannel channel;
   private final Map<String, Long> begins = new HashMap<>();
+  private @Nullable Set<PosixFilePermission> permissions;
 
   private SafetensorsEdit(Path file, Path copy, FileChannel channel, SafetensorsHeader header) {
     this.file = file;
@@ -151,13 +154,25 @@ public final class SafetensorsEdit implements Closeable {
     }
   }
 
-  /** Puts the copy on disk, and in the place of the file, with its permissions. */
-  public void commit() throws IOException {
+  /** Puts the copy on disk and notes the permissions of the file, which may then be deleted. */
+  public void prepare() throws IOException {
     channel.force(true);
     try {
-      Files.setPosixFilePermissions(copy, Files.getPosixFilePermissions(file));
+      permissions = Files.getPosixFilePermissions(file);
     } catch (UnsupportedOperationException | FileSystemException e) {
       // This file system has none, or the file is gone.
+    }
+  }
+
+  /** Puts the copy on disk, and in the place of the file, with its permissions. */
+  public void commit() throws IOException {
+    prepare();
+    try {
+      if (permissions != null) {
+        Files.setPosixFilePermissions(copy, permissions);
+      }
+    } catch (UnsupportedOperationException | FileSystemException e) {
+      // This file system does not let them be changed.
     }
     Files.move(copy, file, StandardCopyOption.ATOMIC_MOVE, StandardCopyOption.REPLACE_EXISTING);
     NewFile.force(file.resolveSibling("."));

@@ -136,7 +136,7 @@ public final class SafetensorsWriter implements CheckpointWriter {
   }
 
   /** Puts all bytes on disk, so that {@link #finish} has little left that can fail. */
-  void prepare() throws IOException {
+  public void prepare() throws IOException {
     long first = firstUnwritten();
     if (first < layout.bytes()) {
       for (Extent e : extents.values()) {

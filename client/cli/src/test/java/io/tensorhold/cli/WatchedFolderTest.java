@@ -1,0 +1,125 @@
+package io.tensorhold.cli;
+
+import static io.tensorhold.cli.UploadedFiles.safetensors;
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.cli.UploadedFiles.Tensor;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermissions;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** {@code watch --out FOLDER} replaces files with the guarantees of an export. */
+@Tag("long")
+@Timeout(60)
+class WatchedFolderTest extends Uploading {
+  private void load(String name, int version, int elements) throws IOException {
+    Path source = Files.createDirectory(folder.resolve("v" + version));
+    Files.write(source.resolve(WEIGHTS), safetensors(new Tensor("w", "I32", elements, version)));
+    Files.writeString(source.resolve("config.json"), "{\"v\": " + version + "}");
+    Files.writeString(source.resolve("tokenizer_config.json"), "{}");
+    done("load", source.toString(), "--name=" + name, "--seal=v" + version);
+  }
+
+  private Path out() {
+    return folder.resolve("out");
+  }
+
+  private RanCommand watch(String name) {
+    return RanCommand.of(
+        "watch", name + "@main", "--out=" + out() + "/", "--count=1", "-s", SharedServer.address());
+  }
+
+  private void assertFollowsToV2(String name) {
+    RanCommand ran = watch(name);
+    assertThat(ran.out()).as(ran.err()).isEqualTo("v2\n");
+    assertThat(out().resolve("config.json")).hasContent("{\"v\": 2}");
+    done("verify", out().toString(), "--model", name + "@v2");
+  }
+
+  /** With 3 elements the weights are patched, with 5 exported. */
+  @ParameterizedTest
+  @ValueSource(ints = {3, 5})
+  void weightsStayIfTheirConfigurationCannotBeWritten(int elements) throws IOException {
+    String name = "unmixed-" + elements;
+    load(name, 1, 3);
+    assertThat(watch(name).status()).isZero();
+    byte[] before = Files.readAllBytes(out().resolve(WEIGHTS));
+    load(name, 2, elements);
+    Path config = out().resolve("config.json");
+    Files.delete(config);
+    Files.createDirectory(config);
+    assertThat(watch(name).status()).isNotZero();
+    assertThat(out().resolve(WEIGHTS)).hasBinaryContent(before);
+    Files.delete(config);
+    assertFollowsToV2(name);
+  }
+
+  @Test
+  void patchedWeightsKeepTheirPermissionsWhenTheConfigurationChanges() throws IOException {
+    load("watched-private", 1, 3);
+    assertThat(watch("watched-private").status()).isZero();
+    var permissions = PosixFilePermissions.fromString("rw-r-----");
+    Files.setPosixFilePermissions(out().resolve(WEIGHTS), permissions);
+    load("watched-private", 2, 3);
+    assertFollowsToV2("watched-private");
+    assertThat(Files.getPosixFilePermissions(out().resolve(WEIGHTS))).isEqualTo(permissions);
+  }
+
+  @Test
+  void ownFolderIsExportedAnewAfterItsEditionWasDeleted() throws IOException {
+    load("watched-pruned", 1, 3);
+    assertThat(watch("watched-pruned").status()).isZero();
+    load("watched-pruned", 2, 5);
+    done("rm", "watched-pruned@v1");
+    assertFollowsToV2("watched-pruned");
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"chat_template.jinja", "additional_chat_templates/tool_use.jinja"})
+  void foreignTemplateIsNamed(String template) throws IOException {
+    String name = "templated-" + template.length();
+    load(name, 1, 3);
+    Files.createDirectories(out().resolve(template).getParent());
+    Files.writeString(out().resolve(template), "of another model");
+    assertThat(RanCommand.of("export", name, out().toString(), "-s", SharedServer.address()).err())
+        .contains(template + " is not of " + name);
+    assertThat(watch(name).err()).contains(template + " is not of " + name);
+  }
+
+  @Test
+  void watchWaitsForARunningExport() throws Exception {
+    load("watched-locked", 1, 3);
+    Path temporary = Files.createFile(Files.createDirectory(out()).resolve(".tensorhold-1.tmp"));
+    FolderLock export = FolderLock.take(out());
+    Process watch =
+        new ProcessBuilder(
+                Path.of(System.getProperty("java.home"), "bin", "java").toString(),
+                "-cp",
+                System.getProperty("java.class.path"),
+                Main.class.getName(),
+                "watch",
+                "watched-locked",
+                "--out=" + out(),
+                "--count=1",
+                "--servers=" + SharedServer.address())
+            .start();
+    try (BufferedReader err = watch.errorReader()) {
+      try (export) {
+        boolean waits = err.lines().anyMatch(line -> line.contains("waiting for another export"));
+        assertThat(temporary).exists();
+        assertThat(waits).isTrue();
+      }
+      assertThat(watch.waitFor()).isZero();
+      assertThat(temporary).doesNotExist();
+    } finally {
+      watch.destroyForcibly();
+    }
+  }
+}
