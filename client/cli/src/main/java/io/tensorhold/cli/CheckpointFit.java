@@ -42,16 +42,11 @@ final class CheckpointFit {
   private static final Pattern DATA =
       Pattern.compile(".*config[^/]*\\.(ya?ml|toml)|.*\\.np[yz]", Pattern.CASE_INSENSITIVE);
 
-  /**
-   * The weights once more in another format, as an upload may have them; or their index. Subfolders
-   * that are not named for a format hold other components, as does the GGUF file of a projector.
-   */
+  /** The weights once more in another format, as an upload may have them; or their index. */
   private static final Pattern WEIGHTS =
       Pattern.compile(
           "(consolidated|(pytorch_|tf_|flax_|adapter_|diffusion_pytorch_)?model)([-.][^/]*)?"
-              + "\\.(safetensors|bin|pth|h5|msgpack|onnx|gguf)(\\.index\\.json)?"
-              + "|(original|onnx|openvino|coreml|metal)/.*\\.(safetensors|bin|pth?|onnx([._]data)?)"
-              + "|(?!.*(mmproj|imatrix)).*\\.gguf");
+              + "\\.(safetensors|bin|pth|h5|msgpack|onnx|gguf)(\\.index\\.json)?");
 
   private static final String INDEX = ".safetensors.index.json";
 
@@ -85,7 +80,7 @@ final class CheckpointFit {
   }
 
   private static boolean isWeights(String file) {
-    return WEIGHTS.matcher(file).matches() && !file.equals(GgufExport.ENTRIES);
+    return WEIGHTS.matcher(file).matches();
   }
 
   /** Whether a file is the index of the parts that a model's own tensors were uploaded in. */

@@ -14,7 +14,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
-/** Which files of an upload count as copies of its weights when a fork gets its next version. */
+/** The index of an upload's own parts is no copy of its weights, and no file that others lack. */
 @Tag("long")
 class LoadAfterUploadTest extends Uploading {
   private String forkOfUpload(String name, Map<String, byte[]> files) throws Exception {
@@ -46,28 +46,5 @@ class LoadAfterUploadTest extends Uploading {
   void ownIndexIsNoDifference() throws Exception {
     assertThat(done("diff", "--file", folder.toString(), sharded("team/same-index")))
         .doesNotContain("only in");
-  }
-
-  @ParameterizedTest
-  @CsvSource({
-    "llama-Q4.gguf, true",
-    "onnx/model.onnx, true",
-    "original/consolidated.00.pth, true",
-    "mmproj-f16.gguf, false",
-    "2_Dense/pytorch_model.bin, false",
-    "text_encoder/pytorch_model.bin, false",
-    "training_args.bin, false"
-  })
-  void copiesOfTheWeightsAreToldFromOtherComponents(String file, boolean copy) throws Exception {
-    byte[] first = safetensors(new Tensor("w", "I32", 1, 1));
-    String name =
-        forkOfUpload(
-            "team/with-" + file.replaceAll("\\W", "-"), Map.of(WEIGHTS, first, file, text("1")));
-    var next = Files.write(folder.resolve(WEIGHTS), safetensors(new Tensor("w", "I32", 1, 2)));
-    RanCommand ran =
-        RanCommand.of(
-            "load", next.toString(), "--name=" + name, "--seal=v2", "-s", SharedServer.address());
-    assertThat(ran.err().contains("former weights in " + file)).as(ran.err()).isEqualTo(copy);
-    assertThat(ran.status() != 0).as(ran.err()).isEqualTo(copy);
   }
 }
