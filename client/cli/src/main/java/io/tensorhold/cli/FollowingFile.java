@@ -237,7 +237,7 @@ final class FollowingFile implements FollowingCopy {
     FolderExport export = new FolderExport(source, path, _ -> {});
     Set<String> listed = mayBeThere();
     if (isCommit()) {
-      Files.write(written(), listed);
+      list(listed);
       export.writeUploaded(listed, () -> {});
     } else {
       Path file = path.resolve(weights());
@@ -252,15 +252,14 @@ final class FollowingFile implements FollowingCopy {
           replace ->
               weights.write(
                   () -> {
-                    Files.write(
-                        written(), listed); // no sooner: a refused folder must not get a list
+                    list(listed); // no sooner: a refused folder must not get a list
                     replace.run();
                   }));
     }
     if (!model.tensors().isEmpty()) {
       export.redirectIndex(isCommit());
     }
-    Files.write(written(), FolderExport.files(model, isCommit()));
+    list(FolderExport.files(model, isCommit()));
   }
 
   /** The weights as a copy of a file, for which only changes are fetched. */
@@ -273,7 +272,7 @@ final class FollowingFile implements FollowingCopy {
   /**
    * Whether new values alone would not make a file what an export is: it has another format, or
    * another edition's tensors, or the model's with other ties, or without its tables. Tensors that
-   * no edition has are replaced only in a folder that this command has written.
+   * no edition has are replaced only in a folder that this command has written for the name.
    */
   private boolean needsExport(Path file) throws IOException {
     if (replaced || !Files.exists(file) || !file.toString().endsWith(".safetensors")) {
@@ -289,7 +288,9 @@ final class FollowingFile implements FollowingCopy {
             (name, of) -> ties.add(new TensorAlias(name, of.tensor().name(), of.firstElement())));
     try (Checkpoint present = Checkpoint.openFile(file)) {
       if (!hasTensors(present)) {
-        return (folder && Files.exists(written()))
+        return (folder
+                && Files.exists(written())
+                && Files.readAllLines(written()).contains(owner()))
             || (hasEditions() && editions().stream().anyMatch(one -> hasShapes(present, one)));
       }
       return !(ties.equals(Set.copyOf(present.aliases()))
@@ -329,6 +330,15 @@ final class FollowingFile implements FollowingCopy {
     return path.resolve(".tensorhold-files");
   }
 
+  /** The line of that list which names the model; it is no path inside the folder. */
+  private String owner() {
+    return "/" + model.name();
+  }
+
+  private void list(Set<String> files) throws IOException {
+    Files.write(written(), Stream.concat(Stream.of(owner()), files.stream()).toList());
+  }
+
   /**
    * The files of this version, and those that others may have left: readers would take a former
    * chat template, for example, for this one's.
@@ -336,7 +346,9 @@ final class FollowingFile implements FollowingCopy {
   private Set<String> mayBeThere() throws IOException {
     Set<String> all = new TreeSet<>(FolderExport.files(model, isCommit()));
     if (Files.exists(written())) {
-      all.addAll(Files.readAllLines(written()));
+      Files.readAllLines(written()).stream()
+          .filter(line -> !line.startsWith("/"))
+          .forEach(all::add);
     } else if (isCommit() || hasEditions()) {
       editions().forEach(edition -> all.addAll(FolderExport.files(edition, true)));
     }

@@ -1,7 +1,6 @@
 package io.tensorhold.cli;
 
 import static io.tensorhold.cli.UploadedFiles.safetensors;
-import static io.tensorhold.cli.UploadedFiles.text;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.cli.UploadedFiles.Tensor;
@@ -11,8 +10,6 @@ import java.util.Map;
 import java.util.TreeMap;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.CsvSource;
 
 /** The index of an upload's own parts is no copy of its weights, and no file that others lack. */
 @Tag("long")

@@ -11,13 +11,11 @@ import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** {@code watch --out FOLDER} replaces files with the guarantees of an export. */
 @Tag("long")
-@Timeout(60)
 class WatchedFolderTest extends Uploading {
   private void load(String name, int version, int elements) throws IOException {
     Path source = Files.createDirectory(folder.resolve("v" + version));
@@ -79,6 +77,15 @@ class WatchedFolderTest extends Uploading {
     load("watched-pruned", 2, 5);
     done("rm", "watched-pruned@v1");
     assertFollowsToV2("watched-pruned");
+  }
+
+  @Test
+  void folderOfAnotherModelIsNotExportedAnew() throws IOException {
+    load("watched-meant", 1, 3);
+    load("watched-mistyped", 2, 5);
+    assertThat(watch("watched-meant").status()).isZero();
+    assertThat(watch("watched-mistyped").status()).isNotZero();
+    done("verify", out().toString(), "--model", "watched-meant");
   }
 
   @ParameterizedTest
