@@ -480,6 +480,18 @@ final class BspStep {
     return stragglers;
   }
 
+  /** Those of some ranks that a push has been waiting for since a time or longer. */
+  Set<Integer> awaitedSince(long time, Set<Integer> some, Set<Integer> excluded) {
+    Set<Integer> awaited = new TreeSet<>();
+    for (Item item : items.values()) {
+      if (item.isAwaited() && item.arrivals().stream().anyMatch(one -> one.since - time <= 0)) {
+        awaited.addAll(missing(item, excluded));
+      }
+    }
+    awaited.retainAll(some);
+    return awaited;
+  }
+
   /**
    * The messages that were answered with norms and dropped, and that other gradients wait for, such
    * as those of a worker that has joined since. Their ranks have no push of them open that could be

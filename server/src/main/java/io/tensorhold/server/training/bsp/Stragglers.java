@@ -43,6 +43,10 @@ record Stragglers(BspStep step, Set<Integer> ranks) {
     } else if (timedOut && !missing.isEmpty() && !step.reported) {
       step.reported = true;
       if (step.spec.getOnStraggler() == StragglerPolicy.PROCEED) {
+        // The clock is the step's. A rank that is a moment behind when it runs out is not late.
+        Set<Integer> late =
+            step.awaitedSince(now - Roster.patience(step.spec) / 2, missing, excluded);
+        missing = late.isEmpty() || !before.isEmpty() ? missing : late;
         step.without.addAll(missing);
         step.progressed(now); // others may be late with what follows, such as the factors
       }

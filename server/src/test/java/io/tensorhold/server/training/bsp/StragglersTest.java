@@ -1,0 +1,83 @@
+package io.tensorhold.server.training.bsp;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Kernels;
+import io.tensorhold.numerics.Optimizer;
+import io.tensorhold.numerics.UpdateRule;
+import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.StragglerPolicy;
+import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.base.RefCountedMemory;
+import io.tensorhold.server.shard.command.BlockPush;
+import io.tensorhold.server.shard.command.BlockPush.Part;
+import io.tensorhold.server.shard.command.EntryFormat;
+import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
+import io.tensorhold.server.shard.command.StepPart.Message;
+import io.tensorhold.server.training.ClientPushes;
+import io.tensorhold.server.training.SimulatedShard;
+import io.tensorhold.wire.StepNeeds;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+class StragglersTest {
+  private static final int BYTES = 1024;
+  private static final long SECOND = 1_000_000_000;
+
+  private final ClientPushes pushes =
+      new ClientPushes(
+          ModelSpec.newBuilder()
+              .setConsistency(Consistency.BSP)
+              .setWorkers(3)
+              .setOnStraggler(StragglerPolicy.PROCEED)
+              .setStragglerTimeoutMs(10_000)
+              .build(),
+          new ParameterRecord(
+              1, DType.F32, Codec.F32, 512, 256, UpdateRule.of(Optimizer.of("sgd", Map.of()))),
+          new StepNeeds(false, false));
+
+  @Test
+  void rankThatIsAMomentBehindIsNotLeftOutWithAStraggler(@TempDir Path folder) {
+    List<Integer> madeOf = new ArrayList<>();
+    try (var shard = new SimulatedShard(folder, (part, _) -> madeOf.add(part.members().size()))) {
+      GradientBuffer buffer = new GradientBuffer(1 << 20, () -> shard.nanos);
+      var barrier =
+          new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> shard.nanos, () -> false);
+      for (int rank = 0; rank < 3; rank++) {
+        shard.live.put(rank, WorkerSession.newBuilder().setSession(rank + 1).build());
+        shard.command(EntryFormat.claim(1, rank, rank + 1, true, 0));
+      }
+      send(barrier, 0, 0);
+      send(barrier, 1, 0);
+      shard.nanos += 9 * SECOND;
+      send(barrier, 0, 1);
+      shard.nanos += SECOND;
+      barrier.sweep();
+      send(barrier, 1, 1);
+      while (!shard.idle()) {
+        shard.commit(true);
+      }
+      assertThat(shard.closedStep(1)).isEqualTo(1);
+      assertThat(madeOf).containsOnly(2);
+    }
+  }
+
+  private void send(BspBarrier barrier, int rank, int block) {
+    RefCountedMemory zeros = RefCountedMemory.allocate(0, BYTES);
+    zeros.content().fill((byte) 0);
+    List<Part> parts = List.of(new Part(1, block, Codec.F32, BYTES, new int[0]));
+    var push =
+        new BlockPush(List.of(new Tag(rank + 1, block + 1, 1)), Operation.GRADIENT, parts, zeros);
+    var _ = barrier.contribute(pushes.of(push, 1, new Message(rank, block, 2, block)), 1);
+    push.release();
+  }
+}
