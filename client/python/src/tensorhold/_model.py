@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import logging
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
@@ -240,6 +241,7 @@ class Model(Mapping[str, Parameter]):
         stale = self.spec.staleness_aware_rate or self.spec.HasField("delay_compensation")
         stale = stale or self.spec.HasField("quorum")
         self._pulled: dict[tuple[int, int], int | None] | None = {} if stale else None
+        self._warned_of_age = False
 
     @property
     def name(self) -> str:
@@ -347,6 +349,17 @@ class Model(Mapping[str, Parameter]):
             return None
         never = None if self.spec.HasField("quorum") else 0  # in a round, it is then on time
         return self._pulled.get((parameter_id, block), never)
+
+    def _warn_if_never_pulled(self, parameter: Parameter, block: int) -> None:
+        """For gradients after the first step, which are seldom meant to be of initial weights."""
+        if not self._warned_of_age and (parameter.id, block) not in (self._pulled or ()):
+            self._warned_of_age = True
+            logging.getLogger("tensorhold").warning(
+                '%s of model "%s" was not pulled through worker.model: until it is, its gradients '
+                "count as those of the initial weights, staler with each step",
+                parameter.name,
+                self.name,
+            )
 
     def __getitem__(self, name: str) -> Parameter:
         found = self._parameters.get(self.aliases.get(name, name))

@@ -198,6 +198,8 @@ class StepPlan:
                 part, parts = seen[message.shard], counts[message.shard]
                 self.messages[-1].append(replace(message, part=part, parts=parts))
                 seen[message.shard] += 1
+        self._step = 1
+        """Number of the step that a worker has made this copy of a plan for."""
 
     def fill(
         self, bucket: int, gradients: Mapping[int, NDArray[np.float32]], encoder: Encoder
@@ -214,6 +216,8 @@ class StepPlan:
                 return replace(block, payload_bytes=0, elements=0)
             # The worker's model records its pulls; the parameter may be of another handle.
             computed_at = self.model.computed_at(parameter.id, block.block)
+            if computed_at == 0 and self._step > 1:
+                self.model._warn_if_never_pulled(parameter, block.block)
             encoded = encoder.encode(parameter, block.block, gradient)
             return encoded if computed_at is None else replace(encoded, computed_at=computed_at)
 

@@ -370,7 +370,7 @@ class WorkerCore:
             hyper: hyper-parameters of the step by the name of a tensor or table; "": of all others.
         """
         plan = self._own(plan)
-        number = self.last_step + 1
+        number = plan._step = self.last_step + 1
         self.encoder.begin()
         step = StepCore(
             self.session, self.joined, plan, self.encoder, number, targets, hyper, self._work

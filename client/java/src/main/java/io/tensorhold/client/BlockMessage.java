@@ -75,7 +75,7 @@ final class BlockMessage extends PushMessage {
             List<BlockPart> some = all.subList(from, to);
             List<MemorySegment> payload = new ArrayList<>();
             some.forEach(block -> payload.addAll(block.pieces()));
-            PushHeader own = withBlocks(header, model, some);
+            PushHeader own = withBlocks(header, model, some, step.step());
             messages.add(new BlockMessage(model, shard, step, some, payload, own, memory));
             from = to;
           } while (from < all.size());
@@ -88,13 +88,13 @@ final class BlockMessage extends PushMessage {
    * for its turn must not make them seem fresher.
    */
   private static PushHeader withBlocks(
-      PushHeader common, ModelHandle model, List<BlockPart> blocks) {
+      PushHeader common, ModelHandle model, List<BlockPart> blocks, long step) {
     PushHeader.Builder header = common.toBuilder();
     for (BlockPart block : blocks) {
       BlockHeader.Builder named =
           BlockHeader.newBuilder().setParameterId(block.parameter().id()).setBlock(block.block());
       if (common.getOperation() == Operation.GRADIENT) {
-        model.setComputedAt(named);
+        model.setComputedAt(named, step);
       }
       header.addBlocks(named);
     }

@@ -27,8 +27,10 @@ import java.util.SortedSet;
 import java.util.TreeSet;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.LoggerFactory;
 
 /**
  * A model's description, as the catalog had it when the handle was made.
@@ -46,6 +48,8 @@ public final class ModelHandle {
 
   /** Steps at which blocks were last pulled; null if the model does not correct for staleness. */
   private final @Nullable Map<BlockKey, Long> pulledSteps;
+
+  private final AtomicBoolean warnedOfAge = new AtomicBoolean();
 
   /** A block of one of the model's parameters. */
   record BlockKey(long parameter, int block) implements Comparable<BlockKey> {
@@ -168,15 +172,25 @@ public final class ModelHandle {
   }
 
   /**
-   * Sets the step that the gradient of a block was computed at. If it was never pulled that is 0;
-   * for rounds it is left out, and the gradient is on time.
+   * Sets the step that the gradient of a block was computed at. If it was never pulled that is 0,
+   * which is seldom meant after the first step; for rounds it is left out, and the gradient is on
+   * time.
    */
-  void setComputedAt(BlockHeader.Builder block) {
+  void setComputedAt(BlockHeader.Builder block, long ofStep) {
     if (pulledSteps != null) {
       BlockKey key = new BlockKey(block.getParameterId(), block.getBlock());
       Long step = pulledSteps.get(key);
-      if (step != null || !hasRounds()) {
-        block.setStep(step == null ? 0 : step);
+      if (step != null) {
+        block.setStep(step);
+      } else if (!hasRounds()) {
+        block.setStep(0);
+        if (ofStep > 1 && !warnedOfAge.getAndSet(true)) {
+          LoggerFactory.getLogger(ModelHandle.class)
+              .warn(
+                  "a tensor of model \"{}\" was not pulled through worker.model(): until it is, its"
+                      + " gradients count as those of the initial weights, staler with each step",
+                  name());
+        }
       }
     }
   }
