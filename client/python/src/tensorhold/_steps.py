@@ -152,7 +152,9 @@ class StepCore:
         """By id of a parameter whose gradient it sends, the number that it was given."""
         self._rows: list[RowMessage] = []
         tables = len(model.stepped_tables)
-        self._ranks = max(1, model.spec.workers) if tables else 0
+        averaged = max(1, model.spec.workers) if model.consistency == "bsp" else 1
+        self._ranks = averaged if tables else 0
+        """Number of ranks whose rows must fit one log entry; 0: it has no tables."""
         self._pieces, _ = step_grid(self._ranks)
         self._parts = {shard: parts + tables for shard, parts in plan.parts.items()}
         """Number of messages for each shard; those of rows follow those of blocks."""
