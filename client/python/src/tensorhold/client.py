@@ -508,7 +508,7 @@ class Client(Closing):
         """Registers this process as a worker of a model.
 
         Args:
-            rank: from 0; None: the lowest that is free.
+            rank: from 0; None: the lowest that is free; of a fixed number, a lost one first.
             workers: ranks of the model, checked against its own; 0: not checked.
             label: for people; by default host and process.
             lease: seconds it may be silent before its session ends, 1 to 3600.

@@ -6,7 +6,7 @@ import org.jspecify.annotations.Nullable;
 /**
  * How a worker joins a model.
  *
- * @param rank from 0; null: the lowest that is free
+ * @param rank from 0; null: the lowest that is free; of a fixed number, a lost one first
  * @param workers ranks of the model, checked against the model's own; 0: not checked
  * @param label informational: host, process, job
  * @param lease how long the session survives without a heartbeat, 1 s to 1 h; the SDK sends three

@@ -2,6 +2,7 @@ package io.tensorhold.server.catalog;
 
 import com.google.protobuf.ByteString;
 import io.tensorhold.proto.v1.ClusterMap;
+import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.ListModelsRequest;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.Model;
@@ -18,6 +19,7 @@ import io.tensorhold.server.catalog.log.NewSession;
 import java.util.Collection;
 import java.util.List;
 import java.util.Map;
+import java.util.OptionalInt;
 import java.util.function.Function;
 import java.util.function.Predicate;
 import org.jspecify.annotations.Nullable;
@@ -172,6 +174,11 @@ public final class CatalogState {
    */
   public synchronized @Nullable CatalogWorker lostWorker(long session) {
     return workers.lost(session);
+  }
+
+  /** The rank of a lost worker that a request may be the restart of. */
+  public synchronized OptionalInt lostRank(JoinModelRequest request) {
+    return workers.lostRank(request);
   }
 
   /** Whether a worker's session has ended; of plain numbers only the latest are known. */

@@ -192,6 +192,19 @@ final class GoneRanks {
     marks.computeIfAbsent(worker.getModelId(), id -> new TreeMap<>()).put(worker.getRank(), mark);
   }
 
+  /** The lowest rank whose worker was lost, unless the request is of one that has finished. */
+  OptionalInt lostRank(JoinModelRequest request) {
+    Map<Integer, Mark> known = marks.getOrDefault(request.getModelId(), new TreeMap<>());
+    if (known.values().stream()
+        .anyMatch(one -> one.continuedBy(request) && one.process == request.getProcess())) {
+      return OptionalInt.empty();
+    }
+    return known.keySet().stream()
+        .filter(rank -> !known.get(rank).finished)
+        .mapToInt(rank -> rank)
+        .min();
+  }
+
   /** The worker with a session's number, if it was lost and has no successor; else null. */
   @Nullable CatalogWorker lost(long session) {
     for (TreeMap<Integer, Mark> known : marks.values()) {

@@ -308,6 +308,11 @@ final class WorkerSessions {
     return gone.lost(session);
   }
 
+  /** See {@link GoneRanks#lostRank}. */
+  OptionalInt lostRank(JoinModelRequest request) {
+    return gone.lostRank(request);
+  }
+
   /** Whether a session that was opened was a worker's, and is not live. */
   boolean ended(long session) {
     return SessionNumber.plain(session)

@@ -17,11 +17,8 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.StoredModel;
-import io.tensorhold.server.catalog.log.CatalogCommand;
-import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.lookup.CatalogCache;
-import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
@@ -46,14 +43,10 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
         reply,
         () -> {
           check(request);
-          CatalogLog catalog = server.node().catalog();
-          return catalog
-              .append(
-                  CatalogCommand.newBuilder()
-                      .setJoinModel(request)
-                      .setNewSession(catalog.state().newSession(Call.current().connection().number))
-                      .build())
-              .thenApply(CatalogReply::getJoined)
+          return server
+              .writePath()
+              .workers()
+              .join(request, Call.current().connection().number)
               .thenApply(
                   joined -> {
                     log(request.getLabel(), joined.getRank(), "joins", request.getModelId());

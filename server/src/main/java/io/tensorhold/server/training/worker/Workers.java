@@ -1,6 +1,8 @@
 package io.tensorhold.server.training.worker;
 
 import io.tensorhold.proto.v1.HeartbeatResponse;
+import io.tensorhold.proto.v1.JoinModelRequest;
+import io.tensorhold.proto.v1.JoinModelResponse;
 import io.tensorhold.proto.v1.WorkerReport;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Reason;
@@ -19,6 +21,7 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.OptionalInt;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
@@ -55,8 +58,11 @@ public final class Workers implements Roster {
   /** How many times the patience for a straggler a rank may take between two rounds of a job. */
   private static final int EVALUATION = 10;
 
-  /** A rank since its model last had no worker: then the time of all absences begins anew. */
-  private record ModelRank(long model, long firstSession, int rank) {}
+  /**
+   * A rank since its model last had no worker: then the time of all absences begins anew. So does
+   * its own when the others have ended its round, too.
+   */
+  private record ModelRank(long model, long firstSession, int rank, boolean betweenRounds) {}
 
   /** When this server first found that the worker of a rank was gone. */
   private final Map<ModelRank, Long> goneSince = new ConcurrentHashMap<>();
@@ -108,7 +114,9 @@ public final class Workers implements Roster {
   }
 
   private ModelRank modelRank(long model, int rank) {
-    return new ModelRank(model, catalog.state().firstSession(model), rank);
+    CatalogState state = catalog.state();
+    GoneRank why = state.goneRanks().getOrDefault(model, Map.of()).get(rank);
+    return new ModelRank(model, state.firstSession(model), rank, why == GoneRank.BETWEEN_ROUNDS);
   }
 
   private static long mostAbsence(GoneRank why, boolean lost, long patience) {
@@ -187,6 +195,35 @@ public final class Workers implements Roster {
           .with("value", Long.toUnsignedString(session));
     }
     return worker;
+  }
+
+  /**
+   * Gives a worker a rank. If it names none of a fixed number, a lost rank comes first: under a
+   * finished one, a restarted worker would wait for its own. That is chosen here, so that logged
+   * requests keep their meaning.
+   */
+  public CompletableFuture<JoinModelResponse> join(JoinModelRequest request, int connection) {
+    StoredModel model = catalog.state().byId(request.getModelId());
+    boolean chooses =
+        !request.hasRank() && !request.getAlone() && model != null && model.workers() > 0;
+    OptionalInt lost = chooses ? catalog.state().lostRank(request) : OptionalInt.empty();
+    if (lost.isEmpty()) {
+      return append(request, connection);
+    }
+    return append(
+            request.toBuilder().setRank(lost.getAsInt()).setKeepHolder(true).build(), connection)
+        .exceptionallyCompose(
+            failure ->
+                catalog.state().lostRank(request).equals(lost)
+                    ? CompletableFuture.failedFuture(failure)
+                    : join(request, connection)); // another worker was first
+  }
+
+  private CompletableFuture<JoinModelResponse> append(JoinModelRequest request, int connection) {
+    CatalogCommand.Builder command = CatalogCommand.newBuilder().setJoinModel(request);
+    return catalog
+        .append(command.setNewSession(catalog.state().newSession(connection)).build())
+        .thenApply(reply -> reply.getJoined());
   }
 
   /** Renews a lease; this server must lead the catalog. */

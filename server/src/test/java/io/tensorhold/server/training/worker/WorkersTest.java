@@ -164,7 +164,7 @@ class WorkersTest {
     end(first, true);
     end(second, true);
     join(0); // has begun the next epoch
-    pass(2);
+    pass(600); // which does not count for the wait between the epochs
     assertThat(finished()).containsExactly(1);
     end(third, true);
     pass(60);

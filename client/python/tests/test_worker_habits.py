@@ -1,0 +1,59 @@
+"""Workers that name no rank, are one of many, or pull by the name of their model."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import numpy as np
+import pytest
+
+from tensorhold import Optimizer, TableSpec, session
+
+SGD = Optimizer("sgd", {"lr": 1})
+ONES = {"w": np.ones(2, np.float32)}
+
+
+def test_a_restarted_worker_without_a_rank_gets_the_missing_one(client, name, monkeypatch):
+    client.create_model(name, {"w": [2]}, optimizer=SGD, consistency="bsp", workers=2)
+    finished = client.join(name, label="finished")
+    with monkeypatch.context() as other_process:
+        other_process.setattr(session, "process_mark", lambda: 1)
+        lost = client.join(name, label="lost")
+    finished.close()
+    with pytest.raises(KeyboardInterrupt), lost:
+        raise KeyboardInterrupt
+    with client.join(name, label="finished") as next_epoch:
+        assert next_epoch.rank == 0
+    with client.join(name, label="restarted") as restarted:
+        assert restarted.rank == 1
+
+
+def test_restarted_workers_without_ranks_take_none_from_each_other(client, name):
+    client.create_model(name, {"w": [2]}, optimizer=SGD, consistency="bsp", workers=8)
+    for lost in [client.join(name) for _ in range(8)]:
+        with pytest.raises(KeyboardInterrupt), lost:
+            raise KeyboardInterrupt
+    with ThreadPoolExecutor(8) as pool:
+        workers = list(pool.map(client.join, [name] * 8))
+    assert sorted(one.rank for one in workers) == list(range(8))
+    for one in workers:
+        one.close()
+
+
+def test_rows_of_an_ssp_step_are_not_limited_by_the_number_of_ranks(client, name):
+    table = client.create_model(
+        name, {"t": TableSpec(4096)}, optimizer=SGD, consistency="ssp", staleness=2, workers=128
+    ).table("t")
+    keys = np.arange(512)
+    with client.join(name, 0) as worker:
+        worker.step({}, {"t": (keys, np.ones((512, 4096), np.float32))})
+    assert (client.pull_rows(table, keys) == -1).all()
+
+
+def test_a_worker_is_told_once_that_its_pulls_by_name_do_not_count(client, name, caplog):
+    client.create_model(name, {"w": [2]}, optimizer=SGD, staleness_aware_rate=True)
+    with client.join(name, 0) as worker:
+        for warnings in (0, 1, 1):
+            client.pull(name)
+            worker.step(ONES)
+            assert caplog.text.count("not pulled through worker.model") == warnings
