@@ -19,7 +19,6 @@ import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
 import java.nio.file.DirectoryStream;
 import java.nio.file.Files;
-import java.nio.file.LinkOption;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
 import java.nio.file.StandardOpenOption;
@@ -105,7 +104,7 @@ final class FolderExport {
       tensors.write(
           () -> {
             if (!batch.changing().isEmpty() || !others(stale, false).isEmpty()) {
-              batch.requirePlaces();
+              batch.requirePlaces(others(stale, false));
               deleteWeights();
               deleteOthers(stale, false);
             }
@@ -192,7 +191,7 @@ final class FolderExport {
   /**
    * Writes all files as they were uploaded. The folder stays as it is until all have been fetched.
    *
-   * @param stale paths of files that are deleted then
+   * @param stale paths of files that are deleted then, besides the former weights
    * @param whenRead may still fail it
    */
   void writeUploaded(Collection<String> stale, Runnable whenRead) throws IOException {
@@ -210,9 +209,11 @@ final class FolderExport {
       }
       whenRead.run();
       Set<String> gone = new TreeSet<>(stale);
+      gone.addAll(replacedWeights());
       if (!model.uploadedWeights().isEmpty()) { // readers would prefer those of an earlier export
         gone.addAll(List.of(whole, whole + ".index.json"));
       }
+      batch.requirePlaces(others(gone, true));
       deleteOthers(gone, true);
       List<Path> changing = batch.changing();
       if (changing.size() > 1) { // a kill then leaves some missing, but none of the former version
@@ -228,7 +229,7 @@ final class FolderExport {
    * Files in the folder that readers could take instead of the uploaded weights of the same name:
    * all of safetensors, which they prefer, and those of PyTorch if the model has no others.
    */
-  List<String> replacedWeights() throws IOException {
+  private List<String> replacedWeights() throws IOException {
     Map<String, Set<String>> byFolder = new TreeMap<>();
     for (String path : files(model, true)) {
       int name = path.lastIndexOf('/') + 1;
@@ -286,7 +287,7 @@ final class FolderExport {
     for (Path file : others(paths, uploaded)) {
       Files.deleteIfExists(file);
       Path parent = file.getParent();
-      while (!parent.equals(folder) && parent.toFile().delete()) {
+      while (!parent.equals(folder) && !Files.isSymbolicLink(parent) && parent.toFile().delete()) {
         parent = parent.getParent();
       }
     }
@@ -351,6 +352,7 @@ final class FolderExport {
       temporaries.put(temporary, folder.resolve(name));
       try (FileChannel out =
           FileChannel.open(temporary, StandardOpenOption.CREATE_NEW, StandardOpenOption.WRITE)) {
+        FilePlaces.keepPermissions(folder.resolve(name), temporary);
         writeAll(out, head.asReadOnlyByteBuffer());
         long largest = parts.stream().mapToLong(ModelExporter::bytes).max().orElse(0);
         ByteBuffer piece = ByteBuffer.allocate((int) Math.min(PIECE_BYTES, largest));
@@ -372,6 +374,7 @@ final class FolderExport {
       Files.createDirectories(file.resolveSibling("."));
       temporaries.put(temporary, file);
       new TableExport(source, table, false).write(temporary);
+      FilePlaces.keepPermissions(file, temporary);
     }
 
     /** The names under which the folder has other bytes, or none. */
@@ -389,14 +392,9 @@ final class FolderExport {
     }
 
     /** Fails for what would fail a rename, while the former weights are still there. */
-    void requirePlaces() throws IOException {
+    void requirePlaces(Collection<Path> going) throws IOException {
       for (Path file : temporaries.values()) {
-        Path parent = Files.createDirectories(file.toAbsolutePath().getParent());
-        if (Files.isDirectory(file, LinkOption.NOFOLLOW_LINKS) || !Files.isWritable(parent)) {
-          throw new IOException( // after which a running watch tries again
-              "%s is a folder, or in one that can't be written to: move it away; nothing was replaced"
-                  .formatted(file));
-        }
+        FilePlaces.require(file, going);
       }
     }
 

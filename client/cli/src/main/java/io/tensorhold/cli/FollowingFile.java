@@ -288,14 +288,21 @@ final class FollowingFile implements FollowingCopy {
             (name, of) -> ties.add(new TensorAlias(name, of.tensor().name(), of.firstElement())));
     try (Checkpoint present = Checkpoint.openFile(file)) {
       if (!hasTensors(present)) {
-        return (folder
-                && Files.exists(written())
-                && Files.readAllLines(written()).contains(owner()))
+        return isOwnFolder()
             || (hasEditions() && editions().stream().anyMatch(one -> hasShapes(present, one)));
       }
       return !(ties.equals(Set.copyOf(present.aliases()))
           && present.metadata().keySet().containsAll(ModelTables.names(model, "").keySet()));
+    } catch (CheckpointException damaged) {
+      if (isOwnFolder()) {
+        return true;
+      }
+      throw damaged;
     }
+  }
+
+  private boolean isOwnFolder() throws IOException {
+    return folder && Files.exists(written()) && Files.readAllLines(written()).contains(owner());
   }
 
   /** Whether a file has the model's tensors, and no others, however it ties them. */

@@ -141,7 +141,7 @@ final class ModelExporter {
   private void writeFolder(Path target, long shardBytes, String ending) throws IOException {
     FolderExport folder = new FolderExport(source, target, progress);
     if (FolderExport.isUploaded(model) && shardBytes == 0 && renames.isEmpty()) {
-      folder.writeUploaded(folder.replacedWeights(), whenRead);
+      folder.writeUploaded(List.of(), whenRead);
       return;
     }
     if (FolderExport.isUploaded(model) && specs.isEmpty()) {

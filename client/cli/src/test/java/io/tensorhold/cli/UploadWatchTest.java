@@ -75,7 +75,7 @@ class UploadWatchTest extends Uploading {
   }
 
   @Test
-  void watchPointsTheIndexOfAFolderToTheFileThatItKeeps() throws Exception {
+  void watchReplacesThePartsOfAnExportOrPointsTheirIndexToItsFile() throws Exception {
     String name = created("team/indexed");
     hub.commit(name, model(1)).json();
     Path copy = folder.resolve("copy");
@@ -84,6 +84,12 @@ class UploadWatchTest extends Uploading {
     assertThat(index).content().contains("model-00002-of-00002.safetensors");
     hub.commit(name, model(2)).json();
     done("watch", name, "--out=" + copy, "--count=1");
+    assertSame("the files of the commit", visible(copy), model(2));
+
+    done("fork", name + "@main", name + "-fork");
+    done("seal", name + "-fork", "v1");
+    done("export", name + "-fork", copy.toString(), "--shard-size=1MiB");
+    done("watch", name + "-fork", "--out=" + copy, "--count=1");
     assertThat(HubClient.JSON.readTree(index.toFile()).get("weight_map"))
         .isEqualTo(HubClient.JSON.valueToTree(Map.of("frozen", WEIGHTS, "head", WEIGHTS)));
     done("verify", copy.toString(), "--model", name);

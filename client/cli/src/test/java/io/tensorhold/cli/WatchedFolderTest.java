@@ -9,6 +9,7 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
+import java.util.Map;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -77,6 +78,49 @@ class WatchedFolderTest extends Uploading {
     load("watched-pruned", 2, 5);
     done("rm", "watched-pruned@v1");
     assertFollowsToV2("watched-pruned");
+  }
+
+  @Test
+  void damagedWeightsAreExportedAnew() throws IOException {
+    load("watched-damaged", 1, 3);
+    assertThat(watch("watched-damaged").status()).isZero();
+    Files.write(out().resolve(WEIGHTS), new byte[3]);
+    load("watched-damaged", 2, 3);
+    assertFollowsToV2("watched-damaged");
+  }
+
+  /** transformers would prefer the former ones. */
+  @Test
+  void pickledWeightsReplaceThoseOfAnExport() throws Exception {
+    load("watched-exported", 1, 3);
+    done("export", "watched-exported", out() + "/");
+    hub.commit(created("team/watched-bin"), Map.of("pytorch_model.bin", new byte[3])).json();
+    assertThat(watch("team/watched-bin").status()).isZero();
+    assertThat(out().resolve(WEIGHTS)).doesNotExist();
+  }
+
+  @Test
+  void commitKeepsTheWeightsUntilItsFilesHavePlacesAndThenTheirPermissions() throws Exception {
+    String name = created("team/watched-blocked");
+    byte[] first = safetensors(new Tensor("w", "I32", 3, 1));
+    byte[] second = safetensors(new Tensor("w", "I32", 3, 2));
+    hub.commit(name, Map.of(WEIGHTS, first)).json();
+    assertThat(watch(name).status()).isZero();
+    var permissions = PosixFilePermissions.fromString("rw-------");
+    Path weights = Files.setPosixFilePermissions(out().resolve(WEIGHTS), permissions);
+    Path inTheWay = Files.createFile(out().resolve("docs"));
+    hub.commit(name, Map.of(WEIGHTS, second, "docs/a.md", new byte[1])).json();
+    assertThat(watch(name).err()).contains("nothing was replaced");
+    assertThat(weights).hasBinaryContent(first);
+
+    Files.delete(inTheWay);
+    Path link = Files.createSymbolicLink(inTheWay, Files.createDirectory(folder.resolve("docs")));
+    assertThat(watch(name).status()).isZero();
+    assertThat(weights).hasBinaryContent(second);
+    assertThat(Files.getPosixFilePermissions(weights)).isEqualTo(permissions);
+    hub.commit(name, Map.of(WEIGHTS, first), "docs/a.md").json();
+    assertThat(watch(name).status()).isZero();
+    assertThat(link).isSymbolicLink();
   }
 
   @Test
