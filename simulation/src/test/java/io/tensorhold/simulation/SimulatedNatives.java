@@ -31,9 +31,12 @@ public final class SimulatedNatives {
     return file;
   }
 
-  /** Replaces the method of {@link RocksDB}. */
+  /**
+   * Replaces the method of {@link RocksDB}. Its own compactions are off: they run in real time, and
+   * would decide which files a copy of a replica has. The server merges files itself then.
+   */
   public static RocksDB open(Options options, String path) throws RocksDBException {
-    RocksDB database = RocksDB.open(options, path);
+    RocksDB database = RocksDB.open(options.setDisableAutoCompactions(true), path);
     Host.current()
         .closeLater(
             () -> {
