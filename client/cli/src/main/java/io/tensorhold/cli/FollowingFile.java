@@ -150,8 +150,15 @@ final class FollowingFile implements FollowingCopy {
       }
       List<ModelHandle> known = editions();
       known.add(model);
-      known.removeIf(edition -> edition.tensors().isEmpty()); // they say nothing about weights
-      return !known.isEmpty() && known.stream().noneMatch(edition -> hasShapes(present, edition));
+      Set<String> files = new HashSet<>();
+      known.forEach(edition -> files.addAll(edition.attachments().keySet()));
+      known.removeIf(edition -> edition.tensors().isEmpty()); // they say nothing about shapes
+      if (known.isEmpty()) { // pickled weights would delete a file that the model never had
+        return folder
+            && files.stream().anyMatch(file -> file.startsWith("pytorch_model"))
+            && !files.contains(weights.getFileName().toString());
+      }
+      return known.stream().noneMatch(edition -> hasShapes(present, edition));
     } catch (CheckpointException | NoSuchFileException e) {
       return false; // incomplete, so nobody uses it
     }

@@ -91,10 +91,13 @@ class WatchedFolderTest extends Uploading {
 
   /** transformers would prefer the former ones. */
   @Test
-  void pickledWeightsReplaceThoseOfAnExport() throws Exception {
+  void pickledWeightsNeitherDeleteNorJoinThoseOfAnotherModel() throws Exception {
     load("watched-exported", 1, 3);
     done("export", "watched-exported", out() + "/");
     hub.commit(created("team/watched-bin"), Map.of("pytorch_model.bin", new byte[3])).json();
+    assertThat(watch("team/watched-bin").err()).contains("has other tensors");
+    done("verify", out().toString(), "--model", "watched-exported");
+    done("export", "team/watched-bin", out() + "/");
     assertThat(watch("team/watched-bin").status()).isZero();
     assertThat(out().resolve(WEIGHTS)).doesNotExist();
   }
