@@ -302,7 +302,9 @@ final class RaftGroups {
       GroupManagementRequest remove =
           GroupManagementRequest.newRemove(
               raft.client(), raft.self(), raft.nextCall(), group, false, false);
-      RaftNode.check(CloseDeadlockBreaker.run(() -> raft.server().groupManagement(remove)));
+      RaftNode.check(
+          CloseDeadlockBreaker.run(
+              raft.divisions(List.of(group)), () -> raft.server().groupManagement(remove)));
     }
   }
 

@@ -17,6 +17,7 @@ import io.tensorhold.wire.channel.TlsIdentity;
 import java.io.IOException;
 import java.net.InetSocketAddress;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.EnumSet;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -175,6 +176,18 @@ final class RaftNode implements AutoCloseable {
     } catch (IOException notHeld) {
       return null;
     }
+  }
+
+  /** This server's parts in those of the groups that it is in. */
+  List<RaftServer.Division> divisions(Iterable<RaftGroupId> ids) {
+    List<RaftServer.Division> held = new ArrayList<>();
+    for (RaftGroupId id : ids) {
+      RaftServer.Division division = division(id);
+      if (division != null) {
+        held.add(division);
+      }
+    }
+    return held;
   }
 
   /** Completes with the first message that came for a server of another cluster. */
@@ -397,6 +410,7 @@ final class RaftNode implements AutoCloseable {
     RaftServer started = server;
     if (started != null) {
       CloseDeadlockBreaker.run(
+          divisions(started.getGroupIds()),
           () -> {
             started.close();
             return started;

@@ -2,12 +2,14 @@ package io.tensorhold.server.raft.ratis;
 
 import java.io.IOException;
 import java.time.Duration;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import org.apache.ratis.server.RaftServer;
 import org.apache.ratis.util.AwaitToRun;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -18,6 +20,7 @@ import org.slf4j.LoggerFactory;
  *
  * <p>An interrupt ends the wait. It comes late enough for the writer of the log to be idle, since
  * Ratis may not wait for that one afterwards. What still hangs after six attempts is left behind.
+ * Each attempt also ends a {@link FailedUpdater}, which Ratis would wait for as well.
  */
 public final class CloseDeadlockBreaker {
   private static final Logger log = LoggerFactory.getLogger(CloseDeadlockBreaker.class);
@@ -26,12 +29,14 @@ public final class CloseDeadlockBreaker {
 
   private CloseDeadlockBreaker() {}
 
-  /** Runs what closes logs, or waits for that, and interrupts threads that hang in it. */
-  public static <T> T run(Callable<T> closing) throws IOException {
-    return run(closing, TIMEOUT);
+  /** Runs what closes the logs of members, or waits for that, and frees threads that hang in it. */
+  public static <T> T run(List<RaftServer.Division> members, Callable<T> closing)
+      throws IOException {
+    return run(members, closing, TIMEOUT);
   }
 
-  static <T> T run(Callable<T> closing, Duration timeout) throws IOException {
+  static <T> T run(List<RaftServer.Division> members, Callable<T> closing, Duration timeout)
+      throws IOException {
     FutureTask<T> task = new FutureTask<>(closing);
     Thread.ofPlatform().name("close-log").daemon().start(task);
     for (int attempt = 0; attempt < ATTEMPTS; attempt++) {
@@ -39,6 +44,7 @@ public final class CloseDeadlockBreaker {
         return task.get(timeout.toMillis(), TimeUnit.MILLISECONDS);
       } catch (TimeoutException stuck) {
         interruptClosers();
+        members.forEach(FailedUpdater::stop);
       } catch (ExecutionException e) {
         throw e.getCause() instanceof IOException failure
             ? failure

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.IOException;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.ReentrantLock;
@@ -49,7 +50,8 @@ class CloseDeadlockBreakerTest {
 
   @Test
   void logThatWaitsForItsOwnEvictionIsClosed() throws IOException {
-    assertThat(CloseDeadlockBreaker.run(this::closeWhileEvicting, SOON)).isEqualTo("closed");
+    assertThat(CloseDeadlockBreaker.run(List.of(), this::closeWhileEvicting, SOON))
+        .isEqualTo("closed");
   }
 
   /** As when a replica's part in Raft ends by itself, and is then waited for. */
@@ -65,6 +67,7 @@ class CloseDeadlockBreakerTest {
             });
 
     CloseDeadlockBreaker.run(
+        List.of(),
         () -> {
           try {
             closed.await();
@@ -83,6 +86,7 @@ class CloseDeadlockBreakerTest {
     assertThatThrownBy(
             () ->
                 CloseDeadlockBreaker.run(
+                    List.of(),
                     () -> {
                       throw new IOException("disk gone");
                     },
