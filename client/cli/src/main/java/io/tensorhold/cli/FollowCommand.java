@@ -6,11 +6,12 @@ import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TableVersion;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.proto.v1.Durability;
+import io.tensorhold.proto.v1.InitializerSpec;
 import io.tensorhold.proto.v1.ModelSpec;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.nio.file.StandardCopyOption;
 import java.time.Duration;
 import java.util.Map;
 import java.util.Objects;
@@ -45,6 +46,9 @@ import picocli.CommandLine.Parameters;
 final class FollowCommand implements Callable<Integer> {
   /** Reasons of failures that pass by themselves. */
   private static final Set<String> AWAY = Set.of("UNAVAILABLE", "NOT_LEADER", "DEADLINE_EXCEEDED");
+
+  private static final String OWN_NAME =
+      "a copy in the same store needs a name of its own: --as NAME";
 
   @Mixin private Globals globals = new Globals();
 
@@ -81,7 +85,7 @@ final class FollowCommand implements Callable<Integer> {
       throw new CliFailure("a copy is either --file FILE, or a table with --place FILE");
     }
     if (file == null && to == null && (as == null || as.equals(name))) {
-      throw new CliFailure("a copy in the same store needs a name of its own: --as NAME");
+      throw new CliFailure(OWN_NAME);
     }
     try (TensorholdClient from = globals.connect(globals.servers);
         TensorholdClient other = globals.connect(to == null ? globals.servers : to)) {
@@ -108,14 +112,64 @@ final class FollowCommand implements Callable<Integer> {
       return;
     }
     Path kept = Objects.requireNonNull(place);
+    FollowerPlace before = FollowerPlace.read(kept);
     TableVersion version =
-        Files.exists(kept) ? TableVersion.parse(Files.readString(kept).strip()) : null;
-    TableFollower follower = new TableFollower(from, source, other, copy(other, source));
-    TableVersion now = follower.follow(version);
-    Path next = kept.resolveSibling(kept.getFileName() + ".new");
-    Files.writeString(next, now + "\n");
-    Files.move(next, kept, StandardCopyOption.ATOMIC_MOVE, StandardCopyOption.REPLACE_EXISTING);
+        before == null ? null : continued(from, source, before.version(), before.source(), kept);
+    Table copy = copy(other, source);
+    String copyId = id(other, copy);
+    if (version == null || !Objects.requireNonNull(before).copy().equals(copyId)) {
+      if (copyId.equals(id(from, source))) {
+        throw new CliFailure(OWN_NAME);
+      }
+      compare(source, copy);
+      Files.deleteIfExists(kept); // a copy that is being filled has no version
+      version = null;
+    }
+    TableFollower follower = new TableFollower(from, source, other, copy);
+    new FollowerPlace(name + "/" + table, copyId, follower.follow(version)).write(kept);
     print(follower.rows(), follower.evicted());
+  }
+
+  private static String id(TensorholdClient client, Table table) {
+    return client.map().getClusterId() + ":" + Long.toUnsignedString(table.id());
+  }
+
+  /**
+   * The version in a file; null if its names stand for another table now, as after a rollback.
+   *
+   * @param of MODEL/TABLE, as the file says
+   */
+  private @Nullable TableVersion continued(
+      TensorholdClient from, Table source, TableVersion version, String of, Path kept) {
+    if (version.cluster().equals(from.map().getClusterId())) {
+      if (version.table() == source.id()) {
+        return version;
+      }
+      if (of.equals(name + "/" + table)) {
+        return null;
+      }
+    }
+    throw new CliFailure(
+        "%s is of another table than %s/%s of this cluster: name another file, or delete it to take all rows again"
+            .formatted(kept, name, table));
+  }
+
+  /** Refuses a copy that can't have the rows, and warns of one that gives other values. */
+  private static void compare(Table source, Table copy) {
+    String advice = "delete model %s to have it made anew".formatted(copy.model().name());
+    if (copy.dim() != source.dim()) {
+      throw new CliFailure(
+          "dim of the copy: value=%d allowed=%d; %s".formatted(copy.dim(), source.dim(), advice));
+    }
+    if (!initializer(copy).equals(initializer(source))) {
+      Output.error(
+          "the copy has another initializer or seed, so keys without a row may have other values there: "
+              + advice);
+    }
+  }
+
+  private static InitializerSpec initializer(Table table) {
+    return TableFile.alone(table).getParameters(0).getTable().getInitializer();
   }
 
   /** The copy's table, which is created if it is not there. */
@@ -129,7 +183,7 @@ final class FollowCommand implements Callable<Integer> {
       }
     }
     ModelSpec.Builder spec = TableFile.alone(source).toBuilder().setName(copyName);
-    spec.clearOptimizer().getParametersBuilder(0).clearOptimizer();
+    spec.setDurability(Durability.LOGGED).clearOptimizer().getParametersBuilder(0).clearOptimizer();
     spec.getParametersBuilder(0).getTableBuilder().clearAdmission().clearEviction();
     return other.create(spec.build()).table(table);
   }
@@ -137,10 +191,15 @@ final class FollowCommand implements Callable<Integer> {
   /** Writes the file anew if something has changed since it was written. */
   private void write(TensorholdClient from, Table source, Path target) throws IOException {
     long[] changed = {0, 0};
-    boolean begun = Files.exists(target);
-    if (begun) {
+    TableVersion version =
+        Files.exists(target)
+            ? continued(
+                from, source, ChangesCommand.version(target), TableFile.origin(target), target)
+            : null;
+    boolean begun = version != null;
+    if (version != null) {
       try {
-        from.changes(source, ChangesCommand.version(target)).keys(counting(changed));
+        from.changes(source, version).keys(counting(changed));
       } catch (TensorholdException e) {
         if (!e.reason().equals("CHANGES_GONE")) {
           throw e;

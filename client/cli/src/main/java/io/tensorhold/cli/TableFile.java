@@ -189,6 +189,26 @@ final class TableFile {
 
   /** The model to create for a file's table; null: the file does not say. */
   static @Nullable ModelSpec spec(Checkpoint file, String name) {
+    ModelSpec spec = written(file);
+    if (spec == null) {
+      return null;
+    }
+    // Files of earlier releases have the aliases of the whole model.
+    ModelSpec.Builder named = spec.toBuilder().setName(name).clearMadeSteps().clearAliases();
+    return hasTexts(file)
+        ? named.addParameters(KeyTexts.spec(spec.getParameters(0).getName())).build()
+        : named.build();
+  }
+
+  /** MODEL/TABLE of a file's rows; empty if it does not say. */
+  static String origin(Path path) throws IOException {
+    try (Checkpoint file = open(path)) {
+      ModelSpec spec = written(file);
+      return spec == null ? "" : spec.getName() + "/" + spec.getParameters(0).getName();
+    }
+  }
+
+  private static @Nullable ModelSpec written(Checkpoint file) {
     String written = file.metadata().get(SPEC);
     if (written == null) {
       return null;
@@ -199,11 +219,7 @@ final class TableFile {
         throw new BadTable(
             "its metadata %s is of no single table: export it again".formatted(SPEC));
       }
-      // Files of earlier releases have the aliases of the whole model.
-      ModelSpec.Builder named = spec.toBuilder().setName(name).clearMadeSteps().clearAliases();
-      return hasTexts(file)
-          ? named.addParameters(KeyTexts.spec(spec.getParameters(0).getName())).build()
-          : named.build();
+      return spec;
     } catch (IllegalArgumentException | InvalidProtocolBufferException e) {
       throw new BadTable(
           "its metadata %s can't be read: export it again (%s)".formatted(SPEC, e.getMessage()));

@@ -6,7 +6,11 @@ import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TableVersion;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.Operation;
+import java.util.Arrays;
+import java.util.BitSet;
+import java.util.concurrent.CompletionException;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -18,6 +22,8 @@ import org.jspecify.annotations.Nullable;
  * log says which it got before.
  */
 final class TableFollower {
+  private static final int CHECKED_VALUES = 1 << 20;
+
   private final TensorholdClient from;
   private final Table source;
   private final TensorholdClient to;
@@ -84,7 +90,7 @@ final class TableFollower {
             evicted += keys.length;
           }
         });
-    session.flush();
+    makeDurable(session);
     return scan.version();
   }
 
@@ -101,11 +107,33 @@ final class TableFollower {
                   old[count++] = keys[i];
                 }
               }
-              if (count > 0) {
-                var _ = session.evictRows(copy, java.util.Arrays.copyOf(old, count));
-                evicted += count;
+              int most = Math.max(1, CHECKED_VALUES / source.dim());
+              for (int first = 0; first < count; first += most) {
+                evictGone(session, Arrays.copyOfRange(old, first, Math.min(count, first + most)));
               }
             });
+    makeDurable(session);
+  }
+
+  /** Asks the source too: a fork's row keeps its age when it is assigned what it has inherited. */
+  private void evictGone(Session session, long[] keys) {
+    BitSet lacking;
+    try {
+      lacking = from.pullWrittenRows(source, keys, new float[keys.length * source.dim()]).join();
+    } catch (CompletionException e) {
+      throw e.getCause() instanceof TensorholdException cause ? cause : e;
+    }
+    long[] gone = lacking.stream().mapToLong(i -> keys[i]).toArray();
+    if (gone.length > 0) {
+      var _ = session.evictRows(copy, gone);
+      evicted += gone.length;
+    }
+  }
+
+  private void makeDurable(Session session) {
     session.flush();
+    if (copy.model().model().getSpec().getDurability() == Durability.CHECKPOINTED) {
+      var _ = to.checkpoint(copy.model());
+    }
   }
 }

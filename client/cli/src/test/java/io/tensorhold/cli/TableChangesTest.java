@@ -39,10 +39,14 @@ class TableChangesTest {
 
   @BeforeEach
   void start() throws Exception {
+    open();
+    table = client.create(RowsTest.spec("m", Durability.LOGGED).build()).table("rows");
+  }
+
+  private void open() throws Exception {
     server = new LocalServer(folder.resolve("data"), "64MiB", "1MiB", 3);
     client = server.connect();
     session = client.openSession("test");
-    table = client.create(RowsTest.spec("m", Durability.LOGGED).build()).table("rows");
   }
 
   @AfterEach
@@ -85,6 +89,82 @@ class TableChangesTest {
 
   private String path(String name) {
     return folder.resolve(name).toString();
+  }
+
+  private int follow(String source) {
+    return run(server, "follow", source, "rows", "--as", "copy", "--place", path("place"));
+  }
+
+  private Map<Long, Float> rowsOf(String model) {
+    return rows(client, client.model(model).table("rows"));
+  }
+
+  @Test
+  void copyThatWasDeletedGetsAllRowsAgain() {
+    push(1, 0, 100);
+    assertThat(follow("m")).isZero();
+    client.delete("copy", false);
+    push(2, 100, 101);
+
+    assertThat(follow("m")).isZero();
+    assertThat(rowsOf("copy")).hasSize(101).isEqualTo(rowsOf("m"));
+  }
+
+  @Test
+  void placeOfAnEarlierReleaseRepairsItsCopy() throws Exception {
+    push(1, 0, 100);
+    TableScan scan = client.scan(table);
+    scan.summary();
+    Files.writeString(folder.resolve("place"), scan.version() + "\n");
+
+    assertThat(follow("m")).isZero();
+    assertThat(rowsOf("copy")).hasSize(100);
+  }
+
+  @Test
+  void copiesFollowARollbackButNoOtherModel() {
+    String file = path("copy.safetensors");
+    push(1, 0, 100);
+    assertThat(run(server, "seal", "m", "good")).isZero();
+    push(2, 50, 150);
+    assertThat(follow("m")).isZero();
+    assertThat(run(server, "follow", "m", "rows", "--file", file)).isZero();
+    assertThat(run(server, "rollback", "m@good", "--aside", "bad")).isZero();
+
+    assertThat(follow("m")).isZero();
+    assertThat(run(server, "follow", "m", "rows", "--file", file)).isZero();
+
+    assertThat(follow("bad")).isEqualTo(1);
+    assertThat(run(server, "follow", "bad", "rows", "--file", file)).isEqualTo(1);
+    assertThat(run(server, "import-table", file, "read")).isZero();
+    assertThat(rowsOf("m")).hasSize(100).isEqualTo(rowsOf("copy")).isEqualTo(rowsOf("read"));
+  }
+
+  @Test
+  void copyThatIsAForkKeepsTheRowsThatItShares() {
+    push(1, 0, 100);
+    assertThat(run(server, "seal", "m", "first")).isZero();
+    assertThat(run(server, "fork", "m@first", "copy")).isZero();
+    evict(0, 10);
+
+    assertThat(follow("m")).isZero();
+    assertThat(rowsOf("copy")).hasSize(90).isEqualTo(rowsOf("m"));
+  }
+
+  @Test
+  void copyOfACheckpointedModelOutlivesARestart() throws Exception {
+    table = client.create(RowsTest.spec("c", Durability.CHECKPOINTED).build()).table("rows");
+    client.create(RowsTest.spec("former", Durability.CHECKPOINTED).build());
+    push(1, 0, 100);
+    client.checkpoint(table.model());
+    assertThat(follow("c")).isZero();
+    assertThat(run(server, "follow", "c", "rows", "--as", "former", "--place", path("p"))).isZero();
+
+    stop();
+    open();
+
+    assertThat(rowsOf("copy")).hasSize(100);
+    assertThat(rowsOf("former")).hasSize(100);
   }
 
   @Test
