@@ -370,3 +370,10 @@ def test_a_leader_that_is_too_slow_for_an_attempt_gets_more_time(client, name, m
 
     monkeypatch.setattr(transport, "unary", slow)
     assert client.create_model(name, {"w": (1,)}).name == name
+
+
+def test_rows_that_are_all_missing_travel_through_grpcio(server, name):
+    with tensorhold.connect(server.address) as client:
+        client.core.cluster.through_grpcio = True  # as with TLS
+        table = client.create_model(name, {"rows": tensorhold.TableSpec(2)}).table("rows")
+        assert client.pull_written_rows(table, [1, 2])[1].tolist() == [False, False]

@@ -33,7 +33,7 @@ def flattened(array: Array) -> Array:
 
 def memory(array: Any) -> memoryview:
     """The bytes of a contiguous array, writable if it is."""
-    return flattened(array).view(np.uint8).data if array.size else memoryview(b"")
+    return flattened(array).view(np.uint8).data if array.size else memoryview(bytearray())
 
 
 def first_nonfinite(flat: NDArray[np.float32]) -> int | None:

@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 import collections
 import contextlib
+import functools
 import queue
 import threading
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 import google_crc32c
 import grpc
@@ -29,6 +30,7 @@ IN_FLIGHT = 3
 """Requests of a call that has several: the server works on some while the client reads others."""
 
 H = TypeVar("H")
+H_co = TypeVar("H_co", covariant=True)
 
 Fill = Callable[[memoryview], None]
 """Fills a view with the next bytes of a message."""
@@ -76,6 +78,7 @@ def put_keys(message: Any, keys: NDArray[np.int64]) -> None:
     message.MergeFromString(tag + _varint(keys.nbytes) + keys.astype("<i8", copy=False).tobytes())
 
 
+@functools.lru_cache(4096)
 def _varint(value: int) -> bytes:
     out = bytearray()
     while value > 0x7F:
@@ -145,6 +148,35 @@ def read_message(fill: Fill, size: int, header: H, receive: Receive | None) -> H
     return header
 
 
+def parse_message(message: bytes, header: H, receive: Receive | None) -> H:
+    """`read_message` of one that is in memory."""
+    if receive is not None:
+        return read_message(_from_memory(memoryview(message)), len(message), header, receive)
+    parsed: Any = header
+    parsed.ParseFromString(message)
+    return header
+
+
+def start_thread(work: Callable[[], None], name: str) -> None:
+    """Starts a thread of a call."""
+    try:
+        threading.Thread(target=work, name=f"tensorhold-{name}", daemon=True).start()
+    except RuntimeError as exiting:  # no thread begins while the interpreter exits
+        raise error("CANCELLED", str(exiting)) from None
+
+
+class Call(Protocol[H_co]):
+    """A streaming call; `SocketCall` explains the methods."""
+
+    async def write(self, request: Request) -> None: ...
+
+    def headers(self) -> AsyncIterator[H_co]: ...
+
+    def cancel(self) -> None: ...
+
+    async def ended(self) -> None: ...
+
+
 class GrpcCall(Generic[H]):
     """A call through grpcio, with the methods of `SocketCall`.
 
@@ -185,13 +217,12 @@ class GrpcCall(Generic[H]):
     async def headers(self) -> AsyncIterator[H]:
         try:
             async for message in self._call:
-                fill = _from_memory(memoryview(message))
-                yield read_message(fill, len(message), self._header_type(), self._receive)
+                yield parse_message(message, self._header_type(), self._receive)
         except grpc.RpcError as failure:
             raise self._fault or of_rpc(failure) from None
         except asyncio.CancelledError:
             if self._cancelled:  # the call was cancelled, not the reading task
-                raise self._fault or _cancelled() from None
+                raise self._fault or cancelled() from None
             raise
 
     def cancel(self) -> None:
@@ -250,14 +281,7 @@ class SocketCall(Generic[H]):
         """Number of threads that may use the caller's memory."""
         self._unused = asyncio.Event()
         self._fault: TensorholdError | None = None
-        self._start(self._run, "receive")
-
-    def _start(self, work: Callable[[], None], what: str) -> None:
-        name = f"tensorhold-{self._method}-{what}"
-        try:
-            threading.Thread(target=work, name=name, daemon=True).start()
-        except RuntimeError as exiting:  # no thread begins while the interpreter exits
-            raise error("CANCELLED", str(exiting)) from None
+        start_thread(self._run, f"{method}-receive")
 
     async def write(self, request: Request) -> None:
         """Takes a request to be sent, in order."""
@@ -289,7 +313,7 @@ class SocketCall(Generic[H]):
         self._requests.put(None)
         if self._room is not None:
             self._room.release()
-        self._answers.append(_cancelled())
+        self._answers.append(cancelled())
         self._arrived.set()
 
     async def ended(self) -> None:
@@ -356,7 +380,7 @@ class SocketCall(Generic[H]):
                 return
             self._connection, self._threads = connection, 1 if sent else 2
         if not sent:
-            self._start(lambda: self._send(connection), "send")
+            start_thread(lambda: self._send(connection), f"{self._method}-send")
         ending: TensorholdError | None = None
         try:
             for _ in range(IN_FLIGHT - 1):
@@ -407,5 +431,6 @@ class SocketCall(Generic[H]):
             self._leave()
 
 
-def _cancelled() -> TensorholdError:
+def cancelled() -> TensorholdError:
+    """The error of a call after `cancel`."""
     return error("UNAVAILABLE", "the call was cancelled")

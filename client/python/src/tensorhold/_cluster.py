@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
 from typing import Any, TypeVar
 
-from tensorhold._calls import GrpcCall, SocketCall
+from tensorhold._calls import Call
 from tensorhold._loop import uninterrupted
 from tensorhold._map import MAP_SECONDS, REMAINING_SECONDS, CachedMap
 from tensorhold._model import Model
@@ -192,7 +192,7 @@ class Cluster:
 
     async def answers(
         self,
-        call: SocketCall[H] | GrpcCall[H],
+        call: Call[H],
         address: str,
         shards: Callable[[], Collection[int]],
         limit: float = math.inf,

@@ -154,58 +154,66 @@ class Connection:
 
     def _next_frame(self) -> list[tuple[str, str]] | None:
         """Reads to the next bytes of DATA; gives the trailers if the stream ends instead."""
-        while True:
+        while not self._left:
+            if (trailers := self._read_frame()) is not None:
+                return trailers
+        return None
+
+    def _read_frame(self) -> list[tuple[str, str]] | None:
+        """Reads a frame, or only the head of one with DATA; gives the trailers if it has them.
+
+        Nothing but `_padding` changes before its last read, so that it can be tried again.
+        """
+        if self._padding:
             self._reader.read(self._padding)
             self._padding = 0
-            head = self._reader.read(9)
-            if head[:7] == b"HTTP/1.":
-                raise lost(HTTP_1)
-            size, kind, flags = int.from_bytes(head[:3], "big"), head[3], head[4]
-            stream = int.from_bytes(head[5:], "big") & WINDOW
-            if kind == DATA and stream == self._stream:
-                if size > FRAME_BYTES:
-                    raise _broken("bytes of a frame", size, f"0..{FRAME_BYTES}")
-                self._received += size
-                self._of_call += size
-                if flags & PADDED:
-                    self._padding = self._reader.read(1)[0] if size else 0
-                    if self._padding >= size:
-                        raise _broken("bytes of padding", self._padding, f"less than {size}")
-                    size -= 1 + self._padding
-                self._left = size
-                if flags & END_STREAM:
-                    raise lost("a call ended without a status")
-                if size:
-                    return None
-                continue
-            if size > max(HEADER_BLOCK_BYTES, 16384):
-                raise lost(f"a frame of {size} bytes")
-            payload = self._reader.read(size)
-            if size != _SIZES.get(kind, size):
-                raise _broken(f"bytes of a frame of type {kind}", size, _SIZES[kind])
-            if kind == HEADERS:
-                fields = self._fields(payload, flags, stream)
-                if stream == self._stream and flags & END_STREAM:
-                    return fields
-            elif kind == RST_STREAM and stream == self._stream:
-                raise lost(f"the server reset the call: {int.from_bytes(payload, 'big')}")
-            elif kind == GOAWAY:
-                raise lost("the server goes down")
-            elif kind == SETTINGS and not flags & ACK:
-                self._settings(payload)
-            elif kind == PING and not flags & ACK:
-                self._send(_frame(PING, ACK, 0, payload))
-            elif kind == WINDOW_UPDATE:
-                more = int.from_bytes(payload, "big") & WINDOW
-                if more == 0:
-                    raise _broken("a window's increment", 0, f"1..{WINDOW}")
-                with self._windows:
-                    if stream == 0:
-                        self._connection_window += more
-                    elif stream == self._stream:
-                        self._stream_window += more
-                    self._check_windows()
-                    self._windows.notify_all()
+        head = self._reader.read(9)
+        if head[:7] == b"HTTP/1.":
+            raise lost(HTTP_1)
+        first, flags, stream = struct.unpack(">IBI", head)
+        size, kind, stream = first >> 8, first & 0xFF, stream & WINDOW
+        if kind == DATA and stream == self._stream:
+            if size > FRAME_BYTES:
+                raise _broken("bytes of a frame", size, f"0..{FRAME_BYTES}")
+            if flags & PADDED:
+                self._padding = self._reader.read(1)[0] if size else 0
+                if self._padding >= size:
+                    raise _broken("bytes of padding", self._padding, f"less than {size}")
+            self._received += size
+            self._of_call += size
+            self._left = size - 1 - self._padding if flags & PADDED else size
+            if flags & END_STREAM:
+                raise lost("a call ended without a status")
+            return None
+        if size > max(HEADER_BLOCK_BYTES, 16384):
+            raise lost(f"a frame of {size} bytes")
+        payload = self._reader.read(size)
+        if size != _SIZES.get(kind, size):
+            raise _broken(f"bytes of a frame of type {kind}", size, _SIZES[kind])
+        if kind == HEADERS:
+            fields = self._fields(payload, flags, stream)
+            if stream == self._stream and flags & END_STREAM:
+                return fields
+        elif kind == RST_STREAM and stream == self._stream:
+            raise lost(f"the server reset the call: {int.from_bytes(payload, 'big')}")
+        elif kind == GOAWAY:
+            raise lost("the server goes down")
+        elif kind == SETTINGS and not flags & ACK:
+            self._settings(payload)
+        elif kind == PING and not flags & ACK:
+            self._send(_frame(PING, ACK, 0, payload))
+        elif kind == WINDOW_UPDATE:
+            more = int.from_bytes(payload, "big") & WINDOW
+            if more == 0:
+                raise _broken("a window's increment", 0, f"1..{WINDOW}")
+            with self._windows:
+                if stream == 0:
+                    self._connection_window += more
+                elif stream == self._stream:
+                    self._stream_window += more
+                self._check_windows()
+                self._windows.notify_all()
+        return None
 
     def _check_windows(self) -> None:
         window = max(self._connection_window, self._stream_window)
@@ -276,18 +284,18 @@ class Connection:
                     self._windows.notify_all()
                 self._finish(dict(trailers))
                 return None
+        self._replenish()
+        head = bytearray(5)
+        self.fill(memoryview(head))
+        return message_size(head)
+
+    def _replenish(self) -> None:
         if self._received > REPLENISH:
             # The stream's window lacks only what came on it, the connection's that of calls before.
             for stream, more in ((0, self._received), (self._stream, self._of_call)):
                 if more:
                     self._send(_frame(WINDOW_UPDATE, 0, stream, struct.pack(">I", more)))
             self._received = self._of_call = 0
-        head = bytearray(5)
-        self.fill(memoryview(head))
-        size = int.from_bytes(head[1:], "big")
-        if head[0] or size > MESSAGE_BYTES:
-            raise error("CHECKSUM", f"a message of {size} bytes, compressed={head[0]}")
-        return size
 
     @staticmethod
     def _finish(trailers: dict[str, str]) -> None:
@@ -326,6 +334,15 @@ class Connection:
         with contextlib.suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
         self.socket.close()
+
+
+def message_size(head: bytearray) -> int:
+    """The length of a message, from the five bytes before it."""
+    size: int
+    compressed, size = struct.unpack_from(">BI", head)
+    if compressed or size > MESSAGE_BYTES:
+        raise error("CHECKSUM", f"a message of {size} bytes, {compressed=}")
+    return size
 
 
 def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:

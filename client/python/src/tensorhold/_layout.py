@@ -20,6 +20,12 @@ BACKUP_VERSION = re.compile(r"checkpoint-[0-9a-f]{32}")
 Bounds = tuple[tuple[int, int], ...]
 """For each dimension the first index and the one after the last."""
 
+_MIX = (
+    (np.uint64(30), np.uint64(0xBF58476D1CE4E5B9)),
+    (np.uint64(27), np.uint64(0x94D049BB133111EB)),
+)
+_HALF, _LOW = np.uint64(32), np.uint64(0xFFFFFFFF)
+
 
 def shards_of(parameter_id: int, first: int, count: int, shards: int) -> NDArray[np.int64]:
     """The shard of each of `count` blocks."""
@@ -28,16 +34,20 @@ def shards_of(parameter_id: int, first: int, count: int, shards: int) -> NDArray
 
 def shards_of_keys(parameter_id: int, keys: NDArray[np.int64], shards: int) -> NDArray[np.int64]:
     """The shard of each block or row; the hash is part of the protocol (docs/formats.md)."""
-    with np.errstate(over="ignore"):
-        z = keys.astype(np.int64).view(np.uint64) + np.uint64(1)
-        z += np.uint64((parameter_id * 0x9E3779B97F4A7C15) & 0xFFFFFFFFFFFFFFFF)
-        z = (z ^ (z >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
-        z = (z ^ (z >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
-        z ^= z >> np.uint64(31)
-        # The upper 64 bits of z · shards, in halves: shards is less than 2^32.
-        low = (z & np.uint64(0xFFFFFFFF)) * np.uint64(shards)
-        high = (z >> np.uint64(32)) * np.uint64(shards)
-        return ((high + (low >> np.uint64(32))) >> np.uint64(32)).astype(np.int64)
+    z = keys.astype(np.int64).view(np.uint64)
+    z += np.uint64((parameter_id * 0x9E3779B97F4A7C15 + 1) & 0xFFFFFFFFFFFFFFFF)
+    for shift, factor in _MIX:
+        z ^= z >> shift
+        z *= factor
+    z ^= z >> np.uint64(31)
+    # The upper 64 bits of z · shards, in halves: shards is less than 2^32.
+    count = np.uint64(shards)
+    low = (z & _LOW) * count
+    z >>= _HALF
+    z *= count
+    z += low >> _HALF
+    z >>= _HALF
+    return z.view(np.int64)
 
 
 def shards_of_rows(

@@ -142,6 +142,11 @@ class LoopThread:
             return known
 
     @classmethod
+    def runs_here(cls) -> bool:
+        """Whether the caller runs in one of the process's own."""
+        return any(one.is_current() for one in list(cls._shared.values()))
+
+    @classmethod
     def forget(cls) -> None:
         """For a forked child, where the thread is missing and the lock may be held for ever."""
         cls._lock = threading.Lock()

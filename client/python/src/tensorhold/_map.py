@@ -55,8 +55,10 @@ class CachedMap:
         return list(dict.fromkeys([*self.addresses(), *self._seeds]))
 
     def _address(self, server_id: str) -> str | None:
-        found = (server.address for server in self.latest.servers if server.id == server_id)
-        return next(found, None)
+        for server in self.latest.servers:
+            if server.id == server_id:
+                return server.address
+        return None
 
     def leader(self, shard: int) -> str | None:
         """Address of a shard's leader; None if it has none that is known."""

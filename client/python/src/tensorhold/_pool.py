@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
+from typing import TypeVar
 
 from tensorhold._http2 import Connection
 from tensorhold._token import Token
@@ -11,6 +12,8 @@ from tensorhold.errors import TensorholdError
 
 IDLE_CONNECTIONS = 16
 """Connections to one server that wait for their next call."""
+
+C = TypeVar("C", bound=Connection)
 
 
 class Pool:
@@ -37,13 +40,17 @@ class Pool:
 
     def connect(self, address: str) -> Connection:
         """A new connection, over a Unix domain socket if the server has one on this host."""
+        return self.open(Connection, address)
+
+    def open(self, kind: type[C], address: str) -> C:
+        """The same of another kind."""
         path = self.local.get(address)
         if path is not None:
             try:
-                return Connection(address, path)
+                return kind(address, path)
             except TensorholdError:
                 self.local.pop(address, None)
-        return Connection(address)
+        return kind(address)
 
     def use_path(self, address: str, path: str) -> None:
         """Has new connections to a server use its Unix domain socket."""

@@ -11,7 +11,14 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any
 
-from tensorhold._calls import Fill, GrpcCall, Send, SocketCall, as_error, fill_block, frame_prefix
+from tensorhold._calls import (
+    Call,
+    Fill,
+    Send,
+    as_error,
+    fill_block,
+    frame_prefix,
+)
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._loop import uninterrupted
 from tensorhold._shared import SharedSlots, Slot
@@ -91,7 +98,8 @@ class Push:
         payload = self.payload()
         slot = None
         if slots is not None and self.nbytes > SMALL_BYTES:
-            patience = SLOT_SECONDS if held and self.waits is None else 0
+            in_thread = self.method != PUSH_ROWS  # the loop would wait for itself
+            patience = SLOT_SECONDS if held and self.waits is None and in_thread else 0
             slot = slots.take(self.nbytes, another=bool(held), patience=patience)
         if slot is None:
             self.header.ClearField("room")
@@ -215,7 +223,7 @@ class PushStream:
         self._withdrawn: list[tuple[Push, TensorholdError]] = []
         """Given up while a thread of the present call was using their memory."""
         self._wake = asyncio.Event()
-        self._call: SocketCall[Any] | GrpcCall[Any] | None = None
+        self._call: Call[Any] | None = None
         self._attempts = Attempts(cluster)
         self._why = "no answer came"
         self._task = asyncio.get_running_loop().create_task(self._run())
@@ -289,7 +297,7 @@ class PushStream:
 
     async def _write(
         self,
-        call: SocketCall[Any] | GrpcCall[Any],
+        call: Call[Any],
         slots: SharedSlots | None,
         held: dict[int, Slot],
     ) -> None:

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from tensorhold._arrays import memory
-from tensorhold._calls import Fill, GrpcCall, SocketCall, crc32c, put_keys
+from tensorhold._calls import Call, Fill, crc32c, put_keys
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._layout import shards_of_rows
 from tensorhold._model import Table
@@ -132,7 +132,7 @@ class RowStream:
         self._requests: dict[int, _Request] = {}
         """By id; one that was abandoned stays until its answer has come."""
         self._last_id = 0
-        self._call: SocketCall[Any] | GrpcCall[Any] | None = None
+        self._call: Call[Any] | None = None
         self._reader: asyncio.Task[None] | None = None
 
     async def pull(self, request: rows_pb2.PullRowsRequest, rows: Values) -> Sequence[int]:
@@ -155,7 +155,7 @@ class RowStream:
         await self._call.write(lambda send: send([[encoded]]))
         return (await one.done).missing
 
-    async def _read(self, call: SocketCall[Any] | GrpcCall[Any]) -> None:
+    async def _read(self, call: Call[Any]) -> None:
         def shards() -> set[int]:
             return {shard for one in self._requests.values() for shard in one.shards}
 
@@ -303,11 +303,15 @@ class RowPush(Push):
         payload: bool = True,
         pieces: int = 1,
     ) -> None:
-        own = rows_pb2.PushRowsHeader(factors=factors, without_payload=not payload)
-        own.MergeFrom(header)
+        own = rows_pb2.PushRowsHeader()
+        own.CopyFrom(header)
+        own.without_payload = not payload
+        if factors is not None:
+            own.factors.CopyFrom(factors)
         sent = values.nbytes if payload else 0
         super().__init__(own, PUSH_ROWS, sent, sent)
-        first, count, of = own.pieces.first, own.pieces.count, own.pieces.of or 1
+        named = own.pieces
+        first, count, of = named.first, named.count, named.of or 1
         # The pieces that end in it, also if it names their slices
         self.contents = (first + count) * pieces // of - first * pieces // of
         self._values = values
@@ -387,10 +391,12 @@ def row_messages(
     elif every_shard:
         pieces = cut = _fitting_pieces(table, asked, shards, most)
     batch = RowBatch(table, asked, shards, cut)
-    rows = np.zeros((len(batch.keys), table.dim), np.float32)
     if operation == types_pb2.ASSIGN or len(batch.keys) == len(flat):
-        rows[batch.places] = flat
+        last = np.empty(len(batch.keys), np.intp)
+        last[batch.places] = np.arange(len(flat))
+        rows = flat.take(last, axis=0)  # much quicker than assigning rows by an index
     else:
+        rows = np.zeros((len(batch.keys), table.dim), np.float32)
         np.add.at(rows, batch.places, flat)
     like = _header(table, operation)
     if every_shard:
@@ -406,7 +412,7 @@ def row_messages(
             header.CopyFrom(like)
             header.shard = piece // cut
             put_keys(header, batch.keys[first:end])
-            if every_shard:
+            if piece % cut:
                 header.pieces.first = piece % cut * (pieces // cut)
             made.append((header, rows[first:end]))
     return made

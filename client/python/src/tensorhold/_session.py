@@ -228,7 +228,8 @@ class SessionCore:
                 refused = push.answer
                 asyncio.get_running_loop().call_soon(give_up_rest)
             self._end(model, push)
-            progress.set()
+            if not under_way:
+                progress.set()
 
         def give_up_rest() -> None:  # it may wait for ranks that wait for this one
             for push in list(under_way):
@@ -262,8 +263,9 @@ class SessionCore:
                     begin(push)
             else:
                 async with self._turn:
+                    in_rounds = model.consistency in ("bsp", "quorum")
                     for push in pushes:
-                        awaited = push.waits is not None and model.consistency in ("bsp", "quorum")
+                        awaited = push.waits is not None and in_rounds
                         await self._take_window(push.nbytes, STALL_SECONDS if awaited else None)
                         if self.closed or late or refused is not None:
                             self._give_window(push.nbytes)

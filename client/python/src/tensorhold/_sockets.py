@@ -138,6 +138,9 @@ class SocketReader:
 
     def read(self, size: int) -> bytes:
         """The next bytes of the socket."""
+        if self._at + size <= self._end:
+            self._at += size
+            return bytes(self._buffer[self._at - size : self._at])
         data = bytearray(size)
         self.fill(memoryview(data))
         return bytes(data)

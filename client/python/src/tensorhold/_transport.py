@@ -11,8 +11,10 @@ from typing import Any, TypeVar
 
 import grpc
 
-from tensorhold._calls import GrpcCall, Receive, SocketCall
+from tensorhold._calls import Call, GrpcCall, Receive, SocketCall
 from tensorhold._http2 import Connection
+from tensorhold._loop import LoopThread
+from tensorhold._loop_call import LoopCall
 from tensorhold._pool import Pool
 from tensorhold._shared import SharedSlots
 from tensorhold._token import Token
@@ -20,6 +22,8 @@ from tensorhold.errors import TlsError, error, of_rpc
 from tensorhold.tls import Credentials, Tls, TlsFiles
 
 MESSAGE_BYTES = 8 << 20
+
+ROW_STREAMS = "Rows/PullRows", "Rows/PushRows"
 
 _OPTIONS = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES),
@@ -156,13 +160,15 @@ class Transport:
         request: bytes | None = None,
         ahead: int | None = None,
         following: Callable[[], bytes | None] | None = None,
-    ) -> SocketCall[H] | GrpcCall[H]:
+    ) -> Call[H]:
         """Opens a streaming call; see `SocketCall`."""
         self._require_open()
         if self.through_grpcio:
             return GrpcCall(
                 self._channel(address), method, header_type, receive, request, self._token.header()
             )
+        if method in ROW_STREAMS and LoopThread.runs_here():  # a program may block its own loop
+            return LoopCall(self.pool, address, method, header_type, receive)
         return SocketCall(
             self.pool, address, method, header_type, receive, request, ahead, following
         )
