@@ -157,6 +157,7 @@ def test_a_checkpointed_forward_makes_one_step(client, name, reentrant):
     ],
     ids=["by-frequency", "max-norm", "max-1-norm"],
 )
+@pytest.mark.filterwarnings("ignore:max_norm writes")
 def test_options_are_those_of_pytorch(client, name, options):
     rows = table(client, name)
     theirs, ours = local(client, rows, **options), RemoteEmbedding(client, rows, **options)
@@ -334,3 +335,11 @@ def test_pushes_are_made_before_the_process_exits(server, client, name):
     command = [sys.executable, "-c", script, server.address, name]
     subprocess.run(command, check=True, env=environment)
     assert (client.pull_rows(model.table("rows"), range(100_000)) == -0.5).all()
+
+
+@pytest.mark.long
+def test_max_norm_says_that_it_overwrites_the_steps_of_others(client, name):
+    words = RemoteEmbedding(client, table(client, name), max_norm=1e-3)
+    with pytest.warns(UserWarning, match="over steps that other workers have made"):
+        words([1])
+    words.close()

@@ -240,3 +240,51 @@ def test_row_wise_tables_of_different_dims_share_a_group(client, name):
             words([0]).sum().backward()
             optimizer.step()
             assert words([0]).unique().tolist() == [-0.25]
+
+
+@pytest.mark.long
+def test_a_group_of_rows_has_the_base_rate_of_a_warm_up_that_had_begun(client, name):
+    net = torch.nn.Linear(1, 1)
+    local = torch.optim.SGD(net.parameters(), 0.1)
+    lr_scheduler.LambdaLR(local, lambda step: min(1, step / 3))
+    model = create_from_module(
+        client, name, net, optimizer=local, tables={"t": TableSpec(1)}, consistency="bsp", workers=1
+    )
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, model.table("t"), worker=worker)
+        ours = RemoteOptimizer([{"params": one.parameters()} for one in (net, words)], worker)
+        schedule = lr_scheduler.LambdaLR(ours, lambda step: min(1, step / 3))
+        for _ in range(5):
+            words([1]).sum().backward()
+            ours.step()
+            schedule.step()
+        assert words([1]).item() == pytest.approx(-0.3)
+
+
+@pytest.mark.long
+def test_rows_without_a_group_follow_an_optimizer_of_other_rows(client, name):
+    tables, sgd = dict.fromkeys("ab", TableSpec(1)), Optimizer("sgd", {"lr": 0.1})
+    model = client.create_model(name, tables, optimizer=sgd, consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        a, b = (RemoteEmbedding(client, model.table(one), worker=worker) for one in tables)
+        ours = RemoteOptimizer(a.parameters(), worker)
+        schedule = lr_scheduler.ReduceLROnPlateau(ours, patience=0)
+        for loss in 1, 2:
+            schedule.step(loss)
+        b([1]).sum().backward()
+        ours.step()
+        assert b([1]).item() == pytest.approx(-0.01)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("kind", "option", "value"),
+    [("ftrl", "lr", 0), ("sparse_adam", "weight_decay", 1), ("adam", "decoupled_weight_decay", 1)],
+)
+def test_an_option_that_a_table_ignores_is_told(client, name, kind, option, value):
+    tables = {"t": TableSpec(1, optimizer=Optimizer(kind))}
+    model = client.create_model(name, tables, optimizer="adamw", consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, model.table("t"), worker=worker)
+        with pytest.warns(UserWarning, match=f"without their group's {option}: .* is {kind}"):
+            RemoteOptimizer([{"params": words.parameters(), option: value}], worker)

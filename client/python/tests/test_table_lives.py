@@ -106,7 +106,7 @@ def test_texts_of_all_lookups_of_a_batch_are_kept_once_admitted(client, name):
 
 def test_max_norm_admits_no_row(client, name):
     tables = {"t": TableSpec(1, "constant", {"value": 4}, admit_count=3)}
-    table = client.create_model(name, tables, optimizer=SGD).table("t")
+    table = client.create_model(name, tables, optimizer=SGD, workers=1).table("t")
     client.push_rows(table, [2], np.full((1, 1), 8, np.float32))
     rows = RemoteEmbedding(client, table, max_norm=1)
     assert rows([1, 2]).flatten().tolist() == pytest.approx([1, 1])

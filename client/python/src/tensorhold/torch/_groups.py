@@ -21,8 +21,8 @@ from tensorhold.torch._creation import KINDS, LOCAL, drop_idle_nesterov, paramet
 from tensorhold.torch._identity import Group, module_of
 from tensorhold.torch.embedding import _Rows
 
-Rates = Mapping[torch.Tensor, float]
-"""Learning rates of groups by their first tensors, since groups come and go."""
+Rates = Mapping[torch.Tensor | str, float]
+"""Learning rates of groups by their first tensors or tables, since groups come and go."""
 
 TABLES = "table_names"
 """Key of a group whose options are for the rows of some tables."""
@@ -30,7 +30,8 @@ TABLES = "table_names"
 _NAMES = {"initial_accumulator": "initial_accumulator_value"}
 """PyTorch's names where they differ from the servers'."""
 _FLAGS = ("amsgrad", "centered", "nesterov")
-_OTHER_RULES = {"maximize": (), "decoupled_weight_decay": ("adamw",)}
+_DECOUPLED = "decoupled_weight_decay"
+_OTHER_RULES = {"maximize": (), _DECOUPLED: ("adamw",)}
 """Options that change what a step does, and the optimizers of the servers that do it so."""
 _ROUNDING = 1e-12
 """A rate that is less than this below 0 counts as 0: LinearLR can end at -1e-18."""
@@ -82,8 +83,12 @@ def _rate(value: float) -> float:
 
 
 def rates_of(groups: Sequence[Group]) -> Rates:
-    """The base rates of those groups that have tensors, and one other than 0."""
-    return {one["params"][0]: rate for one in groups if one["params"] and (rate := _base(one))}
+    """The base rates of those groups that have members, and one other than 0."""
+    return {member: rate for one in groups for member in _members(one)[:1] if (rate := _base(one))}
+
+
+def _members(group: Group) -> Sequence[torch.Tensor | str]:
+    return group["params"] or group.get(TABLES) or ()
 
 
 def _base(group: Group) -> float:
@@ -95,15 +100,15 @@ def _schedule(model: Model, groups: Sequence[Group], common: int | None, first: 
     """By how much the program has changed the rate that groups began with, as schedules do."""
     if common is not None and common < len(groups):
         return _factor(groups[common], base_rate(model))
+    dense = [one for one in groups if TABLES not in one] or groups
     # OneCycleLR and CyclicLR replace the base rates. That of a single group is no schedule.
     changes = (
-        _base(one) / first[tensor]
-        for one in groups
-        for tensor in one["params"][:1]
-        if tensor in first
+        _base(one) / first[member]
+        for one in dense
+        for member in _members(one)[:1]
+        if member in first
     )
     least = min(changes, key=lambda change: abs(change - 1), default=1.0)
-    dense = [one for one in groups if TABLES not in one] or groups
     return least * _factor(dense[0], _base(dense[0])) if dense else 1.0
 
 
@@ -140,7 +145,7 @@ def step_hyper(
         for option, kinds in _OTHER_RULES.items():
             if group.get(option) and model.spec.optimizer.kind not in kinds:
                 raise error("OPTIMIZER_INVALID", f"{option}: value={group[option]} allowed=False")
-        coupled = group.get("weight_decay") and not group.get("decoupled_weight_decay", True)
+        coupled = group.get("weight_decay") and not group.get(_DECOUPLED, True)
         if coupled and model.spec.optimizer.kind == "adamw":
             warnings.warn(
                 f'a group has decoupled_weight_decay=False, and model "{model.name}" steps with '
@@ -358,6 +363,30 @@ def aligned(saved: Sequence[Group], groups: Sequence[Group]) -> list[Group]:
     return [next(filled) if one["params"] else {**one, "params": []} for one in groups]
 
 
+def _begun(table: Table, group: Group) -> Group:
+    """The base rate of a table that was created while a schedule was under way, as in `split`."""
+    model = table.model
+    base = base_rate(model) if table.hyper is model.hyper else base_rate_of_rows(table)
+    scheduled = any("initial_lr" in one for one in stored_layout(model) or ())
+    return {"initial_lr": group.get("initial_lr", base)} if scheduled else {}
+
+
+def _warn_of_lacking(table: Table, group: Group) -> None:
+    """Warns of the options of torch.optim in a group that the optimizer of its table ignores."""
+    known = {key for kind in KINDS.values() for key in _defaults(kind) if key not in LOCAL}
+    has = torch_options("", table.hyper) | dict.fromkeys(_OTHER_RULES)
+    lacking = [key for key in group if key in known - has.keys() and (key == "lr" or group[key])]
+    decoupled = table.optimizer == "adamw"
+    if table.optimizer.startswith("adam") and group.get(_DECOUPLED, decoupled) != decoupled:
+        lacking.append(_DECOUPLED)
+    if lacking and table.optimizer:
+        warnings.warn(
+            f"rows of {table.name} step without their group's {', '.join(lacking)}: their "
+            f"optimizer is {table.optimizer}, which takes {', '.join(sorted(table.hyper))}",
+            stacklevel=4,
+        )
+
+
 def with_tables(group: Any, model: Model) -> Any:
     """A group of the `parameters()` of embeddings, of which they have none, as that of their rows.
 
@@ -371,7 +400,11 @@ def with_tables(group: Any, model: Model) -> Any:
     options = [_group_hyper(one, len(own)) for one in own]
     if own and len(own) == len(tables) and all(one == options[0] for one in options):
         # The generator stays unstarted, so the next optimizer finds its module, too.
-        rows = {"params": [], TABLES: [one.name for one in own]}
+        rows: Group = {"params": [], TABLES: [one.name for one in own]}
+        if "lr" in options[0] and "lr" not in group:
+            rows |= _begun(own[0], group)
+        for table in own:
+            _warn_of_lacking(table, group)
         return _own_options("", options[0], model) | group | rows
     for table in tables:
         if other := changed(group, table.hyper):

@@ -306,6 +306,14 @@ class _Rows(torch.nn.Module):
         places = long.nonzero().reshape(-1)
         torch.embedding_renorm_(values, places, self.max_norm, self.norm_type)
         if self.training and not self._pinned:
+            model = self.table.model
+            if model.consistency != "bsp" and model.spec.workers != 1:
+                warnings.warn(
+                    f"max_norm writes rows of {self.table.name} back, over steps that other "
+                    f'workers have made since the lookup: create the model with consistency="bsp", '
+                    f"or with workers=1 if there is only one; or use torch.renorm on the output",
+                    stacklevel=1,
+                )
             if self.table._admits:  # an assignment would create the rows of all ids
                 long &= torch.from_numpy(self.client.pull_written_rows(self.table, keys)[1])
             self._push(keys[long.numpy()], values[long].numpy(), "assign").result()
