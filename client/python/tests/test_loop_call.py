@@ -145,13 +145,14 @@ def test_a_stream_ends_while_requests_wait(answer, reason):
     assert failed.value.reason == reason
 
 
-def test_rows_of_all_shards_take_no_threads(client, name):
+def test_streams_of_few_rows_take_no_threads(client, name):
     table = client.create_model(name, {"rows": TableSpec(64)}).table("rows")
     keys = np.arange(40_000)
     values = np.random.default_rng(0).random((len(keys), 64), np.float32)
     before = set(threading.enumerate())
     with client.session() as session:
-        session.push_rows(table, keys, values).result()
-        np.testing.assert_array_equal(client.pull_rows(table, keys), values)
+        session.push_rows(table, keys[:100], values[:100]).result()
+        session.push_rows(table, keys, values).result()  # large ones on the same streams
+        np.testing.assert_array_equal(client.pull_rows(table, keys[::50]), values[::50])
         names = [one.name for one in set(threading.enumerate()) - before]
     assert not [one for one in names if one.endswith(("Rows-send", "Rows-receive"))]

@@ -20,6 +20,9 @@ from tensorhold._pool import Pool
 from tensorhold._sockets import Piece, SocketReader, lost
 from tensorhold.errors import TensorholdError
 
+COPIED_BYTES = 256 << 10
+"""Larger messages are better left to threads, which don't copy them."""
+
 READ_BYTES = 120 << 10
 """Of one read; the C library would map fresh memory for more."""
 

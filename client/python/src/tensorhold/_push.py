@@ -20,7 +20,8 @@ from tensorhold._calls import (
     frame_prefix,
 )
 from tensorhold._cluster import Attempts, Cluster
-from tensorhold._loop import uninterrupted
+from tensorhold._loop import LoopThread, uninterrupted
+from tensorhold._loop_call import COPIED_BYTES
 from tensorhold._shared import SharedSlots, Slot
 from tensorhold._sockets import Piece
 from tensorhold._waits import StepWaits
@@ -98,7 +99,7 @@ class Push:
         payload = self.payload()
         slot = None
         if slots is not None and self.nbytes > SMALL_BYTES:
-            in_thread = self.method != PUSH_ROWS  # the loop would wait for itself
+            in_thread = not LoopThread.runs_here()  # the loop would wait for itself
             patience = SLOT_SECONDS if held and self.waits is None and in_thread else 0
             slot = slots.take(self.nbytes, another=bool(held), patience=patience)
         if slot is None:
@@ -268,7 +269,12 @@ class PushStream:
         with_blocks = self._method == PUSH_PULL
         kind = data_pb2.PushPullHeader if with_blocks else data_pb2.PushResponse
         receive = self._receive if with_blocks else None
-        call = self._call = self._cluster.transport.call(leader, self._method, kind, receive)
+        # One stream keeps all pushes in order, so the first ones choose how it is served.
+        small = self._method == PUSH_ROWS and all(
+            push.nbytes <= COPIED_BYTES for push in self._unacked.values()
+        )
+        call = self._cluster.transport.call(leader, self._method, kind, receive, small=small)
+        self._call = call
         held: dict[int, Slot] = {}
         send = partial(self._write, call, self._cluster.transport.slots(leader), held)
         writer = asyncio.get_running_loop().create_task(send())

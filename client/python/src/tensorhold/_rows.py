@@ -15,6 +15,7 @@ from tensorhold._arrays import memory
 from tensorhold._calls import Call, Fill, crc32c, put_keys
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._layout import shards_of_rows
+from tensorhold._loop_call import COPIED_BYTES
 from tensorhold._model import Table
 from tensorhold._pull import pull_missing
 from tensorhold._push import PUSH_ROWS, Push
@@ -127,8 +128,8 @@ class _Request:
 class RowStream:
     """A stream to one server for any number of concurrent pulls, matched by their ids."""
 
-    def __init__(self, cluster: Cluster, address: str) -> None:
-        self._cluster, self._address = cluster, address
+    def __init__(self, cluster: Cluster, address: str, small: bool) -> None:
+        self._cluster, self._address, self._small = cluster, address, small
         self._requests: dict[int, _Request] = {}
         """By id; one that was abandoned stays until its answer has come."""
         self._last_id = 0
@@ -140,7 +141,11 @@ class RowStream:
         loop = asyncio.get_running_loop()
         if self._call is None:
             self._call = self._cluster.transport.call(
-                self._address, "Rows/PullRows", rows_pb2.PullRowsHeader, self._receive
+                self._address,
+                "Rows/PullRows",
+                rows_pb2.PullRowsHeader,
+                self._receive,
+                small=self._small,
             )
             self._reader = loop.create_task(self._read(self._call))
         self._last_id += 1
@@ -207,7 +212,7 @@ class RowStream:
 
 async def pull_rows(
     cluster: Cluster,
-    streams: dict[str, RowStream],
+    streams: dict[tuple[str, bool], RowStream],
     table: Table,
     keys: Keys,
     omitted: bool,
@@ -216,7 +221,7 @@ async def pull_rows(
     """Pulls rows in the order of the keys, and which of them were written before.
 
     Args:
-        streams: that are open, by server.
+        streams: that are open, by server and by whether they are for small pulls.
         omitted: rows that were never written are zeros, instead of their initial values, which
             count as written.
         version: id of the version to be read; 0: the table as it is now.
@@ -237,7 +242,8 @@ async def pull_rows(
         try:
             if address is None:
                 raise error("UNAVAILABLE", f"shard {shards[0].shard} has no leader now")
-            stream = streams.setdefault(address, RowStream(cluster, address))
+            way = address, rows.nbytes <= COPIED_BYTES
+            stream = streams.setdefault(way, RowStream(cluster, *way))
             request = rows_pb2.PullRowsRequest(
                 model_id=table.model.id,
                 table_id=table.id,

@@ -23,8 +23,6 @@ from tensorhold.tls import Credentials, Tls, TlsFiles
 
 MESSAGE_BYTES = 8 << 20
 
-ROW_STREAMS = "Rows/PullRows", "Rows/PushRows"
-
 _OPTIONS = [
     ("grpc.max_receive_message_length", MESSAGE_BYTES),
     ("grpc.max_send_message_length", MESSAGE_BYTES),
@@ -160,14 +158,19 @@ class Transport:
         request: bytes | None = None,
         ahead: int | None = None,
         following: Callable[[], bytes | None] | None = None,
+        small: bool = False,
     ) -> Call[H]:
-        """Opens a streaming call; see `SocketCall`."""
+        """Opens a streaming call; see `SocketCall`.
+
+        Args:
+            small: it takes any number of requests, and most messages have up to `COPIED_BYTES`.
+        """
         self._require_open()
         if self.through_grpcio:
             return GrpcCall(
                 self._channel(address), method, header_type, receive, request, self._token.header()
             )
-        if method in ROW_STREAMS and LoopThread.runs_here():  # a program may block its own loop
+        if small and LoopThread.runs_here():  # a program may block a loop of its own
             return LoopCall(self.pool, address, method, header_type, receive)
         return SocketCall(
             self.pool, address, method, header_type, receive, request, ahead, following

@@ -40,7 +40,7 @@ def _best(keys: Keys, scores: NDArray[np.float64], count: int) -> tuple[Keys, ND
 
 
 async def prune_texts(
-    cluster: Cluster, streams: dict[str, RowStream], session: SessionCore, table: Table
+    cluster: Cluster, streams: dict[tuple[str, bool], RowStream], session: SessionCore, table: Table
 ) -> int:
     """Evicts the texts of keys without a row; returns their number."""
     if table.texts is None or not table.eviction:

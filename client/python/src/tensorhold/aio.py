@@ -89,7 +89,7 @@ class AsyncClient:
         self._workers: list[WorkerCore] = []
         self._own: asyncio.Task[SessionCore] | None = None
         """Opens the session of its pushes, which belongs to one event loop."""
-        self._row_streams: dict[str, RowStream] = {}
+        self._row_streams: dict[tuple[str, bool], RowStream] = {}
 
     def _in_child(self) -> AsyncClient:
         """The same client for a forked process, with connections and a session of its own."""
