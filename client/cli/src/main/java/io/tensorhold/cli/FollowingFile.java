@@ -91,9 +91,24 @@ final class FollowingFile implements FollowingCopy {
     } else {
       requireOwnFile();
     }
+    requireDtypes(folder ? path.resolve(weights()) : path);
     Path written = folder ? path : path.toAbsolutePath().getParent();
     if (!Files.isWritable(written)) {
       throw new CliFailure("--out %s: no permission to write to %s".formatted(path, written));
+    }
+  }
+
+  /** Refuses a file that would be patched, and has the model's tensors in other dtypes. */
+  private void requireDtypes(Path file) throws IOException {
+    if (isCommit() || hasEditions() || needsExport(file)) {
+      return;
+    }
+    try (Checkpoint present = Checkpoint.openFile(file)) {
+      if (hasShapes(present, model) && !hasTensors(present)) {
+        throw new CliFailure(
+            "%s has other dtypes than %s: delete it, or export it anew"
+                .formatted(file, model.name()));
+      }
     }
   }
 
@@ -124,10 +139,12 @@ final class FollowingFile implements FollowingCopy {
 
   /**
    * Refuses a folder with the weights of another model, whose files would be overwritten. One that
-   * lists its files is a copy that this command has made.
+   * lists its files is a copy that this command has made, of this name unless it says another.
    */
   private void requireOwnFolder() throws IOException {
-    if (Files.exists(written())) {
+    if (Files.exists(written())
+        && Files.readAllLines(written()).stream()
+            .allMatch(line -> !line.startsWith("/") || line.equals(owner()))) {
       return;
     }
     Optional<Path> found =

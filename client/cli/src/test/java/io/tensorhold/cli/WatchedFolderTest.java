@@ -31,8 +31,17 @@ class WatchedFolderTest extends Uploading {
   }
 
   private RanCommand watch(String name) {
+    return watch(name, "main", 1);
+  }
+
+  private RanCommand watch(String name, String tag, int count) {
     return RanCommand.of(
-        "watch", name + "@main", "--out=" + out() + "/", "--count=1", "-s", SharedServer.address());
+        "watch",
+        name + "@" + tag,
+        "--out=" + out() + "/",
+        "--count=" + count,
+        "-s",
+        SharedServer.address());
   }
 
   private void assertFollowsToV2(String name) {
@@ -78,6 +87,27 @@ class WatchedFolderTest extends Uploading {
     load("watched-pruned", 2, 5);
     done("rm", "watched-pruned@v1");
     assertFollowsToV2("watched-pruned");
+  }
+
+  @Test
+  void folderOfAnotherNameIsNotReplacedByAFormerEdition() throws IOException {
+    load("watched-owner", 1, 3);
+    assertThat(watch("watched-owner").status()).isZero();
+    load("watched-stranger", 2, 5);
+    load("watched-stranger", 3, 7);
+    done("tag", "watched-stranger@v2", "prod");
+
+    assertThat(watch("watched-stranger", "prod", 1).err()).contains("has other tensors");
+    done("verify", out().toString(), "--model", "watched-owner");
+  }
+
+  @Test
+  void otherDtypesAreRefusedBeforeTheFirstVersion() throws IOException {
+    load("watched-dtypes", 1, 3);
+    Files.createDirectory(out());
+    Files.write(out().resolve(WEIGHTS), safetensors(new Tensor("w", "F32", 3, 1)));
+
+    assertThat(watch("watched-dtypes", "later", 0).err()).contains("has other dtypes");
   }
 
   @Test
