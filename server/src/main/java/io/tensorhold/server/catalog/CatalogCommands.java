@@ -109,7 +109,7 @@ final class CatalogCommands {
     }
     synchronized (lock) {
       return switch (command.getCommandCase()) {
-        case FOUND -> Plan.of(reply -> members.found(command.getFound(), atIndex));
+        case FOUND -> Plan.of(reply -> found(command.getFound(), atIndex));
         case PUBLISH -> publish(command.getPublish(), atIndex);
         case DELETE -> delete(command.getDelete(), atIndex, logged);
         case PAUSE_EVICTION -> pause(command.getPauseEviction());
@@ -308,6 +308,11 @@ final class CatalogCommands {
       versions.require(base.getModelId(), base.getVersion());
     }
     return model.decode().getSpec();
+  }
+
+  private void found(CatalogCommand.Found found, long atIndex) {
+    members.found(found, atIndex);
+    lastModel = Math.max(lastModel, found.getLastModel());
   }
 
   private Plan publish(PublishModelRequest request, long atIndex) {

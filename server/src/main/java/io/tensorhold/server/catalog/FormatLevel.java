@@ -46,8 +46,14 @@ public final class FormatLevel {
    */
   public static final int SLOTS = 5;
 
+  /**
+   * The first entry says where the ids of models begin. That differs from cluster to cluster, so
+   * that a client which outlives one does not reach other models by its ids in the next.
+   */
+  public static final int MODEL_IDS = 6;
+
   /** The highest that this release knows. */
-  public static final int LATEST = SLOTS;
+  public static final int LATEST = MODEL_IDS;
 
   private FormatLevel() {}
 

@@ -4,6 +4,7 @@ import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.catalog.ClusterSecret;
+import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.log.ExternalPayloads;
@@ -264,6 +265,9 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
       CatalogCommand.Builder command = CatalogCommand.newBuilder();
       if (accepted > present) {
         command.getFoundBuilder().setUpgrade(secret.upgradeTo(accepted));
+      }
+      if (accepted >= FormatLevel.MODEL_IDS) { // 30 bits: ids still fit any kind of number
+        command.getFoundBuilder().setLastModel(clusterId.hashCode() >>> 2);
       }
       command
           .getFoundBuilder()

@@ -1,0 +1,38 @@
+"""Clients that outlive their cluster, and find a new one at its address."""
+
+from __future__ import annotations
+
+import shutil
+
+import numpy as np
+import pytest
+from conftest import Server, watching
+
+import tensorhold
+
+pytestmark = pytest.mark.long
+
+ONE = np.ones(2, np.float32)
+
+
+def test_handles_reach_no_other_model_and_names_go_on(tmp_path):
+    server = Server()
+    try:
+        with tensorhold.connect(server.start().address, deadline=60) as client:
+            former = client.create_model("m", {"w": ONE})
+            for number in range(8):
+                client.versions(former).seal(f"old-{number}")
+            with watching(server.address, "m", "--out", f"{tmp_path}/", "--count", "2") as watch:
+                assert watch.stdout.readline() == "old-7\n"
+                server.kill()
+                shutil.rmtree(server.folder / "data")
+                with tensorhold.connect(server.start().address) as later:
+                    later.versions(later.create_model("m", {"w": 2 * ONE})).seal("new")
+                    for number in range(3):  # its catalog is as far as the handle's
+                        later.create_model(f"other-{number}", {"w": ONE})
+                with pytest.raises(tensorhold.TensorholdError, match="MODEL_UNKNOWN"):
+                    client.pull(former)
+                assert client.pull("m")["w"].tolist() == [2, 2]
+                assert watch.communicate(timeout=120)[0] == "new\n"
+    finally:
+        server.stop()
