@@ -43,7 +43,7 @@ final class KernelChoice {
           VectorKernels.FEWEST_LANES);
       return Kernels.scalar();
     }
-    Kernels simd = new WarmingKernels(new VectorKernels(), false);
+    Kernels simd = new StagingKernels(new WarmingKernels(new VectorKernels(), false));
     log.info("numbers are computed with the processor's vectors: {}", simd.name());
     return simd;
   }

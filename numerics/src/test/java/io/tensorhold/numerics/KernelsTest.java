@@ -241,7 +241,7 @@ class KernelsTest {
     assertThat(KernelChoice.choose(() -> false, "mixed mode, sharing")).isSameAs(Kernels.scalar());
     assertThat(Kernels.best()).isSameAs(Kernels.best());
     if (VectorKernels.lanes() >= VectorKernels.FEWEST_LANES) {
-      assertThat(Kernels.best()).isInstanceOf(WarmingKernels.class);
+      assertThat(Kernels.best()).isInstanceOf(StagingKernels.class);
       assertThat(Kernels.best().name()).isEqualTo("simd-" + 32 * VectorKernels.lanes());
     }
   }
