@@ -10,7 +10,7 @@ import pytest
 import torch
 from torch.optim import lr_scheduler
 
-from tensorhold import Optimizer, TableSpec
+from tensorhold import InvalidError, Optimizer, TableSpec
 from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
 
 SCHEDULES = {
@@ -288,3 +288,39 @@ def test_an_option_that_a_table_ignores_is_told(client, name, kind, option, valu
         words = RemoteEmbedding(client, model.table("t"), worker=worker)
         with pytest.warns(UserWarning, match=f"without their group's {option}: .* is {kind}"):
             RemoteOptimizer([{"params": words.parameters(), option: value}], worker)
+
+
+@pytest.mark.long
+def test_an_added_group_leaves_the_rate_of_rows_alone(job):
+    net, words, worker = job
+    ours = RemoteOptimizer([{"params": [net.weight], "weight_decay": 0.1}], worker)
+    ours.param_groups[0]["lr"] = 0.25
+    ours.add_param_group({"params": [net.bias]})
+    words([1]).sum().backward()
+    ours.step()
+    assert words([1]).item() == -0.25
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first", [0, 1e-5])
+def test_a_warm_up_by_hand_that_rows_cannot_follow_is_told(job, first):
+    net, _, worker = job
+    ours = RemoteOptimizer([{"params": net.parameters(), "lr": first}], worker)
+    ours.step()
+    ours.param_groups[0]["lr"] = 0.5
+    with pytest.warns(UserWarning, match="rows of t follow .* at or near 0"):
+        ours.step()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("job", ["bsp"], indirect=True)
+def test_refused_rows_leave_no_half_step_with_overlap(job):
+    net, words, worker = job
+    ours, before = RemoteOptimizer(net, worker, overlap=True), net.bias.item()
+    (net.bias.sum() + net.weight.sum() + torch.nan * words([1]).sum()).backward()
+    with pytest.raises(InvalidError, match="NONFINITE"):
+        ours.step()
+    ours.zero_grad()
+    (100 * net.bias.sum()).backward()
+    ours.step()
+    assert net.bias.item() == pytest.approx(before - 100)

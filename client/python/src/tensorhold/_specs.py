@@ -233,8 +233,9 @@ class TableSpec:
             At least `admit_count` times a step's distinct ids on a shard, or none may be admitted.
         evict_after: seconds; rows that were not pushed to for so long are evicted.
         evict_below_norm: rows whose weights have a smaller L2 norm are evicted.
-        max_rows: what is over is evicted, the rows with the fewest steps first.
-        keep_rows: never evict below so many rows.
+        max_rows: what is over is evicted, the rows with the fewest steps first. Each shard has an
+            equal share of it, so some evict a little before the table has that many.
+        keep_rows: no shard evicts below its equal share of so many rows.
         tell_evictions: seconds for which followers are told of an eviction; 0: a day.
     """
 

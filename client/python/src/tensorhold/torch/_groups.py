@@ -33,6 +33,8 @@ _FLAGS = ("amsgrad", "centered", "nesterov")
 _DECOUPLED = "decoupled_weight_decay"
 _OTHER_RULES = {"maximize": (), _DECOUPLED: ("adamw",)}
 """Options that change what a step does, and the optimizers of the servers that do it so."""
+_RUNAWAY = 50
+"""A rate of rows that is so many times their own and every group's is hardly meant."""
 _ROUNDING = 1e-12
 """A rate that is less than this below 0 counts as 0: LinearLR can end at -1e-18."""
 
@@ -168,6 +170,38 @@ def step_hyper(
     for name, group in of_rows.items():
         found[name] = changed(group, _group_hyper(model.table(name), len(group[TABLES])))
     return {name: values for name, values in found.items() if values != rest} | {"": rest}
+
+
+def warn_of_unscheduled(
+    model: Model,
+    groups: Sequence[Group],
+    first: Rates,
+    step: Mapping[str, Mapping[str, float]],
+    named: Container[str],
+) -> list[str]:
+    """Warns of tables that can't follow rates which began at or near 0, and returns their names.
+
+    Args:
+        step: the result of `step_hyper`.
+        named: tables that have a group.
+    """
+    rates = [float(one.get("lr", 0)) for one in groups if one["params"]]
+    lost = []
+    for name, table in model.tables.items() if any(rates) else ():
+        if name not in named and table.optimizer and "lr" in table.hyper:
+            own = table.hyper["lr"]
+            rate = step.get(name, step[""]).get("lr", own)
+            stays = not first and rate == own and rate not in rates
+            if stays or rate > _RUNAWAY * max(own, *rates):
+                lost.append(name)
+    if lost:
+        warnings.warn(
+            f"rows of {', '.join(lost)} follow the groups' rates in proportion to the first ones, "
+            f'which were at or near 0: give them a group, {{"params": embedding.parameters()}}, '
+            f"and set its rate too",
+            stacklevel=1,
+        )
+    return lost
 
 
 def _group_hyper(table: Table, tables: int) -> Mapping[str, float]:

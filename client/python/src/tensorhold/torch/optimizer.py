@@ -27,6 +27,7 @@ from tensorhold.torch._groups import (
     step_hyper,
     torch_options,
     unused_options,
+    warn_of_unscheduled,
     with_tables,
 )
 from tensorhold.torch._identity import (
@@ -79,7 +80,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
     pass makes a step, no batch is left out, and gradients and `param_groups` stay as they are. A
     change raises, at the latest in `step()`; one of weights is undone, with a warning. If a
     gradient has a NaN, or backward is interrupted and `zero_grad()` called, buckets that were sent
-    before may have been applied. While the worker has another optimizer, `step()` sends them all.
+    before may have been applied. While the worker has another optimizer, or if its steps have rows
+    of tables, `step()` sends them all.
 
     A step that got no answer raises and leaves the weights as they were; the next `step()` sends
     the same bytes again, which the store applies once, had it them or not. Tensors that rank 0 has
@@ -193,7 +195,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._scalers: list[torch.amp.GradScaler] = []
         """The one that has last asked whether to call `step`, if any."""
         self._overlap: Overlap | None = None
-        if overlap:
+        # Rows are complete only after backward. If they were refused then, half a step was made.
+        if overlap and not worker.model.stepped_tables:
             self._overlap = Overlap(self._exchange, weakref.WeakMethod(self._hyper), keep_gradients)
             weakref.finalize(self, self._overlap.close)
         trained_here = self._exchange.tensors  # a cycle would keep the hooks of an old optimizer
@@ -203,6 +206,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """The first tensor, if any, of a group that began with the model's own options."""
         self._told_empty: set[int] = set()
         """Places of the empty groups that the program was warned of."""
+        self._told_rates: list[str] = []
+        """Tables of whose rates it was warned."""
         self._made = False
         """Whether the constructor has passed the base class's."""
         self._first_defaults = defaults_of(worker.model)
@@ -249,7 +254,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 group.setdefault("param_names", [called[one] for one in group["params"]])
             group |= {key: one for key, one in shared.items() if key not in group}
             super().add_param_group(group)
-            if not self._plain and TABLES not in group and {**group, **shared} == group:
+            first_ones = not (self._made and self._stored)  # rows keep the schedule that they have
+            if first_ones and not self._plain and TABLES not in group and group | shared == group:
                 self._plain = group["params"][:1]
         self._train(members)
 
@@ -330,6 +336,10 @@ class RemoteOptimizer(torch.optim.Optimizer):
             for name in group.get(TABLES, ())
         }
         hyper = step_hyper(model, groups, self._stored, self._common, self._first_rates, of_rows)
+        if not self._told_rates:
+            self._told_rates.extend(
+                warn_of_unscheduled(model, groups, self._first_rates, hyper, of_rows)
+            )
         for place, group in enumerate(groups):
             unused = unused_options(model, group, hyper, of_rows)
             if unused and place not in self._told_empty:
