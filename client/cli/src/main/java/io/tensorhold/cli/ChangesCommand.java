@@ -59,7 +59,8 @@ final class ChangesCommand implements Callable<Integer> {
       Reader reader = client.reader(Duration.ZERO);
       TableExport export =
           new TableExport(reader.source(changed.model()), changed, state)
-              .since(reader, version(before));
+              .since(reader, version(before))
+              .withTexts(reader);
       long rows = export.write(file);
       globals
           .output()

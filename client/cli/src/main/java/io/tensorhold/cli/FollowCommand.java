@@ -6,7 +6,6 @@ import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TableVersion;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
-import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.InitializerSpec;
 import io.tensorhold.proto.v1.ModelSpec;
 import java.io.IOException;
@@ -182,9 +181,9 @@ final class FollowCommand implements Callable<Integer> {
         throw e;
       }
     }
-    ModelSpec.Builder spec = TableFile.alone(source).toBuilder().setName(copyName);
-    spec.setDurability(Durability.LOGGED).clearOptimizer().getParametersBuilder(0).clearOptimizer();
-    spec.getParametersBuilder(0).getTableBuilder().clearAdmission().clearEviction();
+    ModelSpec.Builder spec =
+        TableFile.asCopy(TableFile.alone(source)).toBuilder().setName(copyName);
+    spec.clearOptimizer().getParametersBuilder(0).clearOptimizer();
     return other.create(spec.build()).table(table);
   }
 

@@ -7,6 +7,7 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.checkpoint.Checkpoint;
 import io.tensorhold.client.internal.copy.ModelWriter;
+import io.tensorhold.proto.v1.EvictionSpec;
 import io.tensorhold.proto.v1.ModelSpec;
 import java.io.IOException;
 import java.nio.file.Path;
@@ -77,6 +78,11 @@ final class ImportTableCommand implements Callable<Integer> {
       description = "Whether the first line of a text names the columns (default: as it looks).")
   private @Nullable Boolean header;
 
+  @Option(
+      names = "--copy",
+      description = "Create the table without admission and eviction, to take files of changes.")
+  private boolean copy;
+
   /** What keys are. */
   enum KeyType {
     INTEGER,
@@ -100,6 +106,9 @@ final class ImportTableCommand implements Callable<Integer> {
       ModelHandle existing = existing(client);
       if (existing != null && type == null && checkpoint instanceof StreamedTable guessed) {
         guessed.requireKeysAsIn(client, chosen(existing));
+      }
+      if (existing != null && (copy || checkpoint.metadata().containsKey(TableFile.SINCE))) {
+        warnOfEviction(chosen(existing));
       }
       boolean state;
       double seconds;
@@ -130,6 +139,15 @@ final class ImportTableCommand implements Callable<Integer> {
     return 0;
   }
 
+  private void warnOfEviction(Table target) {
+    if (!target.table().getEviction().equals(EvictionSpec.getDefaultInstance())
+        && !target.model().model().getEvictionPaused()) {
+      Output.error(
+          "%s evicts by itself, so it may lack rows that its source has: delete it, and import all rows with --copy"
+              .formatted(name));
+    }
+  }
+
   private static long bytes(Checkpoint checkpoint) {
     return checkpoint.tensors().stream().mapToLong(tensor -> tensor.bytes()).sum();
   }
@@ -153,7 +171,7 @@ final class ImportTableCommand implements Callable<Integer> {
           "there is no model %s, and the file does not say how to create one: create-table first"
               .formatted(name));
     }
-    ModelHandle model = client.recreateLoading(spec);
+    ModelHandle model = client.recreateLoading(copy ? TableFile.asCopy(spec) : spec);
     boolean[] state = {false};
     var _ = ModelWriter.fill(client, model, () -> state[0] = load.into(chosen(model)));
     return state[0];

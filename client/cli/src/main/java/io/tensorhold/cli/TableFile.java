@@ -13,6 +13,7 @@ import io.tensorhold.client.checkpoint.TensorEntry;
 import io.tensorhold.client.checkpoint.TensorSpec;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
+import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import java.io.IOException;
@@ -185,6 +186,13 @@ final class TableFile {
         .clearMetadata()
         .clearMadeSteps() // of a fork or a restored model
         .build();
+  }
+
+  /** A model of one table that keeps whatever rows it is given of its source, and only those. */
+  static ModelSpec asCopy(ModelSpec alone) {
+    ModelSpec.Builder copy = alone.toBuilder().setDurability(Durability.LOGGED);
+    copy.getParametersBuilder(0).getTableBuilder().clearAdmission().clearEviction();
+    return copy.setAllowNonfinite(true).build();
   }
 
   /** The model to create for a file's table; null: the file does not say. */

@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.tensorhold.client.KeyTexts;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TableScan;
@@ -165,6 +166,44 @@ class TableChangesTest {
 
     assertThat(rowsOf("copy")).hasSize(100);
     assertThat(rowsOf("former")).hasSize(100);
+  }
+
+  private String warnings(String... command) {
+    RanCommand ran =
+        RanCommand.of(
+            Stream.concat(Stream.of(command), Stream.of("-s", server.address()))
+                .toArray(String[]::new));
+    assertThat(ran.status()).as(ran.err()).isZero();
+    return ran.err();
+  }
+
+  @Test
+  void copyOfFilesGetsNewTextsAndEvictsNothingByItself() throws Exception {
+    String first = path("0.safetensors");
+    String second = path("1.safetensors");
+    warnings("create-table", "t", "--dim=1", "--texts", "--max-rows=100");
+    warnings("export-table", "t", "rows", first);
+    Files.writeString(folder.resolve("new.csv"), "ann,1\nbob,2\n");
+    warnings("import-table", path("new.csv"), "t");
+    warnings("changes", "t", "rows", second, "--since", first);
+    warnings("import-table", first, "copy", "--copy");
+    warnings("import-table", first, "evicting");
+
+    assertThat(warnings("import-table", second, "evicting")).contains("evicts by itself");
+    assertThat(warnings("import-table", second, "copy")).doesNotContain("evicts");
+    Table copy = client.model("copy").table("rows");
+    assertThat(copy.table().getEviction().getMaxRows()).isZero();
+    assertThat(rows(client, KeyTexts.of(copy)))
+        .containsOnlyKeys(Table.key("ann"), Table.key("bob"));
+  }
+
+  @Test
+  void rowThatHasOverflowedIsFollowed() {
+    push(Float.MAX_VALUE, 0, 100);
+    session.pushRows(table, Operation.ADD, new long[] {7}, RowsTest.pull(client, table, 7)).join();
+
+    assertThat(follow("m")).isZero();
+    assertThat(rowsOf("copy")).hasSize(100).containsEntry(7L, Float.POSITIVE_INFINITY);
   }
 
   @Test
