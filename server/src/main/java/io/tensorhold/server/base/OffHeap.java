@@ -190,8 +190,8 @@ public final class OffHeap {
   }
 
   /**
-   * Prefetches allocated memory by reading a byte of each of its cache lines. The caller has to use
-   * the returned sum, so that the reads are not optimized away.
+   * Prefetches allocated memory, at least one byte, by reading a byte of each of its cache lines.
+   * The caller has to use the returned sum, so that the reads are not optimized away.
    */
   public static long touch(long address, long bytes) {
     long end = address + bytes;
@@ -207,7 +207,7 @@ public final class OffHeap {
     for (; at < end; at += LINE_BYTES) {
       sum += ALL.get(ValueLayout.JAVA_BYTE, at);
     }
-    return sum;
+    return sum + ALL.get(ValueLayout.JAVA_BYTE, end - 1); // unaligned, it may end in one more line
   }
 
   private static void giveToSystem(MemorySegment memory) {

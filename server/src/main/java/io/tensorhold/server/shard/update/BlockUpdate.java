@@ -65,7 +65,7 @@ public final class BlockUpdate extends ElementUpdate {
     MemorySegment values = push.payload();
     long at = offset;
     boolean gradient = operation == Operation.GRADIENT;
-    if (part.codec() != Codec.F32
+    if (needsDecoding(operation, part.codec(), values)
         || (gradient && parameter.rule().preparesGradient(push.gradientScale()))) {
       int count = (int) part.elements(elements);
       values = decode(parameter, operation, part.codec(), values, offset, count);

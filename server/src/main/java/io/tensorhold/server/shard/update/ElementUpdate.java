@@ -49,6 +49,14 @@ abstract class ElementUpdate implements AutoCloseable {
     }
   }
 
+  /**
+   * Whether values can't be used where they are. Small log entries and those of followers are on
+   * the heap: an optimizer's loop is slow there, and stays slow for all other pushes too.
+   */
+  static boolean needsDecoding(Operation operation, Codec codec, MemorySegment values) {
+    return codec != Codec.F32 || (operation != Operation.ASSIGN && !values.isNative());
+  }
+
   /** Decodes values of a push into scratch memory; gradients are clipped by value. */
   final MemorySegment decode(
       ParameterRecord parameter,

@@ -153,7 +153,8 @@ public final class RowUpdate extends ElementUpdate {
     MemorySegment decoded = values;
     long at = valuesAt;
     boolean gradient = operation == Operation.GRADIENT;
-    if (push.codec() != Codec.F32 || (gradient && table.rule().preparesGradient(1))) {
+    if (needsDecoding(operation, push.codec(), values)
+        || (gradient && table.rule().preparesGradient(1))) {
       decoded = decode(table, operation, push.codec(), values, valuesAt, dim);
       at = 0;
     }
