@@ -37,6 +37,11 @@ tensorhold_run() {
   esac
   # The JVM would begin with all of the heap, and an idle server would in time have written to most of it.
   [ "${1:-}" != server ] || [ -n "${TENSORHOLD_HEAP:-}" ] || least=-Xms48m
+  case "${TENSORHOLD_JVM:-}" in *-Xmx*) least= ;; esac # it may be less
+  if ! [[ ${TENSORHOLD_HEAP:-$heap} =~ ^([0-9]+[kKmMgGtT]|[0-9]{7,})$ ]]; then
+    echo "tensorhold: TENSORHOLD_HEAP: value=$TENSORHOLD_HEAP allowed=a whole number and m or g, such as 512m or 2g" >&2
+    exit 1
+  fi
   case "${1:-}" in server | load | demo | demo-worker | compare) archive=server ;; esac
   # A command that only asks a server ends before the optimizing compiler has paid for itself.
   case "${1:-}" in --version | -V | version | status | ls | describe | versions | seal | fork | rm | du | create-table | drain-server | remove-server)

@@ -49,6 +49,16 @@ class LauncherTest {
     assertThat(output(launcher)).isEqualTo("[" + expected + "]");
   }
 
+  @Test
+  void heapThatTheJvmWouldRefuseIsExplainedOrAllowedFor() throws Exception {
+    String stat = " JAVA=echo tensorhold_run \"$0\" stat) || echo failed";
+    assertThat(run("(TENSORHOLD_HEAP=1GB" + stat, folder)).contains("value=1GB", "failed");
+    assertThat(run("(TENSORHOLD_HEAP=1G" + stat, folder)).contains("-Xmx1G");
+    assertThat(run("(TENSORHOLD_JVM=-Xmx128m" + stat, folder))
+        .contains("-Xmx128m")
+        .doesNotContain("-Xms");
+  }
+
   /** The JVM would run the classes that the jars had when the archive was made. */
   @Test
   void archiveOfClassesIsUsedWithItsOwnJarsAlone() throws Exception {
