@@ -267,7 +267,7 @@ class PushStream:
 
     async def _send_to(self, leader: str) -> None:
         with_blocks = self._method == PUSH_PULL
-        kind = data_pb2.PushPullHeader if with_blocks else data_pb2.PushResponse
+        kind: Callable[[], Any] = data_pb2.PushPullHeader if with_blocks else data_pb2.PushResponse
         receive = self._receive if with_blocks else None
         # One stream keeps all pushes in order, so the first ones choose how it is served.
         small = self._method == PUSH_ROWS and all(

@@ -152,7 +152,7 @@ class Successor:
 
     async def _copy_rows(self, old: Table, version: Version, new: Table) -> None:
         """Rows are cut, or filled with the rest of the initial values that they have there."""
-        streams: dict[str, Any] = {}
+        streams: dict[tuple[str, bool], Any] = {}
         try:
             async with aclosing(RowScan(self._cluster, old, version.id).values()) as scan:
                 async for keys, values in scan:
