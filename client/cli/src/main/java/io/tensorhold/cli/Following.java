@@ -173,8 +173,7 @@ final class Following implements Closeable {
    */
   private boolean replaced() {
     String name = named.model().name();
-    if (client.list(name, false).stream()
-        .anyMatch(one -> one.getName().equals(name) && one.getId() == named.model().id())) {
+    if (hasItsName(client, named.model())) {
       return false;
     }
     ModelHandle model = client.model(name);
@@ -193,8 +192,14 @@ final class Following implements Closeable {
     return true;
   }
 
+  /** Whether a model's name still stands for it, and for this edition. */
+  static boolean hasItsName(TensorholdClient client, ModelHandle model) {
+    return client.list(model.name(), false).stream()
+        .anyMatch(one -> one.getName().equals(model.name()) && one.getId() == model.id());
+  }
+
   /** What all uploads to a model have in common. */
-  private static long firstEdition(ModelHandle model) {
+  static long firstEdition(ModelHandle model) {
     long first = model.model().getFirstEdition();
     return first == 0 ? model.id() : first;
   }

@@ -91,7 +91,13 @@ final class FollowingFile implements FollowingCopy {
     } else {
       requireOwnFile();
     }
-    requireDtypes(folder ? path.resolve(weights()) : path);
+    Path file = folder ? path.resolve(weights()) : path;
+    requireDtypes(file);
+    if (last != null && !isCommit() && Files.notExists(file)) {
+      Output.error(
+          "there is no %s until a version follows %s: leave --since out to have it written now"
+              .formatted(file, last.getName()));
+    }
     Path written = folder ? path : path.toAbsolutePath().getParent();
     if (!Files.isWritable(written)) {
       throw new CliFailure("--out %s: no permission to write to %s".formatted(path, written));
@@ -142,13 +148,18 @@ final class FollowingFile implements FollowingCopy {
    * lists its files is a copy that this command has made, of this name unless it says another.
    */
   private void requireOwnFolder() throws IOException {
-    if (Files.exists(written())
-        && Files.readAllLines(written()).stream()
-            .allMatch(line -> !line.startsWith("/") || line.equals(owner()))) {
+    List<String> listed = Files.exists(written()) ? Files.readAllLines(written()) : List.of();
+    Optional<String> other =
+        listed.stream().filter(line -> line.startsWith("/") && !line.equals(owner())).findFirst();
+    if (Files.exists(written()) && other.isEmpty()) {
       return;
     }
+    Stream<String> ofOther = // its listed files would be deleted, whatever its kind of model
+        other.stream()
+            .flatMap(_ -> FolderLayout.names().stream())
+            .flatMap(name -> Stream.of(name + ".safetensors", FolderLayout.pickled(name) + ".bin"));
     Optional<Path> found =
-        Stream.of(weights(), "model.safetensors", "pytorch_model.bin")
+        Stream.concat(Stream.of(weights(), "model.safetensors", "pytorch_model.bin"), ofOther)
             .flatMap(name -> Stream.of(name, name + ".index.json"))
             .map(path::resolve)
             .filter(Files::exists)
@@ -158,6 +169,11 @@ final class FollowingFile implements FollowingCopy {
           "%s has other tensors than %s: name another folder, or export it anew"
               .formatted(found.get(), model.name()));
     }
+    other.ifPresent(
+        name ->
+            Output.error(
+                "%s was written for %s, and gets the weights of %s: end that model's watch if it runs"
+                    .formatted(path, name.substring(1), model.name())));
   }
 
   private boolean isOfAnotherModel(Path weights) throws IOException {

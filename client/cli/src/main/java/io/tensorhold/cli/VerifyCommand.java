@@ -76,7 +76,13 @@ final class VerifyCommand implements Callable<Integer> {
     }
     Map<String, Codec> codecs = new HashMap<>();
     Map<String, String> left = digests(files.getFirst(), codecs);
-    return report(left, model == null ? digests(files.get(1), codecs) : digests(model, codecs));
+    Map<String, String> right =
+        model == null ? digests(files.get(1), codecs) : digests(model, codecs);
+    if (!left.equals(right) && named.stream().filter(one -> one.endsWith(".gguf")).count() == 1) {
+      Output.error(
+          "names and bytes are compared: a GGUF export can have llama.cpp's names, and quantized blocks where other files have values");
+    }
+    return report(left, right);
   }
 
   private int archive(String where) throws IOException {

@@ -1,6 +1,8 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Version;
@@ -89,7 +91,7 @@ final class WatchCommand implements Callable<Integer> {
       Version first = since == null ? null : versions.get(since);
       outIsFolder = out != null && FollowingFile.isFolder(out, named.model());
       if (out == null && !engine.used()) {
-        watch(versions, named.version(), first);
+        watch(client, named, first);
         return 0;
       }
       try (Following copy = new Following(client, named, first, command, this::copy)) {
@@ -128,8 +130,11 @@ final class WatchCommand implements Callable<Integer> {
     return file;
   }
 
-  private void watch(ModelVersions versions, @Nullable String tag, @Nullable Version first)
+  private void watch(TensorholdClient client, ModelAt named, @Nullable Version first)
       throws InterruptedException {
+    String tag = named.version();
+    ModelHandle model = named.model();
+    ModelVersions versions = client.versions(model);
     Version last = first;
     if (last == null) {
       List<Version> known = versions.list();
@@ -139,7 +144,16 @@ final class WatchCommand implements Callable<Integer> {
     for (int seen = 0; seen < count && !System.out.checkError() && !Terminal.readerHasLeft(); ) {
       List<Version> sealed = List.of();
       try {
-        sealed = Following.next(versions, tag, last);
+        List<Version> next = Following.next(versions, tag, last);
+        ModelHandle now = underItsName(client, model);
+        if (Following.firstEdition(now) != Following.firstEdition(model)) { // as by a rollback
+          Version present = Following.present(client.versions(now), tag);
+          next = present == null ? List.of() : List.of(present);
+          versions = client.versions(now);
+          last = null;
+        }
+        model = now;
+        sealed = next;
         failures.passed();
       } catch (TensorholdException e) {
         if (!TransientFailures.mayPass(e)) {
@@ -153,6 +167,18 @@ final class WatchCommand implements Callable<Integer> {
           print(version);
         }
       }
+    }
+  }
+
+  /** The model that has the name of one now; that one if it was only renamed. */
+  private static ModelHandle underItsName(TensorholdClient client, ModelHandle model) {
+    try {
+      return Following.hasItsName(client, model) ? model : client.model(model.name());
+    } catch (TensorholdException e) {
+      if (e.is(Reason.MODEL_UNKNOWN)) {
+        return model;
+      }
+      throw e;
     }
   }
 

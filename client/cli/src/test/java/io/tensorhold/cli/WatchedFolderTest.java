@@ -111,6 +111,29 @@ class WatchedFolderTest extends Uploading {
   }
 
   @Test
+  void takingOverTheFolderOfAnotherFineTuneIsTold() throws IOException {
+    load("watched-legal", 1, 3);
+    load("watched-medical", 2, 3);
+    assertThat(watch("watched-legal").err()).doesNotContain("was written for");
+
+    assertThat(watch("watched-medical").err()).contains("was written for watched-legal");
+  }
+
+  @Test
+  void adapterOfAnotherNameIsNotDeleted() throws IOException {
+    Path source = Files.createDirectory(folder.resolve("adapter"));
+    Files.write(
+        source.resolve("adapter_model.safetensors"), safetensors(new Tensor("a", "I32", 2, 1)));
+    Files.writeString(source.resolve("adapter_config.json"), "{}");
+    done("load", source.toString(), "--name=watched-adapter", "--seal=v1");
+    assertThat(watch("watched-adapter").status()).isZero();
+    load("watched-whole", 1, 3);
+
+    assertThat(watch("watched-whole").err()).contains("has other tensors");
+    assertThat(out().resolve("adapter_model.safetensors")).exists();
+  }
+
+  @Test
   void damagedWeightsAreExportedAnew() throws IOException {
     load("watched-damaged", 1, 3);
     assertThat(watch("watched-damaged").status()).isZero();

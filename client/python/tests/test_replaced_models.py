@@ -1,4 +1,4 @@
-"""Clients that outlive their cluster, and find a new one at its address."""
+"""Clients that outlive their model, or their whole cluster, and find another one in its place."""
 
 from __future__ import annotations
 
@@ -36,3 +36,14 @@ def test_handles_reach_no_other_model_and_names_go_on(tmp_path):
                 assert watch.communicate(timeout=120)[0] == "new\n"
     finally:
         server.stop()
+
+
+def test_a_watch_without_files_follows_the_name_through_a_rollback(server, client, name):
+    versions = client.versions(client.create_model(name, {"w": ONE}))
+    for version in "good", "bad":
+        versions.seal(version)
+    with watching(server.address, name, "--since", "good", "--count", "2") as watch:
+        assert watch.stdout.readline() == "bad\n"
+        server.command("rollback", f"{name}@good", "--aside", f"{name}-aside")
+        versions.seal("aside")
+        assert watch.communicate(timeout=120)[0] == "good\n"
