@@ -262,18 +262,16 @@ def test_a_group_of_rows_has_the_base_rate_of_a_warm_up_that_had_begun(client, n
 
 
 @pytest.mark.long
-def test_rows_without_a_group_follow_an_optimizer_of_other_rows(client, name):
+def test_a_rate_that_is_set_for_one_table_leaves_the_others_alone(client, name):
     tables, sgd = dict.fromkeys("ab", TableSpec(1)), Optimizer("sgd", {"lr": 0.1})
     model = client.create_model(name, tables, optimizer=sgd, consistency="bsp", workers=1)
     with client.join(name, 0, 1) as worker:
         a, b = (RemoteEmbedding(client, model.table(one), worker=worker) for one in tables)
         ours = RemoteOptimizer(a.parameters(), worker)
-        schedule = lr_scheduler.ReduceLROnPlateau(ours, patience=0)
-        for loss in 1, 2:
-            schedule.step(loss)
+        ours.param_groups[0]["lr"] = 0
         b([1]).sum().backward()
         ours.step()
-        assert b([1]).item() == pytest.approx(-0.01)
+        assert b([1]).item() == pytest.approx(-0.1)
 
 
 @pytest.mark.long
@@ -291,14 +289,12 @@ def test_an_option_that_a_table_ignores_is_told(client, name, kind, option, valu
 
 
 @pytest.mark.long
-def test_an_added_group_leaves_the_rate_of_rows_alone(job):
-    net, words, worker = job
+def test_an_added_group_that_changes_the_rate_of_rows_is_told(job):
+    net, _, worker = job
     ours = RemoteOptimizer([{"params": [net.weight], "weight_decay": 0.1}], worker)
     ours.param_groups[0]["lr"] = 0.25
-    ours.add_param_group({"params": [net.bias]})
-    words([1]).sum().backward()
-    ours.step()
-    assert words([1]).item() == -0.25
+    with pytest.warns(UserWarning, match="rows of t leave their schedule"):
+        ours.add_param_group({"params": [net.bias]})
 
 
 @pytest.mark.long

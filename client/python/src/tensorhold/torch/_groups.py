@@ -21,8 +21,8 @@ from tensorhold.torch._creation import KINDS, LOCAL, drop_idle_nesterov, paramet
 from tensorhold.torch._identity import Group, module_of
 from tensorhold.torch.embedding import _Rows
 
-Rates = Mapping[torch.Tensor | str, float]
-"""Learning rates of groups by their first tensors or tables, since groups come and go."""
+Rates = Mapping[torch.Tensor, float]
+"""Learning rates of groups by their first tensors, since groups come and go."""
 
 TABLES = "table_names"
 """Key of a group whose options are for the rows of some tables."""
@@ -85,12 +85,8 @@ def _rate(value: float) -> float:
 
 
 def rates_of(groups: Sequence[Group]) -> Rates:
-    """The base rates of those groups that have members, and one other than 0."""
-    return {member: rate for one in groups for member in _members(one)[:1] if (rate := _base(one))}
-
-
-def _members(group: Group) -> Sequence[torch.Tensor | str]:
-    return group["params"] or group.get(TABLES) or ()
+    """The base rates of those groups that have tensors."""
+    return {one["params"][0]: _base(one) for one in groups if one["params"]}
 
 
 def _base(group: Group) -> float:
@@ -102,16 +98,31 @@ def _schedule(model: Model, groups: Sequence[Group], common: int | None, first: 
     """By how much the program has changed the rate that groups began with, as schedules do."""
     if common is not None and common < len(groups):
         return _factor(groups[common], base_rate(model))
-    dense = [one for one in groups if TABLES not in one] or groups
     # OneCycleLR and CyclicLR replace the base rates. That of a single group is no schedule.
     changes = (
-        _base(one) / first[member]
-        for one in dense
-        for member in _members(one)[:1]
-        if member in first
+        _base(one) / first[tensor]
+        for one in groups
+        for tensor in one["params"][:1]
+        if first.get(tensor)
     )
     least = min(changes, key=lambda change: abs(change - 1), default=1.0)
+    dense = [one for one in groups if TABLES not in one] or groups
     return least * _factor(dense[0], _base(dense[0])) if dense else 1.0
+
+
+def warn_of_new_schedule(
+    model: Model, groups: Sequence[Group], common: int | None, first: Rates
+) -> None:
+    """Warns if the rate of rows leaps because they follow the last group from now on."""
+    named = {name for one in groups for name in one.get(TABLES, ())}
+    tables = [name for name, one in model.tables.items() if "lr" in one.hyper and name not in named]
+    before = _schedule(model, groups[:-1], common, first)
+    if tables and not math.isclose(before, _schedule(model, groups, len(groups) - 1, first)):
+        warnings.warn(
+            f"rows of {', '.join(tables)} leave their schedule and follow the added group, which "
+            f"is the first with the model's options: give them a group of their own",
+            stacklevel=3,
+        )
 
 
 def _factor(group: Group, begin: float) -> float:
@@ -191,7 +202,7 @@ def warn_of_unscheduled(
         if name not in named and table.optimizer and "lr" in table.hyper:
             own = table.hyper["lr"]
             rate = step.get(name, step[""]).get("lr", own)
-            stays = not first and rate == own and rate not in rates
+            stays = set(first.values()) == {0} and rate == own and rate not in rates
             if stays or rate > _RUNAWAY * max(own, *rates):
                 lost.append(name)
     if lost:
@@ -401,8 +412,7 @@ def _begun(table: Table, group: Group) -> Group:
     """The base rate of a table that was created while a schedule was under way, as in `split`."""
     model = table.model
     base = base_rate(model) if table.hyper is model.hyper else base_rate_of_rows(table)
-    scheduled = any("initial_lr" in one for one in stored_layout(model) or ())
-    return {"initial_lr": group.get("initial_lr", base)} if scheduled else {}
+    return {"initial_lr": group.get("initial_lr", base)} if base != table.hyper["lr"] else {}
 
 
 def _warn_of_lacking(table: Table, group: Group) -> None:

@@ -27,6 +27,7 @@ from tensorhold.torch._groups import (
     step_hyper,
     torch_options,
     unused_options,
+    warn_of_new_schedule,
     warn_of_unscheduled,
     with_tables,
 )
@@ -254,8 +255,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 group.setdefault("param_names", [called[one] for one in group["params"]])
             group |= {key: one for key, one in shared.items() if key not in group}
             super().add_param_group(group)
-            first_ones = not (self._made and self._stored)  # rows keep the schedule that they have
-            if first_ones and not self._plain and TABLES not in group and group | shared == group:
+            if not self._plain and TABLES not in group and group | shared == group:
+                if self._made and self._stored:
+                    warn_of_new_schedule(model, self.param_groups, self._common, self._first_rates)
                 self._plain = group["params"][:1]
         self._train(members)
 
