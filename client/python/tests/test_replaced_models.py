@@ -47,3 +47,17 @@ def test_a_watch_without_files_follows_the_name_through_a_rollback(server, clien
         server.command("rollback", f"{name}@good", "--aside", f"{name}-aside")
         versions.seal("aside")
         assert watch.communicate(timeout=120)[0] == "good\n"
+
+
+def test_a_copy_drops_the_pushes_that_its_source_has_lost(spare_server, name, tmp_path):
+    follow = "follow", name, "t", "--as", f"{name}-copy", "--place", str(tmp_path / "place")
+    with tensorhold.connect(spare_server.address, deadline=60) as client:
+        model = client.create_model(name, {"t": tensorhold.TableSpec(1)}, durability="checkpointed")
+        client.push_rows(model.table("t"), [1, 2], ONE[:, None])
+        client.checkpoint(model)
+        client.push_rows(model.table("t"), [2, 3], 7 * ONE[:, None])
+        spare_server.command(*follow)
+        spare_server.kill()
+        spare_server.start().command(*follow)
+        copy = client.model(f"{name}-copy").table("t")
+        assert client.pull_rows(copy, [1, 2, 3]).tolist() == [[1], [1], [0]]

@@ -6,8 +6,10 @@ import io.tensorhold.client.TableScan;
 import io.tensorhold.client.TableVersion;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.InitializerSpec;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.Shard;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -116,17 +118,33 @@ final class FollowCommand implements Callable<Integer> {
         before == null ? null : continued(from, source, before.version(), before.source(), kept);
     Table copy = copy(other, source);
     String copyId = id(other, copy);
-    if (version == null || !Objects.requireNonNull(before).copy().equals(copyId)) {
+    String copied = copyId + overlayTerms(from, source);
+    if (version == null || !Objects.requireNonNull(before).copy().equals(copied)) {
       if (copyId.equals(id(from, source))) {
         throw new CliFailure(OWN_NAME);
+      }
+      if (before != null && before.version().toString().startsWith(copyId + ":")) {
+        throw new CliFailure(
+            "%s was the source until now, and would lose its rows: delete %s if it is to be the copy"
+                .formatted(copy.model().name(), kept));
       }
       compare(source, copy);
       Files.deleteIfExists(kept); // a copy that is being filled has no version
       version = null;
     }
     TableFollower follower = new TableFollower(from, source, other, copy);
-    new FollowerPlace(name + "/" + table, copyId, follower.follow(version)).write(kept);
+    new FollowerPlace(name + "/" + table, copied, follower.follow(version)).write(kept);
     print(follower.rows(), follower.evicted());
+  }
+
+  /**
+   * The terms of a CHECKPOINTED table's leaders; empty for another. A scan of all rows has their
+   * pushes since the last checkpoint, and no change tells that these were lost with a leader.
+   */
+  private static String overlayTerms(TensorholdClient from, Table source) {
+    return source.model().model().getSpec().getDurability() == Durability.CHECKPOINTED
+        ? " " + from.map().getShardsList().stream().map(Shard::getTerm).toList()
+        : "";
   }
 
   private static String id(TensorholdClient client, Table table) {
@@ -168,7 +186,10 @@ final class FollowCommand implements Callable<Integer> {
   }
 
   private static InitializerSpec initializer(Table table) {
-    return TableFile.alone(table).getParameters(0).getTable().getInitializer();
+    InitializerSpec spec = TableFile.alone(table).getParameters(0).getTable().getInitializer();
+    return Set.of("", "zeros", "constant").contains(spec.getKind())
+        ? spec.toBuilder().clearSeed().build()
+        : spec;
   }
 
   /** The copy's table, which is created if it is not there. */

@@ -13,7 +13,8 @@ import org.jspecify.annotations.Nullable;
  * Files of earlier releases have only the last one.
  *
  * @param source MODEL/TABLE, by their names; empty if it is not known
- * @param copy CLUSTER:TABLE, by their ids; empty if it is not known
+ * @param copy CLUSTER:TABLE, by their ids, and the terms of a CHECKPOINTED source; empty if it is
+ *     not known
  * @param version of the source that this copy has
  */
 record FollowerPlace(String source, String copy, TableVersion version) {

@@ -198,6 +198,18 @@ class TableChangesTest {
   }
 
   @Test
+  void sourceThatHasSwappedNamesWithItsCopyKeepsItsRows() {
+    assertThat(follow("m")).isZero();
+    push(1, 0, 10);
+    warnings("mv", "m", "between");
+    warnings("mv", "copy", "m");
+    warnings("mv", "between", "copy");
+
+    assertThat(follow("m")).isEqualTo(1);
+    assertThat(rowsOf("copy")).hasSize(10);
+  }
+
+  @Test
   void rowThatHasOverflowedIsFollowed() {
     push(Float.MAX_VALUE, 0, 100);
     session.pushRows(table, Operation.ADD, new long[] {7}, RowsTest.pull(client, table, 7)).join();
