@@ -61,3 +61,26 @@ def test_a_copy_drops_the_pushes_that_its_source_has_lost(spare_server, name, tm
         spare_server.start().command(*follow)
         copy = client.model(f"{name}-copy").table("t")
         assert client.pull_rows(copy, [1, 2, 3]).tolist() == [[1], [1], [0]]
+
+
+def test_a_running_watch_tells_that_another_has_written_its_folder(server, client, name, tmp_path):
+    own, other = (client.versions(client.create_model(name + one, {"w": ONE})) for one in "ab")
+    own.seal("first")
+    other.seal("first")
+    out = "--out", f"{tmp_path}/"
+    with watching(server.address, name + "a", *out, "--count", "2") as watch:
+        assert watch.stdout.readline() == "first\n"
+        server.command("watch", name + "b", *out, "--count", "1")
+        own.seal("second")
+        assert f"was written for {name}b" in watch.communicate(timeout=120)[1]
+
+
+def test_a_watch_goes_on_if_its_model_is_deleted_for_another(server, client, name):
+    versions = client.versions(client.create_model(name, {"w": ONE}))
+    for version in "good", "bad":
+        versions.seal(version)
+    with watching(server.address, name, "--since", "good", "--count", "2") as watch:
+        assert watch.stdout.readline() == "bad\n"
+        client.roll_back(name, "good", f"{name}-aside")
+        client.delete_model(f"{name}-aside", flatten=True)
+        assert watch.communicate(timeout=120)[0] == "good\n"

@@ -148,9 +148,7 @@ final class FollowingFile implements FollowingCopy {
    * lists its files is a copy that this command has made, of this name unless it says another.
    */
   private void requireOwnFolder() throws IOException {
-    List<String> listed = Files.exists(written()) ? Files.readAllLines(written()) : List.of();
-    Optional<String> other =
-        listed.stream().filter(line -> line.startsWith("/") && !line.equals(owner())).findFirst();
+    Optional<String> other = otherOwner();
     if (Files.exists(written()) && other.isEmpty()) {
       return;
     }
@@ -169,11 +167,41 @@ final class FollowingFile implements FollowingCopy {
           "%s has other tensors than %s: name another folder, or export it anew"
               .formatted(found.get(), model.name()));
     }
-    other.ifPresent(
-        name ->
-            Output.error(
-                "%s was written for %s, and gets the weights of %s: end that model's watch if it runs"
-                    .formatted(path, name.substring(1), model.name())));
+    if (other.isPresent()) {
+      takeOver(other.get(), found.isPresent() && !model.tensors().isEmpty());
+    }
+  }
+
+  /**
+   * Warns that another name's copy is replaced.
+   *
+   * @param alike whether it is known to have this model's tensors; if not, it may lose no weights
+   */
+  private void takeOver(String other, boolean alike) throws IOException {
+    Set<String> stale = mayBeThere();
+    stale.removeAll(FolderExport.files(model, isCommit()));
+    stale.removeIf(
+        file -> !file.matches(ModelExporter.FILES) || Files.notExists(path.resolve(file)));
+    if (!alike && !stale.isEmpty()) {
+      throw new CliFailure(
+          "%s has weights of %s, which would be deleted: %s; name another folder, or empty it"
+              .formatted(path, other, String.join(", ", stale)));
+    }
+    String warning =
+        "%s was written for %s, and gets the weights of %s: end that model's watch if it runs"
+            .formatted(path, other, model.name());
+    if (warned.add(warning)) {
+      Output.error(warning);
+    }
+  }
+
+  /** The name that the folder was written for, if it is not this model's. */
+  private Optional<String> otherOwner() throws IOException {
+    List<String> listed = Files.exists(written()) ? Files.readAllLines(written()) : List.of();
+    return listed.stream()
+        .filter(line -> line.startsWith("/") && !line.equals(owner()))
+        .map(line -> line.substring(1))
+        .findFirst();
   }
 
   private boolean isOfAnotherModel(Path weights) throws IOException {
@@ -274,6 +302,9 @@ final class FollowingFile implements FollowingCopy {
   }
 
   private void writeFolder(ModelSource source, Version now) throws IOException {
+    if (otherOwner().isPresent()) { // another watch may have written since this one began
+      requireOwnFolder();
+    }
     FolderExport export = new FolderExport(source, path, _ -> {});
     Set<String> listed = mayBeThere();
     if (isCommit()) {

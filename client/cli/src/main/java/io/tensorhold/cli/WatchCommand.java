@@ -144,7 +144,16 @@ final class WatchCommand implements Callable<Integer> {
     for (int seen = 0; seen < count && !System.out.checkError() && !Terminal.readerHasLeft(); ) {
       List<Version> sealed = List.of();
       try {
-        List<Version> next = Following.next(versions, tag, last);
+        List<Version> next = List.of();
+        try {
+          next = Following.next(versions, tag, last);
+        } catch (TensorholdException e) {
+          if (!e.is(Reason.MODEL_UNKNOWN)
+              || Following.firstEdition(underItsName(client, model))
+                  == Following.firstEdition(model)) {
+            throw e;
+          }
+        }
         ModelHandle now = underItsName(client, model);
         if (Following.firstEdition(now) != Following.firstEdition(model)) { // as by a rollback
           Version present = Following.present(client.versions(now), tag);

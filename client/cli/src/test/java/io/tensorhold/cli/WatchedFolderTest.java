@@ -134,6 +134,16 @@ class WatchedFolderTest extends Uploading {
   }
 
   @Test
+  void weightsThatCannotBeComparedAreNotDeleted() throws Exception {
+    load("watched-original", 1, 3);
+    assertThat(watch("watched-original").status()).isZero();
+    hub.commit(created("team/watched-gguf"), Map.of("q.gguf", new byte[3])).json();
+
+    assertThat(watch("team/watched-gguf").err()).contains("would be deleted: " + WEIGHTS);
+    assertThat(out().resolve(WEIGHTS)).exists();
+  }
+
+  @Test
   void damagedWeightsAreExportedAnew() throws IOException {
     load("watched-damaged", 1, 3);
     assertThat(watch("watched-damaged").status()).isZero();
