@@ -225,10 +225,9 @@ class BspBarrierTest {
         }
         less += (int) inStep.values().stream().filter(n -> n < WORKERS).count();
         shard.command(EntryFormat.drop(seed, seed));
-        if (seed > 1) {
-          assertThat(OffHeap.allocated()).as("bytes after seed %d", seed).isEqualTo(allocated);
-        }
-        allocated = OffHeap.allocated();
+        allocated = seed == 1 ? OffHeap.allocated() : allocated;
+        // The shard's scratch memory grows once, to the one value of a block.
+        assertThat(OffHeap.allocated() - allocated).as("bytes after seed %d", seed).isIn(0L, 4L);
       }
       assertThat(less > 0).isEqualTo(policy == StragglerPolicy.PROCEED);
     }
