@@ -130,7 +130,9 @@ def test_rows_that_were_refused_themselves_hold_up_no_later_step(client, name):
     assert not client.pull_rows(model.table("rows"), [7]).any()
 
 
-def test_a_step_whose_gradients_have_left_with_overlap_warns(client, name, net):
+def test_a_step_whose_gradients_have_left_with_overlap_warns(client, name):
+    net = torch.nn.ParameterDict({"w": torch.zeros(4)})  # with tables, none leave before step()
+    create_from_module(client, name, net, optimizer=PLAIN["optimizer"], **FAILING)
     with client.join(name, 0) as worker, client.join(name, 1):
         optimizer = RemoteOptimizer(net, worker, overlap=True)
         net["w"].sum().backward()
