@@ -212,19 +212,23 @@ final class ClusterConnection implements AutoCloseable {
   }
 
   private ClusterMap query(long deadline, Duration remaining) {
+    TensorholdException failure = null;
+    boolean hungUp = false; // as a server with TLS does; some attempts see a reset instead
     for (int attempt = 0; ; attempt++) {
-      TensorholdException failure;
       try {
         return map.query(remaining, deadline);
       } catch (TensorholdException e) {
-        failure = e;
+        if (failure == null || System.nanoTime() - deadline < 0) {
+          failure = e; // an attempt that the deadline cuts short says less than the one before
+        }
+        hungUp |= String.valueOf(e.getMessage()).startsWith("Network closed");
       }
       if (map.get() == null ? CachedMap.lasts(failure) : failure.kind() == Reason.Kind.TLS) {
         throw failure;
       }
       if (!pause(attempt, deadline)) {
         String hint =
-            tls == null && String.valueOf(failure.getMessage()).startsWith("Network closed")
+            tls == null && hungUp
                 ? "; if it uses TLS, name the authority of its certificate: --tls-ca,"
                     + " TENSORHOLD_TLS_CA"
                 : "; is one running there? `tensorhold server` starts one";

@@ -6,13 +6,17 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import io.grpc.Status;
 import java.net.InetAddress;
 import java.net.ServerSocket;
+import java.net.Socket;
 import java.nio.channels.ClosedChannelException;
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 
 /** A server that is away, and a client that waits for it. */
 class ReconnectTest {
@@ -53,6 +57,27 @@ class ReconnectTest {
               .withDeadline(Duration.ofMillis(100)); // a server has two seconds to answer
       assertThatThrownBy(() -> TensorholdClient.connect(options))
           .hasMessageContaining("no answer came before the deadline");
+    }
+  }
+
+  /** The first connections are closed, as by a server with TLS; the next gets no answer. */
+  @Test
+  @Tag("long")
+  @Timeout(120)
+  void lastAttemptDoesNotHideWhatEarlierOnesFound() throws Exception {
+    try (ServerSocket server = new ServerSocket(0, 50, InetAddress.getLoopbackAddress());
+        ExecutorService executor = Executors.newVirtualThreadPerTaskExecutor()) {
+      ClientOptions options =
+          new ClientOptions(List.of("127.0.0.1:" + server.getLocalPort()))
+              .withDeadline(Duration.ofSeconds(8));
+      Future<?> connected = executor.submit(() -> TensorholdClient.connect(options));
+      for (int i = 0; i < 3; i++) {
+        try (Socket connection = server.accept()) {
+          connection.shutdownOutput();
+          connection.getInputStream().readAllBytes();
+        }
+      }
+      assertThatThrownBy(connected::get).hasMessageContaining("--tls-ca");
     }
   }
 
