@@ -4,6 +4,7 @@ import io.tensorhold.server.raft.snapshot.ApiAddress;
 import java.io.IOException;
 import java.net.ConnectException;
 import java.net.InetSocketAddress;
+import java.net.Proxy;
 import java.net.Socket;
 import java.util.ArrayList;
 import java.util.EnumSet;
@@ -45,15 +46,17 @@ import org.slf4j.LoggerFactory;
  * followers stood for election together. But the system closes the connections of a process that
  * dies, and both its ports then refuse new ones, which is proof: one port alone may be refused by a
  * firewall. The follower with the longest log stands for election then, so that votes are not
- * split. If a host or the network fails, nothing is closed, and the timeout remains.
+ * split. The timeout remains for a vote that is split all the same, and for a host or a network
+ * that fails, which closes nothing.
  */
 public final class LeaderFailureDetector extends ServerTransportFilter
     implements GrpcServices.Customizer, ServerInterceptor, AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(LeaderFailureDetector.class);
   private static final Attributes.Key<AtomicReference<RaftPeerId>> LEADER =
       Attributes.Key.create("leader");
-  private static final int PROBES = 5;
-  private static final int PROBE_MS = 20;
+  private static final int PROBES = 7;
+  private static final int PROBE_TIMEOUT_MS = 500;
+  private static final long FIRST_PAUSE_MS = 10;
 
   /** Delay from one follower with an equal log to the next; an election takes less. */
   private static final int DELAY_MS = 250;
@@ -157,16 +160,18 @@ public final class LeaderFailureDetector extends ServerTransportFilter
     return refusesConnections(server.getAddress()) && (api.isEmpty() || refusesConnections(api));
   }
 
-  /** Probes an address several times: its port may close a moment after the connection. */
+  /** Probes an address at doubling intervals: its port may close a while after the connection. */
   private static boolean refusesConnections(String text) {
     InetSocketAddress address = NetUtils.createSocketAddr(text);
     for (int probe = 0; probe < PROBES; probe++) {
-      try (Socket socket = new Socket()) {
-        socket.connect(address, PROBE_MS);
-        Thread.sleep(PROBE_MS);
+      try (Socket socket = new Socket(Proxy.NO_PROXY)) {
+        Thread.sleep(probe == 0 ? 0 : FIRST_PAUSE_MS << (probe - 1));
+        socket.connect(address, PROBE_TIMEOUT_MS);
       } catch (ConnectException refused) {
         return true;
-      } catch (IOException | InterruptedException unclear) {
+      } catch (IOException unclear) {
+        // A timeout, or a reset by a port that is closing: the next probe may tell.
+      } catch (InterruptedException e) {
         return false;
       }
     }
