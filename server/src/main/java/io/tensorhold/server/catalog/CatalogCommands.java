@@ -3,14 +3,10 @@ package io.tensorhold.server.catalog;
 import static io.tensorhold.wire.VisibleText.quote;
 
 import io.tensorhold.proto.v1.AccessRules;
-import io.tensorhold.proto.v1.Base;
 import io.tensorhold.proto.v1.ChangeAccessRequest;
-import io.tensorhold.proto.v1.CreateModelRequest;
 import io.tensorhold.proto.v1.DeleteModelRequest;
 import io.tensorhold.proto.v1.JoinModelRequest;
-import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ModelState;
-import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.PauseEvictionRequest;
 import io.tensorhold.proto.v1.PublishModelRequest;
 import io.tensorhold.proto.v1.RenameModelRequest;
@@ -18,18 +14,15 @@ import io.tensorhold.proto.v1.SetOptimizerRequest;
 import io.tensorhold.proto.v1.TagVersionRequest;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.proto.v1.WorkerSession;
-import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RefusedModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
-import io.tensorhold.server.catalog.log.CatalogModel;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.NewSession;
 import io.tensorhold.wire.BackupVersion;
 import java.util.List;
-import org.jspecify.annotations.Nullable;
 
 /**
  * The commands of the catalog's log. Each is validated first, and refused only then, so that it can
@@ -53,8 +46,7 @@ final class CatalogCommands {
   private final ModelVersions versions;
   private final Editions editions;
   private final Deletions deletions = new Deletions();
-  private long lastModel;
-  private long lastParameter;
+  private final ModelCreation creation;
   private volatile AccessTable access = new AccessTable(AccessRules.getDefaultInstance());
 
   /** The change of a valid command. */
@@ -88,6 +80,7 @@ final class CatalogCommands {
     this.sessions = sessions;
     this.versions = versions;
     this.editions = new Editions(models, versions, workers);
+    this.creation = new ModelCreation(lock, members, models, versions, editions);
   }
 
   /**
@@ -99,7 +92,7 @@ final class CatalogCommands {
    */
   Plan plan(CatalogCommand command, long atIndex, boolean logged) {
     if (command.hasCreate()) {
-      return create(command.getCreate(), command.getOwner(), atIndex, logged);
+      return creation.plan(command.getCreate(), command.getOwner(), access, atIndex, logged);
     }
     if (command.hasTakenOver()) {
       return takenOver(command.getTakenOver(), atIndex);
@@ -161,165 +154,16 @@ final class CatalogCommands {
     return access;
   }
 
-  private Plan create(CreateModelRequest request, String owner, long atIndex, boolean logged) {
-    long maxBytes = logged ? Long.MAX_VALUE : Limits.MODEL_BYTES;
-    ModelSpec spec = ModelCheck.complete(Forks.unforked(request.getSpec()), maxBytes);
-    if (!logged) {
-      ModelCheck.checkFileNames(spec);
-    }
-    StoredModel named;
-    StoredModel existing;
-    synchronized (lock) {
-      named = request.getEditionOf() == 0 ? null : requireEdited(request, spec, logged);
-      existing = named == null ? models.named(spec.getName()) : models.loading(spec.getName());
-    }
-    if (existing != null) {
-      boolean retry = request.getNonce() != 0 && existing.nonce() == request.getNonce();
-      if (!retry) {
-        requireReplaceable(existing, request, spec);
-      }
-      boolean resumable = request.getLoading() && named == null;
-      if (retry || (resumable && Forks.matches(existing, spec, request.getBase()))) {
-        return Plan.of(reply -> reply.setModel(existing.stored()));
-      }
-    }
-    Forks forks =
-        request.hasBase()
-            ? new Forks(
-                spec,
-                base(request.getBase()),
-                request.getBase(),
-                members.formatLevel() >= FormatLevel.RELEASE_0_3,
-                named != null)
-            : null;
-    long id;
-    long firstParameter;
-    synchronized (lock) {
-      id = lastModel + 1;
-      firstParameter = lastParameter + 1;
-    }
-    CatalogModel.Builder made =
-        CatalogModel.newBuilder()
-            .setId(id)
-            .setState(request.getLoading() ? ModelState.LOADING : ModelState.READY)
-            .setCatalogIndex(atIndex)
-            .setNonce(request.getNonce())
-            .setOwner(owner);
-    if (named != null) {
-      made.setFirstEdition(named.firstEdition())
-          .setEditions(named.stored().getEditions() + 1)
-          .setOwner(named.owner());
-    }
-    if (named != null && models.history(request.getBase().getModelId()) == named.firstEdition()) {
-      if (named.stored().hasBase()) { // to users it is the same model
-        made.setBase(named.base());
-      }
-    } else if (request.hasBase()) {
-      made.setBase(request.getBase());
-    }
-    ModelSpec numbered = numbered(spec, firstParameter, forks, maxBytes);
-    if (forks != null) {
-      forks.requireInherited();
-    }
-    if (!logged && members.formatLevel() < FormatLevel.RELEASE_0_2) {
-      FirstRelease.unknown(numbered)
-          .ifPresent(what -> members.requireLevel(FormatLevel.RELEASE_0_2, what));
-    }
-    FormatLevel.newInLevel4(numbered)
-        .ifPresent(what -> members.requireLevel(FormatLevel.ROUNDS, what));
-    StoredModel model = StoredModel.of(made, numbered);
-    synchronized (lock) {
-      models.owned().require(access.limits(model.owner()), model, named == null ? existing : named);
-    }
-    return new Plan(
-        model.heldBytes(),
-        reply -> {
-          if (existing != null) {
-            editions.delete(existing);
-          }
-          if (named != null) {
-            models.put(named.frozen(true, atIndex));
-          }
-          lastModel = id;
-          lastParameter = firstParameter + spec.getParametersCount() - 1;
-          models.put(model);
-          reply.setModel(model.stored());
-        });
-  }
-
-  /** The model that a request wants to create the next edition of. */
-  private StoredModel requireEdited(CreateModelRequest request, ModelSpec spec, boolean logged) {
-    if (!logged) {
-      members.requireLevel(FormatLevel.EDITIONS, "uploads");
-    }
-    StoredModel named = require(spec.getName(), false);
-    if (editions.find(named, request.getEditionOf()).id() != request.getEditionOf()) {
-      throw unknown(spec.getName(), request.getEditionOf());
-    }
-    if (!request.getLoading()
-        || named.tables()
-        || spec.getParametersList().stream().anyMatch(ParameterSpec::hasTable)) {
-      throw new Refusal(
-          Reason.REQUEST_INVALID, "edition_of needs loading, and models without tables");
-    }
-    editions.requireNoWorkers(named);
-    return named;
-  }
-
-  /** A model can be replaced only while it is being loaded, by a request that may resume it. */
-  private void requireReplaceable(
-      StoredModel existing, CreateModelRequest request, ModelSpec spec) {
-    boolean loaded = existing.state() != ModelState.LOADING;
-    boolean known = request.getLoading() || members.formatLevel() >= FormatLevel.RELEASE_0_3;
-    if (loaded || !request.getResume() || !known) {
-      throw exists(
-          spec.getName(),
-          (loaded ? "" : " and is being loaded") + TableCheck.difference(existing, spec));
-    }
-  }
-
-  /**
-   * Sets the ids and parents of a model's parameters.
-   *
-   * @param maxBytes limit of the resulting specification
-   */
-  private static ModelSpec numbered(
-      ModelSpec spec, long first, @Nullable Forks forks, long maxBytes) {
-    ModelSpec.Builder numbered = spec.toBuilder().clearParameters();
-    long bytes = spec.getSerializedSize();
-    for (ParameterSpec plain : spec.getParametersList()) {
-      ParameterSpec.Builder parameter = plain.toBuilder();
-      if (forks != null) {
-        forks.inherit(parameter);
-      }
-      ParameterSpec complete = parameter.setId(first + numbered.getParametersCount()).build();
-      numbered.addParameters(complete);
-      bytes += complete.getSerializedSize() - plain.getSerializedSize();
-      ModelCheck.checkBytes(bytes, maxBytes);
-    }
-    return numbered.build();
-  }
-
-  /** The specification of the version that a fork starts as. */
-  private ModelSpec base(Base base) {
-    StoredModel model;
-    synchronized (lock) {
-      model = requireReady(base.getModelId());
-      versions.require(base.getModelId(), base.getVersion());
-    }
-    return model.decode().getSpec();
-  }
-
   private void found(CatalogCommand.Found found, long atIndex) {
     members.found(found, atIndex);
-    lastModel = Math.max(lastModel, found.getLastModel());
+    creation.countFrom(found.getLastModel());
   }
 
   private Plan publish(PublishModelRequest request, long atIndex) {
     long id = request.getModelId();
     StoredModel model = models.get(id);
     if (model == null || model.state() == ModelState.DELETING) {
-      throw unknown("id " + RefusedModel.shown(id));
+      throw ModelTable.unknown("id " + RefusedModel.shown(id));
     }
     if (model.next()) {
       return editions.publish(model, request.getMain(), atIndex);
@@ -338,7 +182,7 @@ final class CatalogCommands {
     if (deleted != null) {
       return Plan.of(reply -> reply.setId(deleted));
     }
-    StoredModel model = require(request.getName(), request.getLoading());
+    StoredModel model = models.require(request.getName(), request.getLoading());
     long id = request.getModelId();
     if (request.getNextEdition()) {
       if (!logged) {
@@ -346,7 +190,7 @@ final class CatalogCommands {
       }
       StoredModel next = models.loading(model.name());
       if (next == null || !next.next() || next.id() != id) {
-        throw unknown(model.name(), id);
+        throw ModelTable.unknown(model.name(), id);
       }
       Change deletion = delete(request, List.of(next)).change();
       return Plan.of(
@@ -357,7 +201,7 @@ final class CatalogCommands {
     }
     boolean another = id != 0 && id != model.id();
     if (another && (!logged || members.formatLevel() >= FormatLevel.RELEASE_0_3)) {
-      throw unknown(model.name(), id);
+      throw ModelTable.unknown(model.name(), id);
     }
     if (!request.getFlatten()) {
       Forks.requireUnused("the model " + quote(request.getName()), editions.forksOf(model));
@@ -375,7 +219,8 @@ final class CatalogCommands {
   }
 
   private Plan pause(PauseEvictionRequest request) {
-    StoredModel model = require(request.getName(), false).withEvictionPaused(request.getPaused());
+    StoredModel model =
+        models.require(request.getName(), false).withEvictionPaused(request.getPaused());
     return Plan.of(
         reply -> {
           models.put(model);
@@ -388,7 +233,7 @@ final class CatalogCommands {
     if (!logged) {
       members.requireLevel(FormatLevel.RELEASE_0_3, "renaming a model");
     }
-    StoredModel model = editions.named(requireReady(request.getModelId()));
+    StoredModel model = editions.named(models.requireReady(request.getModelId()));
     String name = request.getName();
     ModelCheck.checkName("model", name);
     StoredModel present = models.named(name);
@@ -398,7 +243,7 @@ final class CatalogCommands {
     }
     String aside = request.getAside();
     if (aside.isEmpty() || present.state() != ModelState.READY) {
-      throw exists(name, aside.isEmpty() ? "" : " and is being loaded");
+      throw ModelTable.exists(name, aside.isEmpty() ? "" : " and is being loaded");
     }
     long replaces = request.getReplaces();
     if (replaces != 0 && editions.find(present, replaces).id() != replaces) {
@@ -411,7 +256,7 @@ final class CatalogCommands {
     ModelCheck.checkName("model", aside);
     StoredModel third = models.named(aside);
     if (third != null && third.id() != model.id()) {
-      throw exists(aside, "");
+      throw ModelTable.exists(aside, "");
     }
     return renaming(
         editions.renamed(present, aside, atIndex), editions.renamed(model, name, atIndex));
@@ -428,21 +273,13 @@ final class CatalogCommands {
         });
   }
 
-  private static Refusal exists(String name, String how) {
-    return new Refusal(
-            Reason.MODEL_EXISTS,
-            "a model named %s exists%s: choose another name, or delete it first (tensorhold rm)"
-                .formatted(quote(name), how))
-        .with("model", name);
-  }
-
   private Plan setOptimizer(SetOptimizerRequest request, long atIndex, boolean logged) {
     StoredModel model;
     synchronized (lock) {
       if (!logged) {
         members.requireLevel(FormatLevel.RELEASE_0_2, HYPER);
       }
-      model = requireReady(request.getModelId());
+      model = models.requireReady(request.getModelId());
     }
     StoredModel changed = model.with(request.getHyperList(), atIndex);
     return new Plan(
@@ -487,15 +324,9 @@ final class CatalogCommands {
     if (loading && !logged) {
       members.requireLevel(FormatLevel.RELEASE_0_3, "versions of a model that is being loaded");
     }
-    return loading && members.formatLevel() >= FormatLevel.RELEASE_0_3 ? model : requireReady(id);
-  }
-
-  private StoredModel requireReady(long id) {
-    StoredModel model = models.get(id);
-    if (model == null || model.state() != ModelState.READY) {
-      throw unknown("id " + Long.toUnsignedString(RefusedModel.shown(id)));
-    }
-    return model;
+    return loading && members.formatLevel() >= FormatLevel.RELEASE_0_3
+        ? model
+        : models.requireReady(id);
   }
 
   private Plan tag(TagVersionRequest request, long atIndex, boolean logged) {
@@ -541,7 +372,7 @@ final class CatalogCommands {
     if (request.getAlone() && !logged) {
       members.requireLevel(FormatLevel.RELEASE_0_3, "a worker that has a model alone");
     }
-    StoredModel model = requireReady(request.getModelId());
+    StoredModel model = models.requireReady(request.getModelId());
     if (model.readOnly()) {
       throw StoredModel.readOnlyRefusal(model.name());
     }
@@ -570,36 +401,14 @@ final class CatalogCommands {
         });
   }
 
-  StoredModel require(String name, boolean loading) {
-    StoredModel model = models.named(name);
-    if (model == null) {
-      throw unknown("the name " + quote(name));
-    }
-    if (model.state() == ModelState.LOADING && !loading) {
-      throw new Refusal(
-              Reason.MODEL_UNKNOWN, "the model %s is still being loaded".formatted(quote(name)))
-          .with("model", name)
-          .with("state", "LOADING");
-    }
-    return model;
-  }
-
   /** The model of a name, or the edition of it that has an id. */
   StoredModel require(String name, boolean loading, long edition) {
-    return editions.find(require(name, loading), edition);
-  }
-
-  private static Refusal unknown(String name, long id) {
-    return unknown("the name %s and the id %s".formatted(quote(name), RefusedModel.shown(id)));
-  }
-
-  private static Refusal unknown(String what) {
-    return new Refusal(Reason.MODEL_UNKNOWN, "no model has " + what).with("model", what);
+    return editions.find(models.require(name, loading), edition);
   }
 
   void write(CatalogSnapshot.Builder snapshot) {
     deletions.write(snapshot);
-    snapshot.setLastModel(lastModel).setLastParameter(lastParameter);
+    creation.write(snapshot);
     if (access.initialized()) {
       snapshot.setAccess(access.rules());
     }
@@ -607,8 +416,7 @@ final class CatalogCommands {
 
   void restore(CatalogSnapshot snapshot) {
     deletions.restore(snapshot);
-    lastModel = snapshot.getLastModel();
-    lastParameter = snapshot.getLastParameter();
+    creation.restore(snapshot);
     access = new AccessTable(snapshot.getAccess());
   }
 }

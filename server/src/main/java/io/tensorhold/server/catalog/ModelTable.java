@@ -1,10 +1,15 @@
 package io.tensorhold.server.catalog;
 
+import static io.tensorhold.wire.VisibleText.quote;
+
 import io.tensorhold.proto.v1.ListModelsRequest;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.Parent;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.base.RefusedModel;
 import io.tensorhold.server.catalog.log.CatalogModel;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import java.util.ArrayList;
@@ -59,6 +64,45 @@ final class ModelTable {
 
   @Nullable StoredModel named(String name) {
     return names.get(name);
+  }
+
+  /** The model of a name; one that is being loaded only if that is asked for. */
+  StoredModel require(String name, boolean loading) {
+    StoredModel model = named(name);
+    if (model == null) {
+      throw unknown("the name " + quote(name));
+    }
+    if (model.state() == ModelState.LOADING && !loading) {
+      throw new Refusal(
+              Reason.MODEL_UNKNOWN, "the model %s is still being loaded".formatted(quote(name)))
+          .with("model", name)
+          .with("state", "LOADING");
+    }
+    return model;
+  }
+
+  StoredModel requireReady(long id) {
+    StoredModel model = get(id);
+    if (model == null || model.state() != ModelState.READY) {
+      throw unknown("id " + Long.toUnsignedString(RefusedModel.shown(id)));
+    }
+    return model;
+  }
+
+  static Refusal unknown(String name, long id) {
+    return unknown("the name %s and the id %s".formatted(quote(name), RefusedModel.shown(id)));
+  }
+
+  static Refusal unknown(String what) {
+    return new Refusal(Reason.MODEL_UNKNOWN, "no model has " + what).with("model", what);
+  }
+
+  static Refusal exists(String name, String how) {
+    return new Refusal(
+            Reason.MODEL_EXISTS,
+            "a model named %s exists%s: choose another name, or delete it first (tensorhold rm)"
+                .formatted(quote(name), how))
+        .with("model", name);
   }
 
   /** All editions of a model that has a name, that one first. */

@@ -4,8 +4,6 @@ import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.catalog.ClusterSecret;
-import io.tensorhold.server.catalog.FormatLevel;
-import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.log.ExternalPayloads;
 import io.tensorhold.server.raft.log.GroupLogs;
@@ -247,53 +245,8 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
    * @param secret what this server knows of the cluster's secret; it says which level it accepts
    */
   public void createCluster(int replication, ClusterSecret secret) throws IOException {
-    if (!isCatalogMember()) {
-      raft.groups().create(catalog.group(), me);
-      createShards(); // now, so that all groups elect at the same time
-    }
-    raft.groups().awaitLeadingAlone(catalog.group(), "the catalog");
-    // The catalog's only voter need not be the only server: shards may have moved to listeners.
-    if (catalog.leadership().leads() && catalog.state().map().getServersCount() <= 1) {
-      if (!catalog.state().all().isEmpty()) {
-        requireShardLogs();
-      }
-      createShards();
-    }
-    int present = catalog.state().formatLevel();
-    int accepted = secret.acceptedLevel(present);
-    if (catalog.state().map().getClusterId().isEmpty()) {
-      CatalogCommand.Builder command = CatalogCommand.newBuilder();
-      if (accepted > present) {
-        command.getFoundBuilder().setUpgrade(secret.upgradeTo(accepted));
-      }
-      if (accepted >= FormatLevel.MODEL_IDS) { // 30 bits: ids still fit any kind of number
-        command.getFoundBuilder().setLastModel(clusterId.hashCode() >>> 2);
-      }
-      command
-          .getFoundBuilder()
-          .setClusterId(clusterId)
-          .setShardCount(shards.size())
-          .setReplication(replication)
-          .setServer(me);
-      catalog.append(command.build()).join();
-    } else if (!catalog.state().map().getServersList().contains(me)) {
-      catalog.append(CatalogCommand.newBuilder().setJoin(me).build()).join();
-    }
-    if (accepted > catalog.state().formatLevel() && catalog.state().map().getServersCount() == 1) {
-      CatalogCommand.Upgrade upgrade = secret.upgradeTo(accepted);
-      catalog.append(CatalogCommand.newBuilder().setUpgrade(upgrade).build()).join();
-    }
-  }
-
-  /** A new log would lack what was acknowledged, and blocks that a shard lacks read as zeros. */
-  private void requireShardLogs() throws IOException {
-    for (ShardReplica shard : shards) {
-      if (!logs.exists(shard.group()) && !logs.isQuarantined(shard.group())) {
-        throw new IOException(
-            "the log of shard %d is gone from %s, and no other server has it: restore the data directory from a backup, or begin with an empty one and load the models again"
-                .formatted(shard.shard(), logs.of(shard.group()).directory()));
-      }
-    }
+    new ClusterCreation(clusterId, me, raft, catalog, shards, logs, repair)
+        .run(replication, secret);
   }
 
   /**
@@ -308,16 +261,6 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
       throw new IOException(
           "the log of the catalog is gone from %s: restore the data directory from a backup. If other servers have replicas of all it held, delete %s and start it with --join HOST:PORT"
               .formatted(logs.of(group).directory(), logs.files().logs()));
-    }
-  }
-
-  /** Creates the shards that are not here, empty. */
-  private void createShards() throws IOException {
-    repair.create();
-    for (ShardReplica shard : shards) {
-      if (shard.stateMachine().damage() == null) {
-        raft.groups().create(shard.group(), me);
-      }
     }
   }
 
