@@ -7,6 +7,7 @@ import shutil
 import numpy as np
 import pytest
 from conftest import Server, watching
+from safetensors.numpy import load_file
 
 import tensorhold
 
@@ -51,14 +52,18 @@ def test_a_watch_without_files_follows_the_name_through_a_rollback(server, clien
 
 def test_a_copy_drops_the_pushes_that_its_source_has_lost(spare_server, name, tmp_path):
     follow = "follow", name, "t", "--as", f"{name}-copy", "--place", str(tmp_path / "place")
+    to_file = "follow", name, "t", "--file", str(tmp_path / "copy.safetensors")
     with tensorhold.connect(spare_server.address, deadline=60) as client:
         model = client.create_model(name, {"t": tensorhold.TableSpec(1)}, durability="checkpointed")
         client.push_rows(model.table("t"), [1, 2], ONE[:, None])
         client.checkpoint(model)
         client.push_rows(model.table("t"), [2, 3], 7 * ONE[:, None])
         spare_server.command(*follow)
+        spare_server.command(*to_file)
         spare_server.kill()
         spare_server.start().command(*follow)
+        spare_server.command(*to_file)
+        assert load_file(to_file[-1])["values"].tolist() == [[1], [1]]
         copy = client.model(f"{name}-copy").table("t")
         assert client.pull_rows(copy, [1, 2, 3]).tolist() == [[1], [1], [0]]
 

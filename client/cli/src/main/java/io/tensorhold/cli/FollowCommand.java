@@ -80,6 +80,9 @@ final class FollowCommand implements Callable<Integer> {
       description = "Time between two turns, such as 10s (default: one turn, and the end).")
   private @Nullable Duration every;
 
+  /** The {@link #overlayTerms} with which this process last wrote the file. */
+  private String writtenTerms = "";
+
   @Override
   public Integer call() throws Exception {
     if ((file == null) == (place == null) || (file != null && (to != null || as != null))) {
@@ -216,8 +219,9 @@ final class FollowCommand implements Callable<Integer> {
             ? continued(
                 from, source, ChangesCommand.version(target), TableFile.origin(target), target)
             : null;
-    boolean begun = version != null;
-    if (version != null) {
+    String terms = overlayTerms(from, source);
+    boolean begun = version != null && terms.equals(writtenTerms);
+    if (version != null && begun) {
       try {
         from.changes(source, version).keys(counting(changed));
       } catch (TensorholdException e) {
@@ -231,6 +235,7 @@ final class FollowCommand implements Callable<Integer> {
       ModelSource model = from.reader(Duration.ZERO).source(source.model());
       long rows = new TableExport(model, source, false).write(target);
       changed[0] = begun ? changed[0] : rows;
+      writtenTerms = terms;
     }
     print(changed[0], changed[1]);
   }
