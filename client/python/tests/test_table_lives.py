@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import logging
+
 import numpy as np
 import pytest
 import torch
 
 from tensorhold import Optimizer, TableSpec, Tensor
-from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module, follow
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteEmbedding,
+    RemoteOptimizer,
+    create_from_module,
+    follow,
+    pull_state_dict,
+)
 
 SGD = Optimizer("sgd", {"lr": 1.0})
 BSP = {"consistency": "bsp", "workers": 1}
@@ -61,6 +70,78 @@ def test_an_embedding_over_the_model_before_a_rollback_is_told(client, name):
     client.roll_back(name, "good", aside=f"{name}-bad")
     with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="another model"):
         RemoteOptimizer(net, worker)
+
+
+@pytest.mark.parametrize("switch", ["train", "requires_grad_"])
+def test_an_embedding_over_the_base_of_a_fork_is_told_when_it_is_first_trained(
+    client, name, switch
+):
+    net = torch.nn.Linear(1, 1)
+    model = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD)
+    net.rows = RemoteEmbedding(client, model.table("t"))
+    versions = client.versions(name)
+    fork = versions.fork(versions.seal("v"), f"{name}-fork")
+    getattr(net.rows, switch)(False)
+    with client.join(fork, 0, 1) as worker:
+        RemoteOptimizer(net, worker)
+        net.rows([7])
+        getattr(net.rows, switch)(True)
+        with pytest.warns(UserWarning, match="trains t of another model"):
+            net.rows([7])
+
+
+def test_weights_of_a_version_beside_other_rows_are_told(client, name, caplog):
+    net = torch.nn.Linear(1, 1)
+    model = create_from_module(client, name, net, tables={"t": TableSpec(1)})
+    net.rows = RemoteEmbedding(client, model.table("t"))
+    for version in "ab":
+        client.versions(name).seal(version)
+        with pytest.warns(UserWarning, match="look up other rows of t"):
+            pull_state_dict(client, model, net, version=version, rows=True)
+        net.rows.pin(version)
+        pull_state_dict(client, model, net, version=version, rows=True)
+    assert "another model is named" not in caplog.text
+    client.roll_back(name, "a", f"{name}-bad")
+    net.rows.pin("b")
+    assert "another model is named" in caplog.text
+
+
+@pytest.mark.long
+def test_a_watch_tells_that_it_stays_behind_after_a_rollback(client, name, monkeypatch):
+    def end(message, *_):
+        raise LookupError(message)
+
+    versions = client.versions(client.create_model(name, {"t": TableSpec(1)}))
+    good = versions.seal("good")
+    client.roll_back(name, "good", f"{name}-bad")
+    monkeypatch.setattr(logging.getLogger("tensorhold"), "warning", end)
+    with pytest.raises(LookupError, match="another model is named"):
+        next(versions.watch(good))
+
+
+@pytest.mark.parametrize("of_model", [None, Optimizer("sgd", {"lr": 0.5})])
+def test_a_rate_that_reaches_no_rows_is_told(client, name, of_model):
+    client.create_model(name, {"t": TableSpec(1, optimizer=SGD)}, optimizer=of_model, **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer([{"params": []} | ({"lr": 0.5} if of_model else {})], worker)
+        optimizer.param_groups[0]["lr"] = 0.5
+        with pytest.warns(UserWarning, match="step without its lr"):
+            optimizer.step()
+
+
+def test_a_state_is_loaded_for_rows_of_another_dim(client, name):
+    state = None
+    for dim in 2, 4:
+        spec = TableSpec(dim, optimizer=Optimizer("adagrad_row", {"lr": 1}))
+        model = client.create_model(f"{name}-{dim}", {"t": spec}, **BSP)
+        with client.join(model, 0, 1) as worker:
+            rows = RemoteEmbedding(client, model.table("t"), worker=worker)
+            optimizer = RemoteOptimizer([{"params": rows.parameters()}], worker)
+            state = state or optimizer.state_dict()
+            optimizer.load_state_dict(state)
+            rows([7]).sum().backward()
+            optimizer.step()
+        np.testing.assert_allclose(client.pull_rows(rows.table, [7]), -np.ones((1, dim)), rtol=1e-5)
 
 
 @pytest.mark.parametrize("start", [0.0, 0.25])

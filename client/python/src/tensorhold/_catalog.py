@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._hyper import Hyper, hyper_groups
@@ -11,6 +12,8 @@ from tensorhold._model import Model
 from tensorhold._session import nonce
 from tensorhold.errors import TensorholdError, UnknownError, _similar, error
 from tensorhold.v1 import catalog_pb2, types_pb2
+
+logger = logging.getLogger("tensorhold")
 
 RENEWAL_SECONDS = 1.0
 """Between renewals of the lease on the name of a model that is being loaded."""
@@ -190,3 +193,26 @@ class Catalog:
 
     def _model(self, message: types_pb2.Model) -> Model:
         return Model(message, self._cluster.map.shard_count)
+
+
+async def log_if_replaced(cluster: Cluster, model: Model, seen: int) -> int:
+    """Logs that another model has taken a model's name; returns the id of the one that has it.
+
+    Args:
+        seen: the former result, of which nothing is logged again.
+    """
+    catalog = Catalog(cluster)
+    try:
+        listed = await catalog.list_models(model.name, False)  # much smaller than the model
+        if all(one.id == seen for one in listed if one.name == model.name):
+            return seen
+        named = await catalog.edition(model.name, 0)
+    except TensorholdError:
+        return seen  # the caller's own requests tell what is wrong
+    if (named.message.first_edition or named.id) != (model.message.first_edition or model.id):
+        logger.warning(
+            'another model is named "%s" now, as after a rollback, and this reader stays with the '
+            "versions of the former: open the name again, or use serve, which follows it",
+            model.name,
+        )
+    return named.id

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from tensorhold._arrays import Array, check_out, memory, new_array
-from tensorhold._catalog import Catalog
+from tensorhold._catalog import Catalog, log_if_replaced
 from tensorhold._checkpoint import warn_of_lost_pushes
 from tensorhold._cluster import Cluster
 from tensorhold._copy import CopiedRows, CopyCore
@@ -79,6 +79,8 @@ class AsyncVersions:
         self.model = model
         self._successors: dict[int, int] = {}
         """By the id of an edition that is gone, that of another one."""
+        self._named = model.id
+        """Id of the model that was last seen with its name."""
 
     async def _of_any_edition(self, method: str, request: Any, answer: Any) -> Any:
         """Asks with the id of an edition that is still there: each goes with its last version."""
@@ -206,9 +208,14 @@ class AsyncVersions:
             last = after.id
         while True:
             sealed = await self._after(last, True, tag)
+            if not sealed:
+                await self._log_if_replaced()
             for version in sealed[-1:] if latest else sealed:
                 last = version.id
                 yield version
+
+    async def _log_if_replaced(self) -> None:
+        self._named = await log_if_replaced(self._cluster, self.model, self._named)
 
     async def diff(self, old: str, new: str) -> builtins.list[BlockChange]:
         """The blocks that differ; see `Versions.diff`."""

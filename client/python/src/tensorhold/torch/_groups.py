@@ -221,7 +221,11 @@ def _group_hyper(table: Table, tables: int) -> Mapping[str, float]:
 
 
 def unused_options(
-    model: Model, group: Group, step: Mapping[str, Mapping[str, float]], named: Container[str]
+    model: Model,
+    group: Group,
+    step: Mapping[str, Mapping[str, float]],
+    named: Container[str],
+    given_rate: bool,
 ) -> list[str]:
     """Options of an empty group that may be meant for rows, and that a step gives to none.
 
@@ -230,6 +234,7 @@ def unused_options(
     Args:
         step: the result of `step_hyper`.
         named: tables that have a group.
+        given_rate: whether the program has given it a rate, be it the model's.
     """
     if group["params"] or TABLES in group:
         return []
@@ -239,6 +244,8 @@ def unused_options(
         return {key for key, value in other.items() if not math.isclose(value, hyper[key])}
 
     own = differing({**model.hyper, **step[""]})
+    if given_rate or "lr" not in model.hyper:
+        own.add("lr")
     lacking = (
         sorted(own & differing({**table.hyper, **step.get(name, step[""])}))
         for name, table in model.tables.items()
@@ -402,7 +409,11 @@ def _with_present_rates(model: Model, place: int, group: Group) -> Group:
 def aligned(saved: Sequence[Group], groups: Sequence[Group]) -> list[Group]:
     """Saved groups in the places of an optimizer's, if they only lack the empty ones."""
     if len(saved) != sum(bool(one["params"]) for one in groups):
-        named = {place: {TABLES: one[TABLES]} for place, one in enumerate(groups) if TABLES in one}
+        named = {  # a table may have another dim, and so another `row`, since they were saved
+            place: {key: one[key] for key in (TABLES, "row") if key in one}
+            for place, one in enumerate(groups)
+            if TABLES in one
+        }
         return [{**one, **named.get(place, {})} for place, one in enumerate(saved)]
     filled = iter(saved)
     return [next(filled) if one["params"] else {**one, "params": []} for one in groups]

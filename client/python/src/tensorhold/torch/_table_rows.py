@@ -14,6 +14,7 @@ from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model
 from tensorhold.torch.embedding import _related, _Rows
+from tensorhold.versions import Version
 
 _PORTION = 1 << 24
 """Values that are pushed at once."""
@@ -99,6 +100,19 @@ def warn_of_related(model: Model, into: torch.nn.Module | Mapping[str, Any] | No
             )
 
 
+def warn_of_unpinned(
+    model: Model, into: torch.nn.Module | Mapping[str, Any] | None, version: Version
+) -> None:
+    """Warns if a module takes the weights of a version, and looks up other rows."""
+    embeddings = [] if into is None else embeddings_in(model, into)
+    if other := {one.table.name for one in embeddings if one._pinned != version.id}:
+        warnings.warn(
+            f'the module takes the weights of version "{version.name}", and its embeddings look '
+            f"up other rows of {', '.join(sorted(other))}: call their pin(version) first",
+            stacklevel=3,
+        )
+
+
 def warn_left_out(model: Model, into: torch.nn.Module | Mapping[str, Any] | None) -> None:
     """Warns if a state dict lacks rows that its module or model has."""
     missing = set(model.tables) if into is None else looked_up(model, into)
@@ -106,6 +120,7 @@ def warn_left_out(model: Model, into: torch.nn.Module | Mapping[str, Any] | None
         named = ", ".join(sorted(missing))
         warnings.warn(
             f'rows of tables of model "{model.name}" are not in the state dict ({named}): '
-            f"rows=True adds them, rows=False leaves them out without this warning",
+            f"rows=True adds them, rows=False leaves them out without this warning"
+            + ("" if into is None else "; embeddings look up a version's rows only after pin"),
             stacklevel=3,
         )

@@ -43,6 +43,8 @@ class _Rows(torch.nn.Module):
     """Id of the version whose rows it looks up; 0: the present rows."""
     _had_worker = False
     """Whether it was pickled with a worker, which stays in its process."""
+    _other_model = ""
+    """Name of the related model that its module is trained in, until a warning has told of it."""
 
     def __init__(
         self, client: Client, table: Table, padding_idx: int | str | None, worker: Worker | None, *,
@@ -152,9 +154,14 @@ class _Rows(torch.nn.Module):
         For an evaluator, with `pull_state_dict(…, version=)`. Pinned rows are not trained.
         """
         if isinstance(version, str):
-            version = self.client.versions(self.table.model).get(version)
+            version = self._version(version)
         self._pinned = 0 if version is None else version.id
         return self
+
+    def _version(self, name: str) -> Version:
+        versions = self.client.versions(self.table.model)
+        self.client._loop.run(versions.core._log_if_replaced())
+        return versions.get(name)
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         """Drops its table's gradients that wait for the worker's next step. Call it here: that of a
@@ -247,6 +254,8 @@ class _Rows(torch.nn.Module):
         keys, places = self._distinct(ids)
         trained = self.training and torch.is_grad_enabled() and not self._frozen
         model = self.table.model
+        if trained and self._other_model:
+            self._warn_of_other_model()
         if trained and not self.table.optimizer:
             raise error(
                 "OPTIMIZER_INVALID",
@@ -284,6 +293,14 @@ class _Rows(torch.nn.Module):
             collect = self._collector(keys, padding, texts if self.table._admits else [])
             values.register_post_accumulate_grad_hook(collect)  # type: ignore[no-untyped-call]
         return values.to(self._like.dtype), places, padding
+
+    def _warn_of_other_model(self) -> None:
+        name, self._other_model = self._other_model, ""
+        warnings.warn(
+            f"an embedding trains {self.table.name} of another model than the worker's "
+            f'"{name}", as after a fork or rollback: make it anew of worker.model.table(…)',
+            stacklevel=4,
+        )
 
     def _begin_latest(self, keys: Keys) -> concurrent.futures.Future[Any]:
         self.flush()  # what this process has pushed is in what it pulls
@@ -403,14 +420,10 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
         own, former = worker.model.tables.get(one.table.name), one._worker
         if own is None or not _related(own, one.table):
             continue
-        if own.id != one.table.id:
-            if one.training and not one._frozen:
-                warnings.warn(
-                    f"an embedding trains {own.name} of another model than the worker's "
-                    f'"{worker.model.name}", as after a fork or rollback: make it anew of '
-                    f"worker.model.table(…)",
-                    stacklevel=3,
-                )
+        one._other_model = "" if own.id == one.table.id else worker.model.name
+        if one._other_model:
+            if one.training and not one._frozen:  # else when it is first trained
+                one._warn_of_other_model()
         elif former is None:
             one._worker = worker if one._had_worker else None
         elif former.core.closed or former.rank == worker.rank:

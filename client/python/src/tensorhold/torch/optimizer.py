@@ -207,6 +207,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """The first tensor, if any, of a group that began with the model's own options."""
         self._told_empty: set[int] = set()
         """Places of the empty groups that the program was warned of."""
+        self._given_rates: set[int] = set()
+        """Places of the groups that came with a rate."""
         self._told_rates: list[str] = []
         """Tables of whose rates it was warned."""
         self._made = False
@@ -255,6 +257,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 group.setdefault("param_names", [called[one] for one in group["params"]])
             group |= {key: one for key, one in shared.items() if key not in group}
             super().add_param_group(group)
+            if "lr" in param_group:
+                self._given_rates.add(len(self.param_groups) - 1)
             if not self._plain and TABLES not in group and group | shared == group:
                 if self._made and self._stored:
                     warn_of_new_schedule(model, self.param_groups, self._common, self._first_rates)
@@ -343,7 +347,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 warn_of_unscheduled(model, groups, self._first_rates, hyper, of_rows)
             )
         for place, group in enumerate(groups):
-            unused = unused_options(model, group, hyper, of_rows)
+            unused = unused_options(model, group, hyper, of_rows, place in self._given_rates)
             if unused and place not in self._told_empty:
                 self._told_empty.add(place)
                 warnings.warn(

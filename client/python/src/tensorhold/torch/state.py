@@ -402,6 +402,8 @@ def pull_state_dict(
         versions = client.versions(known)
         sealed = versions.get(version)
         known, version = versions.model_of(sealed), sealed.name
+        if rows:
+            _table_rows.warn_of_unpinned(known, into, sealed)
     if rows is None:
         _table_rows.warn_left_out(known, into)
     _table_rows.warn_of_related(known, into)
