@@ -124,9 +124,12 @@ final class CheckpointCommand implements Callable<Integer> {
       } else {
         save(client, archive, models);
       }
+    } catch (IOException | RuntimeException e) {
+      noteFailure(e);
+      throw e;
     }
     if (metricsFile != null) {
-      writeMetrics(metricsFile);
+      writeMetrics(metricsFile, Instant.now());
     }
     return 0;
   }
@@ -193,8 +196,19 @@ final class CheckpointCommand implements Callable<Integer> {
     return !checkpoints.isEmpty() && !archive.contents(checkpoints.getLast()).isEmpty();
   }
 
+  /** No alert fires on a metric that was never written. */
+  private void noteFailure(Exception failure) {
+    try {
+      if (metricsFile != null && Files.notExists(metricsFile)) {
+        writeMetrics(metricsFile, Instant.EPOCH);
+      }
+    } catch (IOException e) {
+      failure.addSuppressed(e);
+    }
+  }
+
   /** The collector reads whole files alone, whose names end with {@code .prom}. */
-  private void writeMetrics(Path file) throws IOException {
+  private void writeMetrics(Path file, Instant ended) throws IOException {
     String archive = named.getLast().replace("\\", "\\\\").replace("\"", "\\\"");
     Path whole = file.resolveSibling(file.getFileName() + ".new");
     Files.writeString(
@@ -204,7 +218,7 @@ final class CheckpointCommand implements Callable<Integer> {
         # TYPE tensorhold_checkpoint_timestamp_seconds gauge
         tensorhold_checkpoint_timestamp_seconds{archive="%s"} %d
         """
-            .formatted(archive.replace("\n", "\\n"), Instant.now().getEpochSecond()));
+            .formatted(archive.replace("\n", "\\n"), ended.getEpochSecond()));
     Files.move(whole, file, StandardCopyOption.ATOMIC_MOVE);
   }
 

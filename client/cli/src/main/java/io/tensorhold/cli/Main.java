@@ -137,7 +137,7 @@ public final class Main implements Callable<Integer> {
       GRPC_LOG.setLevel(Level.OFF);
     }
     return flowing(commandLine(args.length > 0 ? args[0] : ""))
-        .setExpandAtFiles(!Arrays.asList(args).contains("--text")) // keys can begin with @
+        .setExpandAtFiles(ArgumentFiles.areMeant(List.of(args)))
         .setCaseInsensitiveEnumValuesAllowed(true)
         .setUsageHelpAutoWidth(true)
         .setColorScheme(

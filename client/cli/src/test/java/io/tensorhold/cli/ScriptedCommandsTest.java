@@ -1,0 +1,66 @@
+package io.tensorhold.cli;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.proto.v1.ListModelsResponse;
+import io.tensorhold.proto.v1.ModelSpec;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Commands that run unattended, on names that others have chosen. */
+@ExtendWith(SharedServer.class)
+class ScriptedCommandsTest {
+  private final TensorholdClient client = SharedServer.client();
+  private final String server = "--servers=" + SharedServer.address();
+  @TempDir private Path folder;
+
+  private void create(String name) {
+    client.create(ModelSpec.newBuilder().setName(name).build());
+  }
+
+  @Test
+  void nameOfAModelIsNotReplacedByTheWordsOfAFile() throws IOException {
+    String name = "@" + Files.writeString(folder.resolve("keep"), "prod");
+    create("prod");
+    for (String before : List.of("--", "--json")) {
+      create(name);
+      assertThat(RanCommand.of("rm", server, before, name).status()).isZero();
+      assertThat(client.list("", false))
+          .extracting(ListModelsResponse.Entry::getName)
+          .contains("prod")
+          .doesNotContain(name);
+    }
+  }
+
+  @Test
+  void optionsAndWholeCommandsAreReadFromFiles() throws IOException {
+    create("listed");
+    Path options = Files.writeString(folder.resolve("options"), "# ours\n" + server);
+    Path command = Files.writeString(folder.resolve("command"), "ls " + server);
+    assertThat(RanCommand.of("ls", "@" + options).out()).contains("listed");
+    assertThat(RanCommand.of("@" + command).out()).contains("listed");
+  }
+
+  @Test
+  void backupThatNeverEndedWellIsOldInItsMetric() throws IOException {
+    Path file = folder.resolve("backup.prom");
+    String[] backUp = {"checkpoint", "m", folder + "/archive", server, "--metrics-file=" + file};
+    assertThat(RanCommand.of(backUp).status()).isOne();
+    assertThat(file).content().endsWith("} 0\n");
+
+    create("m");
+    assertThat(RanCommand.of(backUp).status()).isZero();
+    String written = Files.readString(file);
+    assertThat(written).containsPattern("} \\d{10}\n");
+
+    client.delete("m", true, true);
+    assertThat(RanCommand.of(backUp).status()).isOne();
+    assertThat(file).hasContent(written);
+  }
+}
