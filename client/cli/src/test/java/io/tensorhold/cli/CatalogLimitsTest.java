@@ -58,6 +58,27 @@ class CatalogLimitsTest {
   }
 
   @Test
+  void tagsLeaveMemoryForWorkersAndBackups(@TempDir Path data) throws Exception {
+    try (LocalServer server = LocalServer.withCatalog(data, "1MiB");
+        TensorholdClient client = server.connect()) {
+      var versions = client.versions(client.create(spec("m", 900_000)));
+      versions.seal("v");
+      ThrowingCallable fill =
+          () -> {
+            for (int i = 0; i < 1000; i++) {
+              versions.tag("v", "t" + i);
+            }
+          };
+      assertThat(refusal(fill)).isEqualTo("LIMIT");
+
+      versions.seal("checkpoint-" + "0".repeat(32));
+      try (Worker worker = client.joinModel("m", new JoinOptions(null, 0))) {
+        assertThat(worker.rank()).isZero();
+      }
+    }
+  }
+
+  @Test
   void modelsTogetherTakeNoMoreThanTheirMemory(@TempDir Path data) throws Exception {
     int most = 4;
     try (LocalServer server = LocalServer.withCatalog(data, "5MiB");

@@ -374,7 +374,13 @@ class UploadRequestsTest extends Uploading {
     ModelSpec.Builder spec = ModelSpec.newBuilder().setName("team/git-attached");
     ParameterSpec.Builder file =
         ParameterSpec.newBuilder().setDtype(DType.U8).addDims(1).setAttachment(true);
-    for (String path : List.of(".git/config", "a/.GIT/config", ".git", "git~1/config")) {
+    for (String path :
+        List.of(
+            ".git/config",
+            "a/.GIT/config",
+            ".git",
+            "git~1/config",
+            ".cache/huggingface/download/a.metadata")) {
       assertThat(hub.commit(name, Map.of(path, text("x"))).said()).startsWith("400");
       spec.addParameters(file.setName(path));
     }

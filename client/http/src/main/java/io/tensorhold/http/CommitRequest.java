@@ -200,7 +200,7 @@ final class CommitRequest implements AutoCloseable {
         || path.equals(ModelFile.GGUF_ENTRIES)) {
       throw new TensorholdException(
           "NAME_INVALID",
-          ("the path %s: allowed are up to %d bytes, without .., .git, backslashes, control"
+          ("the path %s: allowed are up to %d bytes, without .., .git, .cache/huggingface, backslashes, control"
                   + " characters, and a / or a drive such as C: in front, and not %s")
               .formatted(VisibleText.quote(path), MAX_PATH_BYTES, ModelFile.GGUF_ENTRIES));
     }

@@ -261,6 +261,7 @@ final class HubUploads {
     if (id.startsWith("resolve/")
         || id.equals("api/models")
         || id.endsWith("/resolve")
+        || id.endsWith("/commit")
         || HubListings.KINDS.stream().anyMatch(k -> id.endsWith("/" + k))) {
       throw new TensorholdException(
           "NAME_INVALID", "%s has a word of the Hub's URLs: choose another name".formatted(id));

@@ -37,8 +37,9 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
   static final String GGUF_ENTRIES = "entries.gguf";
   private static final String GGUF = "model.gguf";
 
-  /** A part of a path that leads to .git, also on Windows and macOS. */
-  private static final Pattern GIT = Pattern.compile("(?i)(^|/)(\\.git|git~1)[. ]*([/:]|$)");
+  /** Leads to what Git and the Hub's client keep in a folder, also on Windows and macOS. */
+  private static final Pattern OF_TOOLS =
+      Pattern.compile("(?i)(^|/)(\\.git|git~1|\\.cache/huggingface)[. ]*([/:]|$)");
 
   /** Bytes that are no tensor's. */
   record Own(long begin, ByteBuffer bytes) {
@@ -124,7 +125,7 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
    * don't check: a download into a clone would replace the configuration, which can run commands.
    */
   static boolean isSafePath(String path) {
-    return FileNames.isInside(path) && !GIT.matcher(path).find();
+    return FileNames.isInside(path) && !OF_TOOLS.matcher(path).find();
   }
 
   private static ModelFile uploaded(ModelHandle model, UploadedFile file) {

@@ -22,6 +22,12 @@ public final class Limits {
   /** Number of versions of a model, including those being sealed. */
   public static final int VERSIONS = 4096;
 
+  /** Of them, those of backups: who may only back up must not take the place of all others. */
+  public static final int BACKUP_VERSIONS = 1024;
+
+  /** Stored bytes of a model's tensors; sums of sizes must not overflow. */
+  public static final long STORED_BYTES = 1L << 60;
+
   /** Length of a chain of forks. */
   public static final int FORK_DEPTH = 64;
 

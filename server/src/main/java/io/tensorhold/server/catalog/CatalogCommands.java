@@ -305,8 +305,12 @@ final class CatalogCommands {
       throw new Refusal(Reason.REQUEST_INVALID, "a commit is for an edition that is being loaded");
     }
     Version former = versions.repeated(seal);
-    if (former == null && !logged && !BackupVersion.is(seal.getName())) {
-      versions.requireWhole(model);
+    if (former == null && !logged) {
+      if (BackupVersion.is(seal.getName())) {
+        versions.requireFewBackups(model);
+      } else {
+        versions.requireWhole(model);
+      }
     }
     return former == null
         ? new Plan(

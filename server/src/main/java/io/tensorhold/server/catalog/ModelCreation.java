@@ -1,6 +1,5 @@
 package io.tensorhold.server.catalog;
 
-
 import io.tensorhold.proto.v1.Base;
 import io.tensorhold.proto.v1.CreateModelRequest;
 import io.tensorhold.proto.v1.ModelSpec;
@@ -47,6 +46,7 @@ final class ModelCreation {
     ModelSpec spec = ModelCheck.complete(Forks.unforked(request.getSpec()), maxBytes);
     if (!logged) {
       ModelCheck.checkFileNames(spec);
+      ModelSizes.requireStorable(spec);
     }
     StoredModel named;
     StoredModel existing;

@@ -3,7 +3,10 @@ package io.tensorhold.server.catalog;
 import io.tensorhold.numerics.Blocks;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Refusal;
 
 /** Sizes of a parameter, from its specification. */
 public final class ModelSizes {
@@ -21,6 +24,18 @@ public final class ModelSizes {
       elements = Math.multiplyExact(elements, dim);
     }
     return elements;
+  }
+
+  /** Refuses a model whose size can't be added to those of others. */
+  static void requireStorable(ModelSpec spec) {
+    double bytes = spec.getParametersList().stream().mapToDouble(one -> (double) bytes(one)).sum();
+    if ((long) bytes > Limits.STORED_BYTES) {
+      throw Refusal.limit(
+          "stored-bytes",
+          (long) bytes,
+          Limits.STORED_BYTES,
+          "bytes of the model's tensors: value=%d limit=%d; check their shapes");
+    }
   }
 
   /** Blocks of a parameter. */

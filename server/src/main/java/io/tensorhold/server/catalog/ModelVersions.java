@@ -12,6 +12,7 @@ import io.tensorhold.server.catalog.CatalogCommands.Plan;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.CatalogTag;
+import io.tensorhold.wire.BackupVersion;
 import io.tensorhold.wire.LoadTags;
 import java.util.Collections;
 import java.util.HashMap;
@@ -258,6 +259,18 @@ public final class ModelVersions {
               "the version %s can't be deleted: it is tagged %s; move the tag to another version, or delete it"
                   .formatted(quote(version.getName()), String.join(", ", tags)))
           .with("tags", String.join(", ", tags));
+    }
+  }
+
+  /** Refuses a backup's version if earlier backups have left too many. */
+  void requireFewBackups(StoredModel model) {
+    long count = after(model.id(), 0).filter(one -> BackupVersion.is(one.getName())).count();
+    if (count >= Limits.BACKUP_VERSIONS) {
+      throw Refusal.limit(
+          "versions",
+          count,
+          Limits.BACKUP_VERSIONS,
+          "backups have left %d versions checkpoint-… of the model, limit=%d: delete them");
     }
   }
 

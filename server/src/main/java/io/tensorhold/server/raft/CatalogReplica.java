@@ -9,6 +9,7 @@ import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.raft.statemachine.CatalogReplyMessage;
+import io.tensorhold.wire.BackupVersion;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -102,7 +103,7 @@ final class CatalogReplica implements CatalogLog {
   }
 
   private CompletableFuture<CatalogReply> log(CatalogCommand command, long bytes) {
-    reserveMemory(bytes, command.hasCreate());
+    reserveMemory(bytes, limitFor(command, memoryLimit));
     return RaftNode.limited(
             raft.write(
                 group,
@@ -112,8 +113,17 @@ final class CatalogReplica implements CatalogLog {
         .thenApply(reply -> requireAccepted(CatalogReplyMessage.take(reply.getMessage())));
   }
 
-  private synchronized void reserveMemory(long bytes, boolean model) {
-    long limit = model ? memoryLimit - memoryLimit / RESERVE : memoryLimit;
+  /**
+   * How much of the memory may be taken after a command. The last part is for what ends by itself.
+   */
+  private static long limitFor(CatalogCommand command, long memory) {
+    if (command.hasJoinModel() || BackupVersion.is(command.getSeal().getName())) {
+      return memory;
+    }
+    return memory - memory / RESERVE / (command.hasCreate() ? 1 : 2);
+  }
+
+  private synchronized void reserveMemory(long bytes, long limit) {
     long sum = state.heldBytes() + pendingBytes + bytes;
     if (bytes > 0 && sum > limit) {
       throw Refusal.limit(

@@ -45,6 +45,43 @@ class CatalogStateTest {
     assertThat(state.apply(1, 4, create(0)).getRefused().getReason()).isEqualTo("MODEL_EXISTS");
   }
 
+  /** A negative size would lift its owner's limit. */
+  @Test
+  void modelWhoseSizeOverflowsIsRefused() {
+    CatalogCommand.Builder huge = create(7).toBuilder();
+    for (int i = 0; i < 4096; i++) {
+      huge.getCreateBuilder()
+          .getSpecBuilder()
+          .addParametersBuilder()
+          .setName("w" + i)
+          .setDtype(DType.F32)
+          .addDims(1L << 49)
+          .setBlockElements(1 << 19);
+    }
+    assertThatThrownBy(() -> new CatalogState().check(huge.build()))
+        .hasMessageContaining("bytes of the model's tensors");
+  }
+
+  @Test
+  void backupsLeaveRoomForOtherVersions() {
+    CatalogState state = new CatalogState();
+    long index = 1;
+    CatalogCommand.Builder seal = CatalogCommand.newBuilder();
+    seal.getSealBuilder().setModelId(state.apply(1, index, create(7)).getModel().getId());
+    for (int i = 0; i < 1024; i++) {
+      seal.getSealBuilder().setName("checkpoint-%032x".formatted(i));
+      CatalogCommand.Builder sealed = CatalogCommand.newBuilder();
+      sealed
+          .getSealedBuilder()
+          .setVersion(state.apply(1, ++index, seal.build()).getVersion().getId());
+      state.apply(1, ++index, sealed.build());
+    }
+    seal.getSealBuilder().setName("checkpoint-" + "f".repeat(32));
+    assertThatThrownBy(() -> state.check(seal.build())).hasMessageContaining("backups have left");
+    seal.getSealBuilder().setName("v1");
+    assertThat(state.check(seal.build())).isPositive();
+  }
+
   private static CatalogCommand delete(long nonce) {
     CatalogCommand.Builder command = CatalogCommand.newBuilder();
     command.getDeleteBuilder().setName("m").setNonce(nonce);

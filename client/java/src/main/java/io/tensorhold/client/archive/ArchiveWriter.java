@@ -193,6 +193,9 @@ final class ArchiveWriter {
               "what was to be saved of model %s was deleted or renamed meanwhile: take the checkpoint again (%s)"
                   .formatted(quote(state.model().name()), e.getMessage()));
         }
+        if (models.size() > 1) {
+          logger.warn("no model is saved, since {} can't be", quote(state.model().name()));
+        }
         throw e;
       }
     }
@@ -340,15 +343,20 @@ final class ArchiveWriter {
     int count = 0;
     for (ParameterSpec spec : parameters) {
       Parameter parameter = model.parameter(spec.getId());
+      int first = 0;
       for (int block = 0; block < parameter.blocks(); block++) {
-        batch.add(TensorholdClient.range(parameter, block, 1));
         elements += parameter.elementsIn(block);
         if (elements >= BATCH_ELEMENTS || ++count == BATCH_BLOCKS) {
+          batch.add(TensorholdClient.range(parameter, first, block + 1 - first));
+          first = block + 1;
           batches.add(batch);
           batch = new ArrayList<>();
           elements = 0;
           count = 0;
         }
+      }
+      if (first < parameter.blocks()) {
+        batch.add(TensorholdClient.range(parameter, first, parameter.blocks() - first));
       }
     }
     batches.add(batch);
