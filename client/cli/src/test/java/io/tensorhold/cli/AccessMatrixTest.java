@@ -94,7 +94,7 @@ class AccessMatrixTest {
           Map.entry("Blocks/Checkpoint", "push id"),
           Map.entry("Blocks/EndSession", "identity"),
           Map.entry("Catalog/CreateModel", "manage name"),
-          Map.entry("Catalog/KeepLoading", "push id"),
+          Map.entry("Catalog/KeepLoading", "manage id"),
           Map.entry("Catalog/PublishModel", "manage id"),
           Map.entry("Catalog/DescribeModel", "read name"),
           Map.entry("Catalog/ListModels", "identity"),

@@ -77,6 +77,9 @@ final class CommitPlan {
   /** Of files that stay and have to be read. */
   private final Map<String, Spool.File> copies = new HashMap<>();
 
+  /** Of files that are named by their hash, however many paths they get. */
+  private final Map<ByteString, Spool.File> copiesByHash = new HashMap<>();
+
   private final Map<String, AliasSpec> formerAliases = new HashMap<>();
   private final ModelSpec.Builder spec;
   private final Map<String, Source> sources = new HashMap<>();
@@ -212,7 +215,10 @@ final class CommitPlan {
           kept.put(path, same);
         } else {
           kept.remove(path);
-          sent.put(path, copy(from, same));
+          if (!copiesByHash.containsKey(sha256)) {
+            copiesByHash.put(sha256, copy(from, same));
+          }
+          sent.put(path, copiesByHash.get(sha256));
         }
       }
       case Deleted gone -> {

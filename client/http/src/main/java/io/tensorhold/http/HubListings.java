@@ -9,6 +9,7 @@ import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.BackupVersion;
 import java.io.IOException;
 import java.time.Instant;
 import java.time.format.DateTimeFormatter;
@@ -289,7 +290,7 @@ final class HubListings {
     long before = cursor.matches("\\d{1,18}") ? Long.parseLong(cursor) : end;
     List<Version> rest =
         client.versions(model).list().reversed().stream()
-            .filter(one -> one.getId() < before)
+            .filter(one -> one.getId() < before && !BackupVersion.is(one.getName()))
             .toList();
     List<Map<String, Object>> commits = new ArrayList<>();
     for (Version version :

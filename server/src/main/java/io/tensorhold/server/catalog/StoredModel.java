@@ -16,6 +16,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogModel;
 import io.tensorhold.wire.VisibleText;
+import java.util.BitSet;
 import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -46,7 +47,7 @@ public final class StoredModel {
       String name,
       ParameterIds ids,
       int parameters,
-      int attachments,
+      BitSet attachments,
       int aliases,
       int workers,
       boolean tables,
@@ -57,14 +58,15 @@ public final class StoredModel {
       List<Parent> parents) {
     static Summary of(ModelSpec spec) {
       long elements = 0;
-      int attachments = 0;
+      BitSet attachments = new BitSet();
+      int place = 0;
       long bytes = 0;
       boolean tables = false;
       boolean evicting = false;
       Map<Long, Parent> parents = new LinkedHashMap<>();
       for (ParameterSpec parameter : spec.getParametersList()) {
         elements += parameter.getAttachment() ? 0 : ModelSizes.elements(parameter);
-        attachments += parameter.getAttachment() ? 1 : 0;
+        attachments.set(place++, parameter.getAttachment());
         bytes += ModelSizes.bytes(parameter);
         tables |= parameter.hasTable();
         evicting |= parameter.hasTable() && parameter.getTable().hasEviction();
@@ -328,6 +330,13 @@ public final class StoredModel {
     return model.getOwner();
   }
 
+  /** Whether one of its parameters is a file, such as config.json, and has this id. */
+  public boolean isAttachment(long parameter) {
+    return parameter >= summary.ids.first()
+        && parameter <= summary.ids.last()
+        && summary.attachments.get((int) (parameter - summary.ids.first()));
+  }
+
   /** Bytes of its tensors by its specification. */
   long storedBytes() {
     return summary.storedBytes;
@@ -362,7 +371,7 @@ public final class StoredModel {
             .setName(summary.name)
             .setId(id())
             .setState(state())
-            .setParameters(summary.parameters - summary.attachments)
+            .setParameters(summary.parameters - summary.attachments.cardinality())
             .setElements(summary.elements)
             .setAliases(summary.aliases)
             .setBytes(summary.storedBytes);

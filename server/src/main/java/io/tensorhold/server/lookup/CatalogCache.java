@@ -131,7 +131,7 @@ public final class CatalogCache {
     if (RefusedModel.isReadOnly(id)) {
       return new Refusal(
               Reason.PERMISSION_DENIED,
-              "the model with the id %s may be read, but not pushed to: that takes a grant to push"
+              "the model with the id %s may be read, but not pushed to: that takes a grant to push; for its files, or while it is being loaded, one to manage"
                   .formatted(number))
           .with("model", number);
     }

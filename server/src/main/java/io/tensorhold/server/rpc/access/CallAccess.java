@@ -6,6 +6,7 @@ import com.google.rpc.ErrorInfo;
 import io.grpc.Context;
 import io.grpc.MethodDescriptor.MethodType;
 import io.tensorhold.proto.v1.GetServerStatusRequest;
+import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.PullRowsRequest;
@@ -17,6 +18,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RefusedModel;
 import io.tensorhold.server.catalog.AccessTable;
 import io.tensorhold.server.catalog.Principal;
+import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.rpc.access.MethodRule.Needs;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.wire.frame.Frame;
@@ -28,7 +30,7 @@ import org.jspecify.annotations.Nullable;
 
 /**
  * The access control of one call. A decision about a model holds until the table of grants changes,
- * so that the further requests of a stream cost two comparisons.
+ * so that the further requests of a stream cost a few comparisons.
  *
  * <p>A model that is named by its id is hidden from those that may not read it: its id in the
  * request is replaced by one that no model has, and the service answers as for an unknown one. A
@@ -72,6 +74,9 @@ public final class CallAccess<Q, A> {
 
   /** Id of the model that the last request was allowed for. */
   private long allowed = NONE;
+
+  /** Whether the caller may manage that model. */
+  private boolean manages;
 
   /** Id of the model of the last request that was let through, by a grant or without any. */
   private volatile long served = NONE;
@@ -263,7 +268,10 @@ public final class CallAccess<Q, A> {
       detail = AuditDetail.of(request);
     }
     AccessTable table = control.table();
-    if (table == decided && rule.id() != null && rule.id().applyAsLong(request) == allowed) {
+    if (table == decided
+        && rule.id() != null
+        && rule.id().applyAsLong(request) == allowed
+        && (manages || !isForManagers(request, allowed))) {
       return request;
     }
     if (request instanceof GetServerStatusRequest status
@@ -325,8 +333,10 @@ public final class CallAccess<Q, A> {
     if (name == null) {
       return withModel(request, RefusedModel.hidden(id));
     }
-    if (rule.allows(who, name, request)) {
+    boolean manager = who.may(Permission.MANAGE, name);
+    if (rule.allows(who, name, request) && (manager || !isForManagers(request, id))) {
       model = name;
+      manages = manager;
       decided = table;
       allowed = id;
       served = id;
@@ -343,6 +353,22 @@ public final class CallAccess<Q, A> {
     }
     audit(why, name); // the stream goes on
     return withModel(request, hidden ? RefusedModel.hidden(id) : RefusedModel.readOnly(id));
+  }
+
+  /**
+   * Whether a push is part of a load or an upload, or changes a file, which may be code that
+   * readers run. A grant to push is one to train.
+   */
+  private boolean isForManagers(Q request, long id) {
+    if (!(request instanceof Frame<?> push)) {
+      return false;
+    }
+    StoredModel target = control.models().catalog().byId(id);
+    return target != null
+        && (target.state() == ModelState.LOADING
+            || (push.header() instanceof PushHeader blocks
+                && blocks.getBlocksList().stream()
+                    .anyMatch(block -> target.isAttachment(block.getParameterId()))));
   }
 
   private static String text(Permission permission) {

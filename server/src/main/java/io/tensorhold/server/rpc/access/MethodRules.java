@@ -125,7 +125,7 @@ final class MethodRules {
         MethodRule.numbered(MANAGE, PublishModelRequest::getModelId));
     put(
         CatalogGrpc.getKeepLoadingMethod(),
-        MethodRule.numbered(PUSH, KeepLoadingRequest::getModelId));
+        MethodRule.numbered(MANAGE, KeepLoadingRequest::getModelId));
     put(
         CatalogGrpc.getDescribeModelMethod(),
         MethodRule.named(READ, DescribeModelRequest::getName));
