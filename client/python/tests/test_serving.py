@@ -182,6 +182,16 @@ def test_ftrl_goes_on_from_the_rows_of_a_replaced_table(client, name, codec, dim
     assert client.pull_rows(table, [5])[0, :3] == pytest.approx([1.875, -3.125, 0.875], abs=0.03)
 
 
+@pytest.mark.parametrize("hyper", [{"beta": 0}, {"beta": 1e-8, "l1": 1}])
+def test_ftrl_without_beta_keeps_copied_values_that_get_no_gradient(client, name, hyper):
+    model = client.create_model(name, {"t": TableSpec(2)}, optimizer=Optimizer("ftrl", hyper))
+    client.push_rows(model.table("t"), [5], np.array([[0.85, -0.3]], np.float32))
+    client.versions(name).seal("v")
+    table = client.change_model(name, "v", f"{name}-before", {"t": TableSpec(3)}).table("t")
+    client.push_rows(table, [5], np.array([[0, 0, 1]], np.float32), "gradient")
+    assert client.pull_rows(table, [5])[0, :2] == pytest.approx([0.85, -0.3], abs=1e-5)
+
+
 def change_during(monkeypatch, client, name: str, meanwhile) -> None:
     """Replaces a table, and calls a function while its rows are to be copied."""
     monkeypatch.setattr(Successor, "_copy_rows", lambda *_: asyncio.to_thread(meanwhile))

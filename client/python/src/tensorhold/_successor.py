@@ -189,19 +189,24 @@ def _warn_of_new_options(before: Model, present: Model) -> None:
 
 
 def _ftrl_states(table: Table, keys: Keys, rows: Values) -> list[RowPush]:
-    """Restores of the state from which ftrl computes these weights, with no gradients summed yet.
+    """Restores of the state from which ftrl computes these weights.
 
     With a state of zeros, the next gradient would pull them to zero. The weights themselves are
     left to an assignment, which the servers encode. docs/formats.md has the layout.
     """
     hyper = table.hyper
-    z = -(hyper["beta"] / hyper["alpha"] + hyper["l2"]) * rows - hyper["l1"] * np.sign(rows)
+    # A weight is z beyond l1, over a divisor that grows with n. That stays 0 unless the divisor
+    # would be too small for z to hold the weight's digits.
+    first = hyper["beta"] / hyper["alpha"] + hyper["l2"]
+    divisor = max(first, 1e-3, hyper["l1"] / 10)
+    n = (hyper["alpha"] * (divisor - first)) ** 2
+    z = -divisor * rows - hyper["l1"] * np.sign(rows)
     slot, pushes = ("<f4", (table.dim,)), []
     weights = ("u1", (table.codec.bytes(table.dim),))
     layout = np.dtype([("steps", "<u4"), ("weights", *weights), ("z", *slot), ("n", *slot)])
     for header, some in row_messages(table, keys, z, types_pb2.RESTORE, table.model.shard_count):
         whole: Any = np.zeros(len(some), layout)
-        whole["z"] = some
+        whole["z"], whole["n"] = some, n
         header.codec = table.codec  # type: ignore[assignment]
         pushes.append(RowPush(header, whole))
     return pushes

@@ -33,8 +33,6 @@ _FLAGS = ("amsgrad", "centered", "nesterov")
 _DECOUPLED = "decoupled_weight_decay"
 _OTHER_RULES = {"maximize": (), _DECOUPLED: ("adamw",)}
 """Options that change what a step does, and the optimizers of the servers that do it so."""
-_RUNAWAY = 50
-"""A rate of rows that is so many times their own and every group's is hardly meant."""
 _ROUNDING = 1e-12
 """A rate that is less than this below 0 counts as 0: LinearLR can end at -1e-18."""
 
@@ -94,7 +92,7 @@ def _base(group: Group) -> float:
     return float(group["initial_lr"] if "initial_lr" in group else group.get("lr", 0.0))
 
 
-def _schedule(model: Model, groups: Sequence[Group], common: int | None, first: Rates) -> float:
+def schedule_of(model: Model, groups: Sequence[Group], common: int | None, first: Rates) -> float:
     """By how much the program has changed the rate that groups began with, as schedules do."""
     if common is not None and common < len(groups):
         return _factor(groups[common], base_rate(model))
@@ -116,8 +114,8 @@ def warn_of_new_schedule(
     """Warns if the rate of rows leaps because they follow the last group from now on."""
     named = {name for one in groups for name in one.get(TABLES, ())}
     tables = [name for name, one in model.tables.items() if "lr" in one.hyper and name not in named]
-    before = _schedule(model, groups[:-1], common, first)
-    if tables and not math.isclose(before, _schedule(model, groups, len(groups) - 1, first)):
+    before = schedule_of(model, groups[:-1], common, first)
+    if tables and not math.isclose(before, schedule_of(model, groups, len(groups) - 1, first)):
         warnings.warn(
             f"rows of {', '.join(tables)} leave their schedule and follow the added group, which "
             f"is the first with the model's options: give them a group of their own",
@@ -172,7 +170,7 @@ def step_hyper(
                 found[name] = shared if own is model.hyper else changed(group, own)
     followed = () if common is None else groups[common : common + 1]
     rest = next((changed(one, model.hyper) for one in followed), {})
-    schedule = _schedule(model, groups, common, first)
+    schedule = schedule_of(model, groups, common, first)
     if not followed and "lr" in model.hyper:
         rest = changed({"lr": base_rate(model) * schedule}, model.hyper)
     for table in model.tables.values():
@@ -181,38 +179,6 @@ def step_hyper(
     for name, group in of_rows.items():
         found[name] = changed(group, _group_hyper(model.table(name), len(group[TABLES])))
     return {name: values for name, values in found.items() if values != rest} | {"": rest}
-
-
-def warn_of_unscheduled(
-    model: Model,
-    groups: Sequence[Group],
-    first: Rates,
-    step: Mapping[str, Mapping[str, float]],
-    named: Container[str],
-) -> list[str]:
-    """Warns of tables that can't follow rates which began at or near 0, and returns their names.
-
-    Args:
-        step: the result of `step_hyper`.
-        named: tables that have a group.
-    """
-    rates = [float(one.get("lr", 0)) for one in groups if one["params"]]
-    lost = []
-    for name, table in model.tables.items() if any(rates) else ():
-        if name not in named and table.optimizer and "lr" in table.hyper:
-            own = table.hyper["lr"]
-            rate = step.get(name, step[""]).get("lr", own)
-            stays = set(first.values()) == {0} and rate == own and rate not in rates
-            if stays or rate > _RUNAWAY * max(own, *rates):
-                lost.append(name)
-    if lost:
-        warnings.warn(
-            f"rows of {', '.join(lost)} follow the groups' rates in proportion to the first ones, "
-            f'which were at or near 0: give them a group, {{"params": embedding.parameters()}}, '
-            f"and set its rate too",
-            stacklevel=1,
-        )
-    return lost
 
 
 def _group_hyper(table: Table, tables: int) -> Mapping[str, float]:

@@ -23,12 +23,12 @@ from tensorhold.torch._groups import (
     defaults_of,
     laid_out,
     rates_of,
+    schedule_of,
     split,
     step_hyper,
     torch_options,
     unused_options,
     warn_of_new_schedule,
-    warn_of_unscheduled,
     with_tables,
 )
 from tensorhold.torch._identity import (
@@ -47,6 +47,7 @@ from tensorhold.torch._optimizer_state import StoredState
 from tensorhold.torch._overlap import Overlap
 from tensorhold.torch._parts import as_said, require_place, unwrapped
 from tensorhold.torch._refused import Attempt
+from tensorhold.torch._row_rates import RowRates
 from tensorhold.torch._scaling import (
     has_waiting_ranks,
     leaves_step_to,
@@ -209,8 +210,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Places of the empty groups that the program was warned of."""
         self._given_rates: set[int] = set()
         """Places of the groups that came with a rate."""
-        self._told_rates: list[str] = []
-        """Tables of whose rates it was warned."""
+        self._row_rates = RowRates()
         self._made = False
         """Whether the constructor has passed the base class's."""
         self._first_defaults = defaults_of(worker.model)
@@ -342,10 +342,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
             for name in group.get(TABLES, ())
         }
         hyper = step_hyper(model, groups, self._stored, self._common, self._first_rates, of_rows)
-        if not self._told_rates:
-            self._told_rates.extend(
-                warn_of_unscheduled(model, groups, self._first_rates, hyper, of_rows)
-            )
+        if model.tables:
+            schedule = schedule_of(model, groups, self._common, self._first_rates)
+            self._row_rates.check(model, groups, self._first_rates, schedule, hyper, of_rows)
         for place, group in enumerate(groups):
             unused = unused_options(model, group, hyper, of_rows, place in self._given_rates)
             if unused and place not in self._told_empty:

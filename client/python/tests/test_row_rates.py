@@ -1,0 +1,64 @@
+"""Tables whose rate has no single group to come from."""
+
+from __future__ import annotations
+
+import pytest
+import torch
+from torch.optim.lr_scheduler import OneCycleLR, StepLR
+
+from tensorhold import Optimizer, TableSpec
+from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, create_from_module
+
+
+@pytest.fixture
+def job(client, name):
+    net, sgd = torch.nn.Linear(1, 1), Optimizer("sgd", {"lr": 0.1})
+    options = {"tables": {"t": TableSpec(1)}, "consistency": "bsp", "workers": 1}
+    model = create_from_module(client, name, net, optimizer=sgd, **options)
+    with client.join(name, 0, 1) as worker:
+        yield net, RemoteEmbedding(client, model.table("t"), worker=worker), worker
+
+
+def test_a_group_that_stands_still_beside_a_scheduled_one_is_told(job):
+    net, _, worker = job
+    groups = [{"params": [net.weight], "lr": 0}, {"params": [net.bias], "lr": 0.2}]
+    optimizer = RemoteOptimizer(groups, worker)
+    schedule = StepLR(optimizer, 1, 0.1)
+    optimizer.step()
+    schedule.step()
+    with pytest.warns(UserWarning, match="rows of t step at lr=0.1, a guess"):
+        optimizer.step()
+    optimizer.step()  # once
+
+
+def test_rows_that_are_frozen_with_another_layer_are_told(job):
+    net, _, worker = job
+    optimizer = RemoteOptimizer([{"params": [net.weight]}, {"params": [net.bias]}], worker)
+    optimizer.param_groups[0]["lr"] = 0
+    with pytest.warns(UserWarning, match="rows of t step at lr=0, a guess"):
+        optimizer.step()
+
+
+def test_a_rate_above_that_of_every_group_is_told(job):
+    net, _, worker = job
+    optimizer = RemoteOptimizer([{"params": net.parameters(), "lr": 0.01}], worker)
+    OneCycleLR(optimizer, 0.1, total_steps=10, div_factor=2, cycle_momentum=False)
+    with pytest.warns(UserWarning, match="above every group"):
+        optimizer.step()
+
+
+def test_a_removed_group_is_told(job):
+    net, rows, worker = job
+    groups = [{"params": net.parameters()}, {"params": rows.parameters()}]
+    optimizer = RemoteOptimizer(groups, worker)
+    optimizer.step()
+    optimizer.param_groups.pop()
+    with pytest.warns(UserWarning, match="go on without their group"):
+        optimizer.step()
+
+
+def test_two_groups_of_one_table_are_told(job):
+    _, rows, worker = job
+    optimizer = RemoteOptimizer([{"params": rows.parameters(), "lr": lr} for lr in (1, 2)], worker)
+    with pytest.warns(UserWarning, match="in several groups"):
+        optimizer.step()
