@@ -154,11 +154,11 @@ class _Rows(torch.nn.Module):
         For an evaluator, with `pull_state_dict(…, version=)`. Pinned rows are not trained.
         """
         if isinstance(version, str):
-            version = self._version(version)
+            version = self._version_named(version)
         self._pinned = 0 if version is None else version.id
         return self
 
-    def _version(self, name: str) -> Version:
+    def _version_named(self, name: str) -> Version:
         versions = self.client.versions(self.table.model)
         self.client._loop.run(versions.core._log_if_replaced())
         return versions.get(name)

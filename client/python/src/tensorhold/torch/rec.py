@@ -159,7 +159,7 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
     def pin(self, version: Version | str | None) -> RemoteEmbeddingBagCollection:
         """Looks up the rows of one version in all its tables, as `RemoteEmbeddingBag.pin` does."""
         if isinstance(version, str) and self._bags:
-            version = self._bags[0]._version(version)
+            version = self._bags[0]._version_named(version)
         for bags in self._bags:
             bags.pin(version)
         return self
