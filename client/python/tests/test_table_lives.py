@@ -41,6 +41,34 @@ def test_embeddings_go_on_with_the_worker_that_joins_again(client, name, closed,
     assert client.pull_rows(model.table("t"), [7]) == -1
 
 
+def test_embeddings_go_with_their_module_to_a_worker_of_another_rank(client, name):
+    net, ssp = torch.nn.Linear(1, 1), {"consistency": "ssp", "workers": 2, "staleness": 5}
+    model = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD, **ssp)
+    with client.join(name, 0, 2) as former, client.join(name, 1, 2) as worker:
+        net.rows = RemoteEmbedding(client, model.table("t"), worker=former)
+        optimizer = RemoteOptimizer(net, worker)
+        net.rows([7]).sum().backward()
+        optimizer.step()
+        assert client.pull_rows(model.table("t"), [7]) == -1
+
+
+def test_rows_that_were_prefetched_and_not_used_expire(client, name):
+    table = client.create_model(name, {"t": TableSpec(1)}, optimizer=SGD).table("t")
+    rows = RemoteEmbedding(client, table)
+    rows.prefetch([1])
+    for _ in range(2):
+        rows([1, 2]).sum().backward()
+    assert rows([1]) == -2
+
+
+def test_a_replaced_table_tells_of_its_readers_and_its_eviction(client, name, caplog):
+    versions = client.versions(client.create_model(name, {"t": TableSpec(1)}, optimizer=SGD))
+    versions.tag(versions.seal("v").name, "production")
+    client.change_model(name, "v", f"{name}-before", {"t": TableSpec(2, max_rows=100)})
+    assert "@production get rows of t with 2 values instead of 1" in caplog.text
+    assert "first to be evicted" in caplog.text
+
+
 def test_gradients_for_a_closed_worker_are_told(client, name):
     table = client.create_model(name, {"t": TableSpec(1)}, optimizer=SGD, **BSP).table("t")
     with client.join(name, 0, 1) as worker:

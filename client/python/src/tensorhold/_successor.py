@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import logging
 import secrets
 import warnings
 from collections.abc import Mapping
@@ -28,6 +29,8 @@ from tensorhold._specs import COMPUTABLE, TableSpec, Tensor, parameter_specs
 from tensorhold.errors import TensorholdError, error
 from tensorhold.v1 import catalog_pb2, types_pb2
 from tensorhold.versions import AsyncVersions, Version
+
+logger = logging.getLogger("tensorhold")
 
 ADDED = "tensorhold.added"
 """Metadata: the names of tensors that a model got after it was created, as JSON."""
@@ -72,11 +75,17 @@ class Successor:
             fork = await self._forked(base, parameters)
             own = AsyncVersions(self._cluster, fork)
             await own.seal(base.name)
-            for tag, tagged in (await self._versions.tags()).items():
-                if tagged.id >= base.id and tag != _UNFINISHED_LOAD:
-                    await own.tag(base.name, tag)
+            tags = [
+                tag
+                for tag, tagged in (await self._versions.tags()).items()
+                if tagged.id >= base.id and tag != _UNFINISHED_LOAD
+            ]
+            for tag in tags:
+                await own.tag(base.name, tag)
             present = await catalog.model(name, False)
             _warn_of_new_options(before, present)
+            for table in parameters.keys() & present.tables.keys() & fork.tables.keys():
+                _log_replaced(present.table(table), fork.table(table), tags)
             if not present.eviction_paused:
                 await self._pause_eviction(fork, False)
             return await catalog.rename_model(fork.id, name, self._aside, before.id)
@@ -172,6 +181,21 @@ class Successor:
         for model in reversed(self._unseen):
             with contextlib.suppress(TensorholdError):
                 await Catalog(self._cluster).delete_model(model.name, False, flatten=True)
+
+
+def _log_replaced(old: Table, new: Table, tags: list[str]) -> None:
+    """Tells what the replacement of a table means for those that serve it, and for its rows."""
+    if tags and old.dim != new.dim:
+        logger.warning(
+            "copies that serve %s@%s get rows of %s with %d values instead of %d",
+            old.model.name, ", @".join(tags), old.name, new.dim, old.dim,
+        )  # fmt: skip
+    if new.eviction.get("max_rows") and not old.model.eviction_paused:
+        logger.warning(
+            "copied rows of %s count as untrained, and are the first to be evicted for max_rows: "
+            "call pause_eviction until they have made steps",
+            old.name,
+        )
 
 
 def _warn_of_new_options(before: Model, present: Model) -> None:

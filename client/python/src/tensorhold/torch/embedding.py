@@ -89,11 +89,13 @@ class _Rows(torch.nn.Module):
         self._session: Session | None = None
         self._pushes: list[concurrent.futures.Future[None]] = []
         self._fetched: dict[bytes, concurrent.futures.Future[Any]] = {}
+        self._outdated: object = None
+        """What `_fetched` was when gradients last left."""
         self._noted: dict[str, int] = {}
         """Texts that are stored if their ids get a row, and the last step before that."""
 
     def __getstate__(self) -> dict[str, Any]:
-        own = ("_process", "_session", "_pushes", "_fetched", "_noted")
+        own = ("_process", "_session", "_pushes", "_fetched", "_outdated", "_noted")
         state = super().__getstate__()  # type: ignore[no-untyped-call]
         if self._worker is not None:
             state |= {"_worker": None, "_had_worker": True}
@@ -174,7 +176,8 @@ class _Rows(torch.nn.Module):
     def prefetch(self, ids: torch.Tensor | Ids) -> None:
         """Begins to pull the rows of a batch to come, as they are now; `forward` takes them.
 
-        What this or another worker pushes meanwhile is not in them. One batch is kept at a time.
+        What this or another worker pushes meanwhile is not in them. One batch is kept at a time,
+        until the second backward pass after it.
         """
         self._fetched = self._fetch(ids)
 
@@ -358,6 +361,8 @@ class _Rows(torch.nn.Module):
 
     def _send(self, keys: Keys, gradients: Values, embeddings: set[_Rows]) -> None:
         """Sends the gradients of a backward pass, for all embeddings over the table."""
+        for one in embeddings:  # prefetched rows lack one pass at most
+            one._outdated = one._fetched = {} if one._fetched is one._outdated else one._fetched
         if self.scaler is None or not self.scaler.is_enabled():
             note_divisor(self.client, self.table, None)
         else:
@@ -409,7 +414,7 @@ def _related(one: Table, other: Table) -> bool:
 
 
 def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
-    """Gives a worker those of a module's embeddings whose own is gone or was replaced by it.
+    """Has a module's embeddings step with the worker that now trains the module.
 
     Warns of those that train the table of a related model instead, as after a rollback.
     """
@@ -417,16 +422,14 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
     for one in module.modules() if module is not None else ():
         if not isinstance(one, _Rows) or one.client.core.cluster.map.latest.cluster_id != cluster:
             continue
-        own, former = worker.model.tables.get(one.table.name), one._worker
+        own = worker.model.tables.get(one.table.name)
         if own is None or not _related(own, one.table):
             continue
         one._other_model = "" if own.id == one.table.id else worker.model.name
         if one._other_model:
             if one.training and not one._frozen:  # else when it is first trained
                 one._warn_of_other_model()
-        elif former is None:
-            one._worker = worker if one._had_worker else None
-        elif former.core.closed or former.rank == worker.rank:
+        elif one._worker is not None or one._had_worker:
             one._worker = worker
 
 
