@@ -33,6 +33,10 @@ spec:
   ingress:
     # Some network plugins ignore endPort: no range ends with a port that the servers need.
     - ports: [{port: 1, endPort: 7069}, {port: 7070}, {port: 7072, endPort: 65535}]
+      from: # policies add up: no other one can take away what this allows
+        - podSelector: {} # of this namespace
+        - namespaceSelector:
+            matchLabels: {tensorhold-clients: "true"}
     - ports: [{port: 7071}]
       from:
         - podSelector:

@@ -18,6 +18,8 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.wire.BearerToken;
+import java.net.Socket;
+import java.net.URI;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.util.ArrayList;
@@ -386,6 +388,33 @@ class UploadRequestsTest extends Uploading {
     }
     client.create(spec.addParameters(file.setName(".github/a.git")).build());
     assertThat(hub.download(spec.getName(), "main")).containsOnlyKeys(".github/a.git");
+  }
+
+  /** The server asks for a body when it begins to wait for it; an address has 8 turns to work. */
+  @Test
+  void withheldBodiesHoldUpNobody() throws Exception {
+    String name = created("team/withheld");
+    URI url = URI.create("http://" + SharedServer.http().replace("http://", ""));
+    String head =
+        "POST /api/models/%s/paths-info/main HTTP/1.1\r\nHost: %s\r\nContent-Length: 7\r\nExpect: 100-continue\r\n\r\n"
+            .formatted(name, url.getAuthority());
+    List<Socket> waiting = new ArrayList<>();
+    try {
+      for (int i = 0; i < 12; i++) {
+        Socket socket = new Socket(url.getHost(), url.getPort());
+        waiting.add(socket);
+        socket.getOutputStream().write(text(head));
+        assertThat(socket.getInputStream().readNBytes(25)).asString().contains(" 100 ");
+      }
+      for (Socket socket : waiting) {
+        socket.getOutputStream().write(text("paths=a"));
+        assertThat(socket.getInputStream().readNBytes(25)).asString().contains(" 200 ");
+      }
+    } finally {
+      for (Socket socket : waiting) {
+        socket.close();
+      }
+    }
   }
 
   @Test

@@ -203,6 +203,10 @@ final class Exchange {
    */
   Taken take(Shares shares, String what) {
     rest();
+    return await(shares, what);
+  }
+
+  private Taken await(Shares shares, String what) {
     if (!shares.await(client, 1, PATIENCE_SECONDS)) {
       throw new TensorholdException(
           "UNAVAILABLE", "too many %s for this address: try again later".formatted(what));
@@ -221,9 +225,22 @@ final class Exchange {
   /** A short body, which is kept for a lookup that starts again. */
   byte[] wholeBody(int maxBytes) throws IOException {
     if (wholeBody == null) {
-      wholeBody = body.open(maxBytes).readAllBytes();
+      wholeBody = receive(maxBytes);
     }
     return wholeBody;
+  }
+
+  /** Reads the body to its end. Other requests have this one's turn to work meanwhile. */
+  private byte[] receive(int maxBytes) throws IOException {
+    if (turn == null) {
+      return body.open(maxBytes).readAllBytes();
+    }
+    endTurn();
+    try (var _ = await(limits.bodies, "bodies are being received")) {
+      byte[] bytes = body.open(maxBytes).readAllBytes();
+      work();
+      return bytes;
+    }
   }
 
   /** The URL of a path of this server, as the client reaches it, perhaps through a proxy. */
@@ -259,7 +276,7 @@ final class Exchange {
 
   /** Reads the form in the body. */
   void readForm() throws IOException {
-    form = new Form(body(FORM_BYTES).readAllBytes());
+    form = new Form(receive(FORM_BYTES));
   }
 
   /** The parts of the path, decoded: a part may contain a slash. */

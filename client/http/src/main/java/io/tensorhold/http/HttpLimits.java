@@ -15,6 +15,9 @@ final class HttpLimits {
   /** Requests that are being looked up, and pieces of files that are being read. */
   final Shares work = new Shares(16);
 
+  /** Forms and other short bodies that are being received: they wait, and must not hold work. */
+  final Shares bodies = new Shares(128);
+
   /** Lookups of identities with a rate, by identity: they wait, and must not hold work. */
   final Shares pacedWork = new Shares(16);
 

@@ -54,7 +54,8 @@ final class HubListings {
       Answers.json(exchange, models(client, exchange));
       return;
     }
-    int kind = 1;
+    // In team/revision, the word lacks the revision that would follow it: it is a name.
+    int kind = rest.size() == 2 && rest.getLast().equals("revision") ? 2 : 1;
     while (kind < rest.size() && !KINDS.contains(rest.get(kind))) {
       kind++;
     }

@@ -29,6 +29,9 @@ public final class LogSettings extends ContextAwareBase implements Configurator 
           // pull.
           "io.grpc.netty.NettyServerHandler",
           Level.ERROR,
+          // It warns of each message that is too long, which anybody can send; the sender is told.
+          "io.grpc.netty.NettyServerStream",
+          Level.ERROR,
           // It warns of each attempt to reach a name that can't be resolved; who asked says so
           // once.
           "io.grpc.internal.ManagedChannelImpl",

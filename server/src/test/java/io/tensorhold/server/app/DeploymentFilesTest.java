@@ -125,6 +125,7 @@ class DeploymentFilesTest {
     assertThat(environment.get("TENSORHOLD_ADVERTISE"))
         .contains("." + set.at("/spec/serviceName").asText() + ".");
     JsonNode ingress = byKind.get("NetworkPolicy").at("/spec/ingress");
+    assertThat(ingress).as("a rule without sources admits all").allMatch(rule -> rule.has("from"));
     List<JsonNode> reaching = new ArrayList<>();
     ingress.forEach(rule -> rule.get("ports").forEach(p -> addIfRaft(reaching, rule, p)));
     assertThat(reaching).singleElement().as("who reaches raft.listen").isEqualTo(podsOf(set));
