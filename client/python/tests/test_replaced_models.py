@@ -63,7 +63,7 @@ def test_a_copy_drops_the_pushes_that_its_source_has_lost(spare_server, name, tm
         spare_server.kill()
         spare_server.start().command(*follow)
         spare_server.command(*to_file)
-        assert load_file(to_file[-1])["values"].tolist() == [[1], [1]]
+        assert load_file(to_file[-1])["values"].tolist() == [1, 1]
         copy = client.model(f"{name}-copy").table("t")
         assert client.pull_rows(copy, [1, 2, 3]).tolist() == [[1], [1], [0]]
 

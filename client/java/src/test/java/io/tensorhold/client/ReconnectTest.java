@@ -3,20 +3,25 @@ package io.tensorhold.client;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.grpc.Server;
 import io.grpc.Status;
+import io.grpc.netty.NettyServerBuilder;
+import io.grpc.stub.StreamObserver;
+import io.tensorhold.proto.v1.ClusterGrpc;
+import io.tensorhold.proto.v1.ClusterMap;
+import io.tensorhold.proto.v1.GetClusterMapRequest;
 import java.net.InetAddress;
+import java.net.InetSocketAddress;
 import java.net.ServerSocket;
-import java.net.Socket;
 import java.nio.channels.ClosedChannelException;
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
-import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.Timeout;
 
 /** A server that is away, and a client that waits for it. */
 class ReconnectTest {
@@ -60,24 +65,31 @@ class ReconnectTest {
     }
   }
 
-  /** The first connections are closed, as by a server with TLS; the next gets no answer. */
+  /** The first attempts end as with a server that uses TLS; later ones get no answer. */
   @Test
   @Tag("long")
-  @Timeout(120)
   void lastAttemptDoesNotHideWhatEarlierOnesFound() throws Exception {
-    try (ServerSocket server = new ServerSocket(0, 50, InetAddress.getLoopbackAddress());
-        ExecutorService executor = Executors.newVirtualThreadPerTaskExecutor()) {
+    AtomicInteger calls = new AtomicInteger();
+    var service =
+        new ClusterGrpc.ClusterImplBase() {
+          @Override
+          public void getClusterMap(GetClusterMapRequest request, StreamObserver<ClusterMap> out) {
+            if (calls.incrementAndGet() <= 3) {
+              out.onError(Status.UNAVAILABLE.withDescription("Network closed").asException());
+            }
+          }
+        };
+    InetSocketAddress address = new InetSocketAddress(InetAddress.getLoopbackAddress(), 0);
+    Server server = NettyServerBuilder.forAddress(address).addService(service).build().start();
+    try {
       ClientOptions options =
-          new ClientOptions(List.of("127.0.0.1:" + server.getLocalPort()))
-              .withDeadline(Duration.ofSeconds(8));
-      Future<?> connected = executor.submit(() -> TensorholdClient.connect(options));
-      for (int i = 0; i < 3; i++) {
-        try (Socket connection = server.accept()) {
-          connection.shutdownOutput();
-          connection.getInputStream().readAllBytes();
-        }
-      }
-      assertThatThrownBy(connected::get).hasMessageContaining("--tls-ca");
+          new ClientOptions(List.of("127.0.0.1:" + server.getPort()))
+              .withDeadline(Duration.ofSeconds(15));
+      assertThatThrownBy(() -> TensorholdClient.connect(options))
+          .hasMessageContaining("--tls-ca")
+          .hasMessageNotContaining("no answer came before the deadline");
+    } finally {
+      server.shutdownNow();
     }
   }
 
