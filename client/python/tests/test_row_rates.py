@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import numpy as np
 import pytest
 import torch
-from torch.optim.lr_scheduler import OneCycleLR, StepLR
+from torch.optim.lr_scheduler import LambdaLR, OneCycleLR, StepLR
 
 from tensorhold import Optimizer, TableSpec
 from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, create_from_module
@@ -62,3 +63,25 @@ def test_two_groups_of_one_table_are_told(job):
     optimizer = RemoteOptimizer([{"params": rows.parameters(), "lr": lr} for lr in (1, 2)], worker)
     with pytest.warns(UserWarning, match="in several groups"):
         optimizer.step()
+
+
+@pytest.mark.parametrize("changed", ["old", "new", "added"])
+def test_added_parameters_keep_their_base_rate_when_another_option_is_set(client, name, changed):
+    net = torch.nn.Linear(1, 1)
+    local = torch.optim.SGD(net.parameters(), lr=0.5)
+    LambdaLR(local, lambda step: min(step, 1))
+    options = {"tables": {"old": TableSpec(1)}, "consistency": "bsp", "workers": 1}
+    client.versions(create_from_module(client, name, net, optimizer=local, **options)).seal("v")
+    more = {"new": TableSpec(1), "added": np.zeros(1, np.float32)}
+    client.change_model(name, "v", f"{name}-before", more)
+    client.set_optimizer(name, {changed: {"weight_decay": 0.01}})
+    net.added = torch.nn.Parameter(torch.zeros(1))
+    with client.join(name, 0, 1) as worker:
+        rows = RemoteEmbedding(client, worker.model.table("new"), worker=worker)
+        optimizer = RemoteOptimizer(net, worker)
+        schedule = LambdaLR(optimizer, lambda step: min(step, 1))
+        for _ in range(2):
+            (rows([7]) + net.added).sum().backward()
+            optimizer.step()
+            schedule.step()
+    assert (client.pull_rows(rows.table, [7]), net.added) == (-0.5, -0.5)

@@ -16,6 +16,7 @@ from tensorhold.torch import (
     create_from_module,
     follow,
     pull_state_dict,
+    push_state_dict,
 )
 
 SGD = Optimizer("sgd", {"lr": 1.0})
@@ -67,6 +68,20 @@ def test_a_replaced_table_tells_of_its_readers_and_its_eviction(client, name, ca
     client.change_model(name, "v", f"{name}-before", {"t": TableSpec(2, max_rows=100)})
     assert "@production get rows of t with 2 values instead of 1" in caplog.text
     assert "first to be evicted" in caplog.text
+
+
+def test_an_evaluator_with_max_norm_writes_no_rows(client, name):
+    table = client.create_model(name, {"t": TableSpec(1)}, optimizer=SGD, **BSP).table("t")
+    client.push_rows(table, [7], np.full((1, 1), 4, np.float32))
+    rows = RemoteEmbedding(client, table, max_norm=1).requires_grad_(False)
+    assert rows([7]).item() == pytest.approx(1)
+    assert client.pull_rows(table, [7]) == 4
+
+
+def test_rows_that_ftrl_would_undo_are_told(client, name):
+    client.create_model(name, {"t": TableSpec(1)}, optimizer="ftrl")
+    with pytest.warns(UserWarning, match="next gradients undo"):
+        push_state_dict(client, name, {"t.keys": torch.tensor([7]), "t.values": torch.ones(1, 1)})
 
 
 def test_gradients_for_a_closed_worker_are_told(client, name):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import json
+from collections.abc import Mapping, MutableMapping
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -18,7 +19,7 @@ LAYOUT = "tensorhold.param_groups"
 """Metadata of a model that was created with an optimizer of torch.optim: its groups, as JSON."""
 RATES = "tensorhold.rates"
 """Beside it, if there was a schedule: the rates of these "groups" then, and the "tables" that
-shared the first one's."""
+shared the first one's, with the tables and tensors that have inherited it since."""
 
 Spec = TypeVar("Spec", bound=Tensor | TableSpec)
 
@@ -48,8 +49,21 @@ def base_rate(model: Model, of: Parameter | None = None, place: int = 0) -> floa
 def base_rate_of_rows(table: Table) -> float:
     """That of a table whose options are not the model's, maybe only since `set_optimizer`."""
     model, rate = table.model, table.hyper["lr"]
-    shared = parsed(model.metadata.get(RATES, "{}")).get("tables", ())
-    return _base(model, rate, 0) if table.name in shared else rate
+    return _base(model, rate, 0) if has_inherited(model, table.name) else rate
+
+
+def has_inherited(model: Model, name: str) -> bool:
+    """Whether a parameter of no stored group was created with the rate of the first one."""
+    return name in parsed(model.metadata.get(RATES, "{}")).get("tables", ())
+
+
+def note_inherited(metadata: MutableMapping[str, str], parameters: Mapping[str, Any]) -> None:
+    """Notes which of a model's new or replaced parameters have no optimizer of their own."""
+    if RATES in metadata:
+        rates = json.loads(metadata[RATES])
+        kept = [name for name in rates["tables"] if name not in parameters]
+        new = [name for name, one in parameters.items() if getattr(one, "optimizer", None) is None]
+        metadata[RATES] = json.dumps(rates | {"tables": kept + new})
 
 
 def _base(model: Model, rate: float, place: int) -> float:

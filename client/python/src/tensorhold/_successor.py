@@ -21,7 +21,7 @@ from tensorhold._catalog import Catalog
 from tensorhold._checkpoint import checkpoint
 from tensorhold._loop import uninterrupted
 from tensorhold._model import Model, Parameter, Table
-from tensorhold._rates import at_base_rate, base_rate, stored_layout
+from tensorhold._rates import at_base_rate, base_rate, note_inherited, stored_layout
 from tensorhold._rows import Keys, RowPush, Values, pull_rows, row_messages
 from tensorhold._scan import RowScan
 from tensorhold._session import SessionCore, nonce
@@ -121,6 +121,7 @@ class Successor:
         places = {one.name: place for place, one in enumerate(before.spec.parameters)}
         ordered = sorted([*kept, *specs], key=lambda one: places.get(one.name, len(places)))
         _set_parameters(request, ordered)
+        note_inherited(request.spec.metadata, parameters)
         added = [one.name for one in specs if not one.HasField("table")]
         if added:
             former = json.loads(request.spec.metadata.get(ADDED, "[]"))

@@ -12,7 +12,15 @@ from typing import Any
 import numpy as np
 import torch
 
-from tensorhold._rates import LAYOUT, RATES, base_rate, base_rate_of_rows, parsed, stored_layout
+from tensorhold._rates import (
+    LAYOUT,
+    RATES,
+    base_rate,
+    base_rate_of_rows,
+    has_inherited,
+    parsed,
+    stored_layout,
+)
 from tensorhold._successor import ADDED
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
@@ -243,8 +251,8 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
     }
     if created and "initial_lr" in created[0] and "lr" not in group:
         for name in json.loads(model.metadata.get(ADDED, "[]")):
-            if model[name].hyper is model.hyper:  # which are those of the first group
-                begun[name] = {"initial_lr": base_rate(model)}
+            if model[name].hyper is model.hyper or has_inherited(model, name):
+                begun[name] = {"initial_lr": base_rate(model, model[name])}
     own = {
         name: _own_options(kind, model[name].hyper, model) | begun.get(name, {})
         for name, _ in members

@@ -69,6 +69,12 @@ def push(client: Client, model: Model, rows: Mapping[str, torch.Tensor]) -> None
     for name, table in model.tables.items():
         if f"{name}.keys" in rows:
             keys, values = rows[f"{name}.keys"], rows[f"{name}.values"]
+            if table.optimizer == "ftrl":
+                warnings.warn(
+                    f"ftrl computes rows of {name} from its state, so their next gradients undo "
+                    f"these values: to go on training from an earlier state, use roll_back",
+                    stacklevel=3,
+                )
             portion = max(1, _PORTION // table.dim)
             for at in range(0, len(keys), portion):
                 some = values[at : at + portion].detach().cpu().float().contiguous().numpy()

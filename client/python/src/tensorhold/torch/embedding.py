@@ -325,8 +325,9 @@ class _Rows(torch.nn.Module):
             return self._renormalized(keys, self._latest(keys), False)
         places = long.nonzero().reshape(-1)
         torch.embedding_renorm_(values, places, self.max_norm, self.norm_type)
-        if self.training and not self._pinned:
-            model = self.table.model
+        model = self.table.model
+        can_train = self._worker is not None or model.consistency == "asp"
+        if self.training and can_train and not self._pinned:
             if model.consistency != "bsp" and model.spec.workers != 1:
                 warnings.warn(
                     f"max_norm writes rows of {self.table.name} back, over steps that other "
