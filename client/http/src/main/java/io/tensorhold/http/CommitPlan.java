@@ -201,7 +201,7 @@ final class CommitPlan {
         ModelFile same = from == null ? null : from.withSha256(sha256, path);
         if (from == null) {
           from = before;
-          same = unhashedWith(sha256);
+          same = unhashedWith(known);
         }
         if (same == null) {
           throw new TensorholdException(
@@ -246,13 +246,14 @@ final class CommitPlan {
   }
 
   /** Finds a large file that was loaded or forked: listings have its hash, the catalog has not. */
-  private @Nullable ModelFile unhashedWith(ByteString sha256) throws IOException {
+  private @Nullable ModelFile unhashedWith(Known known) throws IOException {
     for (ModelFile file : before.snapshot().files().values()) {
       if (file.bytes() > FileHashes.GIT_BYTES
+          && known.mayHave(file.bytes())
           && before.hashes(file).getSha256().isEmpty()
           && FileHashes.of(file.bytes(), out -> before.writeTo(file, out))
               .getSha256()
-              .equals(sha256)) {
+              .equals(known.sha256())) {
         return file;
       }
     }

@@ -51,8 +51,16 @@ final class CommitRequest implements AutoCloseable {
   /** A file that is in the spool. */
   record Sent(String path, Spool.File file) implements Change {}
 
-  /** A file that the repository has already, under any name. */
-  record Known(String path, ByteString sha256) implements Change {}
+  /**
+   * A file that the repository has already, under any name.
+   *
+   * @param size as the request has it; those of copies have none
+   */
+  record Known(String path, ByteString sha256, String size) implements Change {
+    boolean mayHave(long bytes) {
+      return !size.matches("[1-9]\\d*") || size.equals(Long.toString(bytes));
+    }
+  }
 
   /** The deletion of a file, or of all in a folder. */
   record Deleted(String path, boolean folder) implements Change {}
@@ -167,7 +175,9 @@ final class CommitRequest implements AutoCloseable {
     String path = path(value);
     ByteString sha256 = Hash.sha256(value.getOrDefault("oid", ""));
     Spool.File sent = spool.open(new Spool.Key(repository, sha256));
-    return sent == null ? new Known(path, sha256) : new Sent(path, keep(sent));
+    return sent == null
+        ? new Known(path, sha256, value.getOrDefault("size", ""))
+        : new Sent(path, keep(sent));
   }
 
   /** Closes a file when this is closed. */

@@ -45,7 +45,7 @@ public final class S3Provider implements ObjectStoreProvider {
   private static final Pattern STYLE = Pattern.compile("addressing_style\\s*=\\s*(\\w+)");
 
   /** {@code USER@}, or {@code KEY:SECRET@} with a secret that may have slashes. */
-  private static final Pattern CREDENTIALS = Pattern.compile("//([^/]*|[A-Z0-9]{16,}:.*)@");
+  private static final Pattern CREDENTIALS = Pattern.compile("//([^/]*|[^/:]+:.*)@");
 
   private final Map<String, String> environment;
 

@@ -17,6 +17,7 @@ class S3AddressTest {
             "s3://key:hidden@bucket/folder",
             "s3://EXAMPLEEXAMPLE000001:hidden/hidden@bucket",
             "s3://key:hidden^@bucket",
+            "s3://key:hidden/hidden@bucket",
             "s3a://key:hidden@bucket")) {
       assertThatThrownBy(() -> Archive.open(address).close())
           .isInstanceOf(IOException.class)

@@ -13,8 +13,13 @@ import java.util.Set;
 
 /** What the live workers have reported of their steps, for people. Not thread-safe. */
 final class WorkerReports {
-  /** Of a worker; beyond them, every other of the older half is dropped. */
+  /** Reports of a worker. */
   private static final int KEPT = 400;
+
+  /**
+   * Estimated heap of all reports. They take less than a quarter of it in an answer, which fits.
+   */
+  private static final long BYTES = 16 << 20;
 
   private final Map<Long, List<WorkerReport>> bySession = new HashMap<>();
 
@@ -45,17 +50,38 @@ final class WorkerReports {
     if (reports.isEmpty()) {
       return;
     }
-    List<WorkerReport> all = bySession.computeIfAbsent(session, one -> new ArrayList<>());
-    all.addAll(reports);
-    if (all.size() > KEPT) {
-      List<WorkerReport> thinned = new ArrayList<>();
-      for (int i = 0; i < all.size(); i++) {
-        if (i % 2 == 0 || i >= KEPT / 2) {
-          thinned.add(all.get(i));
+    long before = share();
+    bySession.computeIfAbsent(session, one -> new ArrayList<>()).addAll(reports);
+    long share = share();
+    if (share < before) {
+      bySession.replaceAll((_, all) -> thinned(all, share));
+    } else {
+      bySession.computeIfPresent(session, (_, all) -> thinned(all, share));
+    }
+  }
+
+  /** Bytes for each worker. It changes only when their number passes a power of two. */
+  private long share() {
+    return BYTES / Math.max(1, 2 * Integer.highestOneBit(bySession.size()));
+  }
+
+  /** Drops every other report of the older half until the rest fit. The latest goes last. */
+  private static List<WorkerReport> thinned(List<WorkerReport> reports, long share) {
+    List<WorkerReport> all = reports;
+    while (all.size() > KEPT || all.stream().mapToLong(WorkerReports::heap).sum() > share) {
+      List<WorkerReport> fewer = new ArrayList<>();
+      for (int i = all.size() < 4 ? 1 : 0; i < all.size(); i++) {
+        if (i % 2 == 0 || i >= all.size() / 2) {
+          fewer.add(all.get(i));
         }
       }
-      bySession.put(session, thinned);
+      all = fewer;
     }
+    return all;
+  }
+
+  private static long heap(WorkerReport report) {
+    return 256 + 64L * report.getValuesCount() + 4L * report.getSerializedSize();
   }
 
   List<WorkerReport> of(long session) {
