@@ -22,7 +22,7 @@ from tensorhold.client import Client, Session
 from tensorhold.errors import error
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
-from tensorhold.torch._row_gradients import Backward, Pending, failure_of
+from tensorhold.torch._row_gradients import Backward, Pending, failure_of, logger
 from tensorhold.torch._scaling import note_divisor, report_rows
 from tensorhold.torch._schedules import present
 from tensorhold.versions import Version
@@ -431,6 +431,9 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
             if one.training and not one._frozen:  # else when it is first trained
                 one._warn_of_other_model()
         elif one._worker is not None or one._had_worker:
+            former = one._worker
+            if former is not None and not former.core.closed and former.rank != worker.rank:
+                logger.warning("rows of %s now step with rank %d", own.name, worker.rank)
             one._worker = worker
 
 

@@ -7,41 +7,43 @@ import java.nio.file.Files;
 import java.nio.file.InvalidPathException;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.regex.Pattern;
 
 /**
  * Arguments of the form {@code @FILE}, which picocli replaces by the words in that file. Models and
  * keys can have such names too, and others may have chosen them.
  */
 final class ArgumentFiles {
-  private static final int HEAD_BYTES = 8192;
+  private static final int HEAD_BYTES = 1 << 20;
+  private static final Pattern OPTION = Pattern.compile("(^|\\s)[\"']?--?[a-z]");
 
   private ArgumentFiles() {}
 
-  /**
-   * Whether each one stands in the place of the command, or is a file that begins with an option.
-   */
-  static boolean areMeant(List<String> args) {
-    return !args.contains("--")
-        && !args.contains("--text")
-        && args.stream()
-            .skip(1)
-            .filter(arg -> arg.startsWith("@"))
-            .allMatch(arg -> beginsWithOption(arg.substring(1)));
+  /** The arguments with a second {@code @}, which picocli drops, before those that are names. */
+  static String[] withEscapedNames(String... args) {
+    String[] escaped = args.clone();
+    boolean names = List.of(args).contains("--text");
+    for (int i = 1; i < args.length; i++) {
+      names |= args[i].equals("--");
+      if (args[i].length() > 1
+          && args[i].startsWith("@")
+          && (names || hasWordsButNoOption(args[i].substring(1)))) {
+        escaped[i] = "@" + args[i];
+      }
+    }
+    return escaped;
   }
 
-  private static boolean beginsWithOption(String name) {
+  private static boolean hasWordsButNoOption(String name) {
     try {
       Path file = Path.of(name);
       if (!Files.isRegularFile(file)) {
         return false; // a pipe can't be read twice
       }
       try (InputStream in = Files.newInputStream(file)) {
-        return new String(in.readNBytes(HEAD_BYTES), StandardCharsets.UTF_8)
-            .lines()
-            .map(String::strip)
-            .filter(line -> !line.isEmpty() && !line.startsWith("#"))
-            .limit(1)
-            .anyMatch(line -> line.matches("--?[a-z].*")); // a key's "-----BEGIN" is none
+        String words =
+            new String(in.readNBytes(HEAD_BYTES), StandardCharsets.UTF_8).replaceAll("#.*", "");
+        return !words.isBlank() && !OPTION.matcher(words).find();
       }
     } catch (IOException | InvalidPathException e) {
       return false;

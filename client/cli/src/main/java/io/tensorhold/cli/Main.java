@@ -137,14 +137,13 @@ public final class Main implements Callable<Integer> {
       GRPC_LOG.setLevel(Level.OFF);
     }
     return flowing(commandLine(args.length > 0 ? args[0] : ""))
-        .setExpandAtFiles(ArgumentFiles.areMeant(List.of(args)))
         .setCaseInsensitiveEnumValuesAllowed(true)
         .setUsageHelpAutoWidth(true)
         .setColorScheme(
             CommandLine.Help.defaultColorScheme(Terminal.colours() ? Ansi.ON : Ansi.OFF))
         .setParameterExceptionHandler(Main::refused)
         .setExecutionExceptionHandler(Main::failed)
-        .execute(args);
+        .execute(ArgumentFiles.withEscapedNames(args));
   }
 
   /**

@@ -450,11 +450,11 @@ class CommandTest {
 
   @Test
   void anAtSignNamesAFileOfArgumentsExceptAmongTextKeys() throws IOException {
-    Path file = Files.writeString(folder.resolve("alice"), "content");
+    Path file = Files.writeString(folder.resolve("alice"), "--content");
     for (String word : List.of("@@ing", "@" + file)) {
       assertThat(RanCommand.of("pull-rows", "m", "t", "--text", "--timeout", word, "key").err())
           .contains(word);
     }
-    assertThat(RanCommand.of("ls", "prefix", "@" + file).err()).contains("'content'");
+    assertThat(RanCommand.of("ls", "prefix", "@" + file).err()).contains("'--content'");
   }
 }

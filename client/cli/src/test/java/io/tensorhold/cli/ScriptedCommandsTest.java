@@ -48,6 +48,15 @@ class ScriptedCommandsTest {
   }
 
   @Test
+  void fileOfOptionsCountsBesideNames() throws IOException {
+    create("kept");
+    create("@kept");
+    Path options = Files.writeString(folder.resolve("options"), "\"--dry-run\"");
+    assertThat(RanCommand.of("rm", server, "kept", "@" + options, "--", "@kept").status()).isZero();
+    assertThat(client.list("kept", false)).hasSize(1);
+  }
+
+  @Test
   void backupThatNeverEndedWellIsOldInItsMetric() throws IOException {
     Path file = folder.resolve("backup.prom");
     String[] backUp = {"checkpoint", "m", folder + "/archive", server, "--metrics-file=" + file};
