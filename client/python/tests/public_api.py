@@ -7,6 +7,7 @@ The sources are parsed, not imported, so neither the generated stubs nor PyTorch
 """
 
 import ast
+import functools
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -95,6 +96,7 @@ def signature(node: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
     return f"({ast.unparse(node.args)}){returned}"
 
 
+@functools.cache
 def split(entry: str) -> tuple[str, ast.FunctionDef | None]:
     """An entry as the text before its signature, and that; a decorator may have parentheses too."""
     at = entry.find("(")

@@ -13,6 +13,7 @@ from tensorhold import Optimizer, Tensor, connect, session
 ONES = {"w": np.ones(4, np.float32)}
 
 
+@pytest.mark.long
 def test_the_slower_rank_ends_its_epochs_after_it_was_lost_between_two_of_the_other(
     client, name, monkeypatch
 ):

@@ -15,6 +15,7 @@ RATE = 2.0**-100
 
 
 @pytest.mark.parametrize("codec", ["f32", "bf16"])
+@pytest.mark.long
 def test_a_mean_is_finite_although_the_sum_of_the_ranks_is_not(client, name, codec):
     model = client.create_model(
         name,

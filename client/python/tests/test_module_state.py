@@ -69,6 +69,7 @@ def test_trained_buffers_are_in_the_store(client, name, form):
     }
 
 
+@pytest.mark.long
 def test_a_buffer_that_grows_does_not_keep_others_out(client, name):
     net = Net()
     net.register_buffer("losses", torch.zeros(1))
@@ -134,6 +135,7 @@ def test_the_buffers_of_rank_0_count(client, name):
     assert stored["norm.running_mean"].equal(nets[0].norm.running_mean)
 
 
+@pytest.mark.long
 def test_a_worker_that_lost_its_rank_leaves_the_buffers_of_the_next(client, name):
     net, again = Net(), Net()
     create_from_module(client, name, net, optimizer="sgd", consistency="asp")
@@ -221,6 +223,7 @@ def test_towers_of_equal_shapes_keep_their_own_state(client, name):
         step_both()
 
 
+@pytest.mark.long
 def test_modules_with_an_optimizer_each_keep_their_state(client, name):
     """A generator and a discriminator, which no module has together."""
     nets = {

@@ -308,6 +308,7 @@ def test_names_that_are_given_count_in_a_process_that_has_only_a_part(client, na
         assert outer._tensors == dict(given)
 
 
+@pytest.mark.long
 def test_experts_of_a_part_may_be_others_than_their_numbers_say(client, name):
     """This process has experts 2 and 3 of 4, which count from 0 in it."""
 

@@ -146,7 +146,7 @@ def test_averaged_workers_meet_at_the_mean_of_their_weights(client, name):
 
 
 @pytest.mark.parametrize("consistency", ["bsp", "asp"])
-@pytest.mark.parametrize("kind", ["adam", "sgd"])
+@pytest.mark.parametrize("kind", ["adam", pytest.param("sgd", marks=pytest.mark.long)])
 def test_gradients_are_clipped_by_their_norm(client, name, kind, consistency):
     rule = {"adam": torch.optim.Adam, "sgd": torch.optim.SGD}[kind]
     hyper = {"lr": 1e-3 if kind == "adam" else 0.5}

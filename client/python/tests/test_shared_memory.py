@@ -132,6 +132,7 @@ def test_where_there_is_little_of_it_others_have_it(server, monkeypatch):
             time.sleep(0.01)
 
 
+@pytest.mark.long
 def test_a_server_that_has_forgotten_the_memory_gets_another(server, name):
     with tensorhold.connect(server.address, deadline=60) as client:
         model = client.create_model(name, {**values(0), "t": tensorhold.TableSpec(64)})

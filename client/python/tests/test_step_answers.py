@@ -68,6 +68,7 @@ def test_shard_of_a_waiting_step_may_miss_one_poll(monkeypatch):
     assert asyncio.run(extensions()) == [1, 1, 1, 1, 0]
 
 
+@pytest.mark.long
 def test_step_of_an_abandoned_worker_logs_no_traceback(client, name, caplog):
     gc.collect()  # what other tests have left
     caplog.clear()

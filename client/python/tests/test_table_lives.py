@@ -93,6 +93,7 @@ def test_gradients_for_a_closed_worker_are_told(client, name):
         looked_up.sum().backward()
 
 
+@pytest.mark.long
 def test_an_embedding_over_a_replaced_table_is_told(client, name):
     net = torch.nn.Linear(1, 1)
     model = create_from_module(client, name, net, tables={"t": TableSpec(1)}, optimizer=SGD)

@@ -313,6 +313,7 @@ class ArchiveTest {
 
   /** A model may be named like a version of another one. */
   @Test
+  @Tag("long")
   void modelAndItsVersionsAreInOneCheckpoint() throws IOException {
     ModelHandle model = client.create(TrainedModel.spec("state", Consistency.ASP).build());
     client.create(TrainedModel.spec("state@old", Consistency.ASP).build());
@@ -388,6 +389,7 @@ class ArchiveTest {
 
   /** What they have beyond their last checkpoint into the log is in the archive's, too. */
   @Test
+  @Tag("long")
   void whatLeadersHaveInMemoryIsThere() {
     ModelSpec.Builder spec = TrainedModel.spec("beside", Consistency.ASP);
     ModelHandle model = client.create(spec.setDurability(Durability.CHECKPOINTED).build());

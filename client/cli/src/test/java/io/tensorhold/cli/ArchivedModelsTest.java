@@ -38,6 +38,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import java.util.stream.LongStream;
 import java.util.stream.Stream;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
@@ -94,6 +95,7 @@ class ArchivedModelsTest {
   }
 
   @Test
+  @Tag("long")
   void rowsAreThoseOfTheirCheckpoint() {
     NewModel described = new NewModel("clicks").table("rows", 32).table("words", 2);
     described.spec().getParametersBuilder(0).setCodecValue(Codec.Q8_0.id());
@@ -124,6 +126,7 @@ class ArchivedModelsTest {
   }
 
   @Test
+  @Tag("long")
   void versionOfMainIsReadBesideThePresentState() {
     ModelHandle model = client.create(new NewModel("team/released").tensor("w", 4));
     ModelVersions versions = client.versions(model);
@@ -159,6 +162,7 @@ class ArchivedModelsTest {
   }
 
   @Test
+  @Tag("long")
   void specificationThatDoesNotFitItsBlocksIsRefused() throws IOException {
     ModelHandle model = client.create(new NewModel("unfit").tensor("w", 4).table("rows", 2));
     push(model.parameter("w"), Operation.ASSIGN);
@@ -175,6 +179,7 @@ class ArchivedModelsTest {
   }
 
   @Test
+  @Tag("long")
   void fileIsReadAsTheModelThatItWasExportedFrom() throws IOException {
     NewModel described =
         new NewModel("filed")
@@ -208,6 +213,7 @@ class ArchivedModelsTest {
   }
 
   @Test
+  @Tag("long")
   void folderGivesNoTensorsWithTheTablesOfAnotherExport() throws IOException {
     ModelHandle model = client.create(new NewModel("filed twice").tensor("w", 3).table("rows", 2));
     assign(model.table("rows"), 0, 9);
@@ -231,6 +237,7 @@ class ArchivedModelsTest {
   }
 
   @Test
+  @Tag("long")
   void exportsToOneFolderTakeTurns() throws Exception {
     client.create(new NewModel("in turns").tensor("w", 3));
     Path out = Files.createDirectory(folder.resolve("out"));
@@ -260,6 +267,7 @@ class ArchivedModelsTest {
   }
 
   @Test
+  @Tag("long")
   void folderTellsWhatTransformersWouldGetWrong() throws IOException {
     NewModel described = new NewModel("shared layers").tensor("a", 4).tensor("b", 4);
     ModelSpec.Builder spec = described.spec();
@@ -284,6 +292,7 @@ class ArchivedModelsTest {
   }
 
   @Test
+  @Tag("long")
   void tablesWithoutRowsDifferInWhatAPullWouldGive() {
     client.create(new NewModel("narrow rows").table("rows", 2));
     client.create(new NewModel("wide rows").table("rows", 4));
@@ -304,6 +313,7 @@ class ArchivedModelsTest {
   }
 
   @Test
+  @Tag("long")
   void pruneOfTheOldestSparesFilesOfOthers() throws IOException {
     client.create(new NewModel("beside others").tensor("w", 3));
     online("checkpoint", "beside others", archive());

@@ -148,6 +148,7 @@ class CommandTest {
   }
 
   @Test
+  @Tag("long")
   void loadThenExportGivesEveryByteBackThoughMemoryIsSmallerThanTheModels() throws IOException {
     server = new LocalServer(folder.resolve("data"), "24MiB");
     for (int i = 0; i < 6; i++) {

@@ -100,6 +100,7 @@ class ExportedFoldersTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void settingsOfALaterVersionThatOverrideThoseOfAnExportAreNamed() throws Exception {
     String name = created("team/gone-back");
     hub.commit(name, model(1)).json();

@@ -33,6 +33,7 @@ import java.util.Map;
 import java.util.TreeMap;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.Timeout;
@@ -196,6 +197,7 @@ class TenantsTest {
   }
 
   @Test
+  @Tag("long")
   void deepFoldersAreListedPageByPage() throws Exception {
     HubClient dan = owner("dan");
     Map<String, byte[]> files = new TreeMap<>();

@@ -33,6 +33,7 @@ import org.junit.jupiter.api.Test;
 /** Commits over HTTP, and what the rest of the store makes of them. */
 class UploadTest extends Uploading {
   @Test
+  @Tag("long")
   void aRefusalNamesAFineTuneOfSeveralCommitsOnce() throws Exception {
     hub.commit(created("team/origin"), model(0)).json();
     Map<String, byte[]> tuned = new TreeMap<>(model(1));
@@ -169,6 +170,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void pushesDuringACommitAreKeptOrRefused() throws Exception {
     String name = "team/raced";
     ModelHandle model = client.create(new NewModel(name).tensor("w", 1));
@@ -215,6 +217,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void handlesOutliveTheirCommitButSealNothingOld() throws Exception {
     String name = created("team/opened");
     hub.commit(name, model(1)).json();
@@ -248,6 +251,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void theIndexSaysWhichPartsAreTheWeights() throws Exception {
     String name = created("team/parts");
     for (int parts = 2; parts <= 3; parts++) {
@@ -269,6 +273,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void uploadedWeightsOfAForkStayBesideThoseInAnotherFormat() throws Exception {
     hub.commit(created("team/forked-from"), model(1)).json();
     done("fork", "team/forked-from@main", "team/spin-off");
@@ -281,6 +286,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void forksRefuseNaNUnlessTheUploadedWeightsHaveOne() throws Exception {
     String name = created("team/finite");
     byte[] weights = safetensors(head(0));
@@ -314,6 +320,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void partsAreNoModelWhileATensorOfTheirIndexIsMissing() throws Exception {
     String name = created("team/lacking");
     String part = "model-1.safetensors";
@@ -327,6 +334,7 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  @Tag("long")
   void weightsOfOpenClipKeepTheirNameThroughLoadsAndCommits() throws Exception {
     String weights = "open_clip_model.safetensors";
     Files.write(folder.resolve(weights), safetensors(head(1)));
