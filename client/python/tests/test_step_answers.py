@@ -8,6 +8,7 @@ import itertools
 from types import SimpleNamespace
 
 import numpy as np
+import pytest
 
 from tensorhold import Optimizer, _push, _waits
 from tensorhold.errors import error

@@ -162,13 +162,13 @@ class LoopThread:
         LoopThread._child = LoopThread._child or _bootstrap_frame()
 
     @classmethod
-    def exit(cls) -> None:
+    def exit(cls, failed: bool = False) -> None:
         """Ends the tasks of clients that were not closed, before the interpreter destroys them.
 
         Workers are closed before, as at the end of a `with` block, and pushes are made. Those that
         fail are told on stderr.
         """
-        finished = not _failed(cls._child)
+        finished = not (failed or _failed(cls._child))
         workers = list(cls.to_close.items())
         closing = [
             thread.start(one.close(finished=finished, patient=False)) for one, thread in workers
@@ -222,6 +222,11 @@ class LoopThread:
         """Runs a coroutine in the loop."""
         try:
             self.require_process()
+            if self.loop.is_closed():
+                raise RuntimeError(
+                    "the process exits, and its clients have ended: make last calls in a function "
+                    "that is given to atexit.register after tensorhold was imported"
+                )
             return Started(self, work)
         except RuntimeError:  # also after `exit`
             work.close()
@@ -293,7 +298,27 @@ def _failed(child: FrameType | None) -> bool:
 
 
 def _exit_child(_: object = None) -> None:
-    util.Finalize(None, LoopThread.exit, exitpriority=0)
+    util.Finalize(None, _exit_after_threads, exitpriority=0)
+
+
+def _exit_after_threads() -> None:
+    """Exits after the program's threads, as atexit does: multiprocessing joins them only later."""
+    failed = _failed(LoopThread._child)
+
+    def others() -> list[threading.Thread]:
+        own = threading.main_thread(), threading.current_thread()
+        alive = [one for one in threading.enumerate() if not one.daemon and one.is_alive()]
+        return [one for one in alive if one not in own]
+
+    def end() -> None:
+        while threads := others():
+            threads[0].join()
+        LoopThread.exit(failed)
+
+    if others():
+        threading.Thread(target=end, name="tensorhold-exit", daemon=False).start()
+    else:
+        end()
 
 
 atexit.register(LoopThread.exit)

@@ -125,6 +125,8 @@ class Client(Closing):
         here, too.
         """
         loop, core = self._in_this_process()
+        if loop.loop.is_closed():  # the process exits, and has closed everything
+            return
         try:
             close_all(one for one in self._sessions if one._of_embedding)
         finally:

@@ -311,7 +311,8 @@ class Worker(Closing):
         After a failed step, or when a `with` block ends by an exception, it leaves as a rank that
         is missing: the model's straggler policy decides.
         """
-        self._loop.run(self.core.close())
+        if not self._loop.loop.is_closed():  # else the process exits, and has closed it
+            self._loop.run(self.core.close())
 
     def __repr__(self) -> str:
         session = self.core.session

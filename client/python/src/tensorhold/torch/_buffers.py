@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 import warnings
+import weakref
 from collections.abc import Awaitable, Iterable, Mapping
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -25,13 +26,21 @@ from tensorhold._catalog import Catalog
 from tensorhold._copy import differing
 from tensorhold._loop import Started, in_thread
 from tensorhold._waits import training_status
-from tensorhold.errors import SessionExpiredError, StaleError, UnavailableError, UnknownError, error
+from tensorhold.errors import (
+    InvalidError,
+    SessionExpiredError,
+    StaleError,
+    UnavailableError,
+    UnknownError,
+    error,
+)
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, Outer
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
 from tensorhold.torch._loading import load_copies, state_of
 from tensorhold.torch.state import (
     Array,
+    _check_assignment,
     _Destination,
     _is_float8,
     _to_stored,
@@ -109,6 +118,9 @@ class Buffers:
         """The first that each tensor had."""
         self._sent: set[str] = set()
         self._first = frozenset(_state(self._modules))
+        self._first_tensors = weakref.WeakValueDictionary(
+            {key: one for key, one in _state(self._modules).items() if torch.is_tensor(one)}
+        )
         self._left_out = edits.told
         """Names of what the model has no place for, and the program was told of."""
         self._turn = asyncio.Lock()
@@ -176,8 +188,10 @@ class Buffers:
             return
         idle = self._sending is None or self._sending.done()
         if self._may_count and idle and time.monotonic() >= self._next:
-            began = time.monotonic()
+            began, failure = time.monotonic(), self._sending and self._sending.failure()
             self._sending = self._loop.start(self._push_in_turn(self._changed(), began))
+            if isinstance(failure, InvalidError):  # it would recur; others end by themselves
+                warnings.warn(f"a tensor of the module is not stored: {failure}", stacklevel=1)
 
     async def send_all(self) -> None:
         """Sends what has changed; returns when the store has it.
@@ -237,7 +251,7 @@ class Buffers:
     async def _push(self, changed: Changes, began: float) -> None:
         try:
             if changed and await self._counts():
-                await self._core.change(await self._unrounded(changed))
+                await self._store(await self._unrounded(changed))
                 self._settle(changed)
             else:
                 self._send_later(changed)
@@ -247,6 +261,17 @@ class Buffers:
         finally:
             now = time.monotonic()
             self._next = now + max(PERIOD_SECONDS, SHARE * (now - began))
+
+    async def _store(self, values: dict[str, Array]) -> None:
+        """Assigns values. One that is refused, as for a NaN, raises when the others are stored."""
+        try:
+            await self._core.change(values)
+        except InvalidError:
+            model = self._core.model
+            valid = {name: one for name, one in values.items() if _is_valid(model, name, one)}
+            if 0 < len(valid) < len(values):
+                await self._core.change(valid)
+            raise
 
     async def _counts(self) -> bool:
         """Whether this worker is rank 0, or else known to have the lowest live rank."""
@@ -295,10 +320,14 @@ class Buffers:
         self._warn_of_truncated(state)
         if exactly:
             self._warn_of_removed(state)
+        moved = self._moved(state)
         for stored, tensor in state.items():
             if not _fits(model, stored, tensor) or self._is_trained(model[stored].name):
                 continue
             if model.aliases.get(stored) in state:  # the tensor of its first name counts
+                continue
+            if stored in moved:
+                self._warn_of_moved(moved[stored], stored)
                 continue
             key = model[stored].name
             converted = self._dtypes.setdefault(key, tensor.dtype) != tensor.dtype
@@ -315,6 +344,35 @@ class Buffers:
                     tensor if converted else np.array(_to_stored(model[stored], tensor)),
                 )
         return changed
+
+    def _moved(self, state: Mapping[str, torch.Tensor]) -> dict[str, str]:
+        """Former names of the tensors whose layers were renumbered, by their present names.
+
+        Untrained tensors that only swap their names are stored under the new ones.
+        """
+        first = dict(self._first_tensors)
+        renumbered = state.keys() != self._first
+        former = {
+            id(one): name
+            for name, one in first.items()
+            if state.get(name) is not one and (renumbered or self._is_trained(name))
+        }
+        return {
+            name: former[id(one)]
+            for name, one in state.items()
+            if first.get(name) is not one
+            and former.get(id(one), name).rpartition(".")[0] != name.rpartition(".")[0]
+        }
+
+    def _warn_of_moved(self, former: str, name: str) -> None:
+        if name not in self._left_out:
+            self._left_out.add(name)
+            warnings.warn(
+                f'{former} is called {name} now, and model "{self._core.model.name}" keeps the '
+                f"former {name}: to store the module as it is now, push its state_dict() under a "
+                f"new name",
+                stacklevel=2,
+            )
 
     def _warn_of_truncated(self, state: Mapping[str, torch.Tensor]) -> None:
         """Tells once of a buffer that began as integers, and has values that these can't hold."""
@@ -396,6 +454,14 @@ def _merged(model: Model, name: str, stored: Array, tensor: torch.Tensor) -> Arr
         same = there == now.to(there.dtype)
     merged = torch.where(same, there, now.to(there.dtype))
     return None if same.all() else _to_stored(model[name], merged)
+
+
+def _is_valid(model: Model, name: str, values: Array) -> bool:
+    try:
+        _check_assignment(model[name], values)
+    except InvalidError:
+        return False
+    return True
 
 
 def _is_untied(tensor: torch.Tensor, first: torch.Tensor | None) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from typing import Any
 
@@ -76,6 +77,21 @@ def drop_idle_nesterov(hyper: dict[str, float]) -> None:
         hyper["nesterov"] = 0.0
 
 
+def _warn_of_differences(optimizer: torch.optim.Optimizer) -> None:
+    """Warns of what would make a RemoteOptimizer's steps differ from this optimizer's."""
+    if any(one.get("l1") for one in optimizer.param_groups):
+        warnings.warn(
+            'a parameter group has the key "l1", which torch.optim ignores and a RemoteOptimizer '
+            "applies as an L1 penalty: rename the key if it is the program's own",
+            stacklevel=4,
+        )
+    if optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks:
+        warnings.warn(
+            "the optimizer's step hooks are not stored: register them with the RemoteOptimizer",
+            stacklevel=4,
+        )
+
+
 def optimizers(
     module: torch.nn.Module,
     optimizer: Optimizer | str | torch.optim.Optimizer | None,
@@ -94,6 +110,7 @@ def optimizers(
         decoupled = (one.get("decoupled_weight_decay") for one in optimizer.param_groups)
         if kind == "adam" and all(decoupled) and optimizer.defaults.get("decoupled_weight_decay"):
             kind = "adamw"
+        _warn_of_differences(optimizer)
         # What others write to its groups, such as schedules, is theirs.
         own_options = {"params", *optimizer.defaults}
         kept = [

@@ -13,6 +13,8 @@ import warnings
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
+from itertools import chain, compress, starmap
 from typing import Any
 
 import torch
@@ -95,6 +97,20 @@ def names_given(parameters: Any, module: Any, members: Sequence[Any]) -> dict[to
     return {tensor: name for name, tensor in members} if named_all else {}
 
 
+def _all_modules() -> list[Any]:
+    """The modules that the garbage collector knows.
+
+    Its list has the tuples that other threads are building, and CPython raises a SystemError there
+    if such a tuple has a second reference. So that list is made, filtered and emptied by lazy
+    built-ins within one call, during which no other thread runs.
+    """
+    objects: list[Any] = []
+    is_module = partial(type.__subclasscheck__, torch.nn.Module)
+    fill = map(objects.extend, starmap(gc.get_objects, [()]))
+    modules = compress(objects, map(is_module, map(type, objects)))
+    return list(chain(fill, modules, starmap(objects.clear, [()])))[1:-1]
+
+
 def _live_modules(*first: Any) -> Iterator[tuple[torch.nn.Module, dict[int, str]]]:
     """All modules of this process, with the names of their parameters by id.
 
@@ -105,7 +121,7 @@ def _live_modules(*first: Any) -> Iterator[tuple[torch.nn.Module, dict[int, str]
 
     def candidates() -> Iterator[Any]:
         yield from first
-        yield from gc.get_objects()
+        yield from _all_modules()
 
     seen: set[int] = set()
     for module in candidates():

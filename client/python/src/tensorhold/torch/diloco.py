@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+import sys
 import warnings
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
@@ -200,8 +201,14 @@ class DiLoCo:
 
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As the inner optimizer's; rows' gradients since the last inner step are dropped too."""
-        self._worker.core.forget_rows()
+        if not self._accumulates():
+            self._worker.core.forget_rows()
         self._optimizer.zero_grad(set_to_none)
+
+    def _accumulates(self) -> bool:
+        """Whether the inner optimizer is Accelerate's wrapper, and makes no step of this batch."""
+        state = getattr(self._optimizer, "gradient_state", None)
+        return state is not None and not state.sync_gradients
 
     @property
     def param_groups(self) -> list[dict[str, Any]]:
@@ -255,6 +262,10 @@ class DiLoCo:
         if samples < 1:
             raise error("REQUEST_INVALID", f"samples: value={samples} allowed=from 1")
         counted = operator.index(samples)
+        if self._accumulates():
+            self._unsent_samples += counted
+            return None
+        _warn_of_accumulation()
         if self not in self._parts.all:
             self._take_turn()
         self._add_thawed()
@@ -438,6 +449,17 @@ class DiLoCo:
             stacklevel=3,
         )
         return self
+
+
+def _warn_of_accumulation() -> None:
+    """Warns of an inner step in a batch whose gradients Accelerate wants to accumulate."""
+    state = getattr(sys.modules.get("accelerate.state"), "GradientState", None)
+    if not getattr(state, "_shared_state", {}).get("sync_gradients", True):
+        warnings.warn(
+            "Accelerate accumulates this batch, but the DiLoCo makes a step of it: give it the "
+            "prepared inner optimizer, as in DiLoCo(net, accelerator.prepare(inner), worker, 50)",
+            stacklevel=3,
+        )
 
 
 class _Parts:

@@ -1,0 +1,163 @@
+"""Training beside what else a program has: threads, exit handlers, wrappers, changing layers."""
+
+from __future__ import annotations
+
+import copy
+import os
+import subprocess
+import sys
+import threading
+import time
+import warnings
+
+import pytest
+import torch
+from accelerate import Accelerator
+from accelerate.state import AcceleratorState, GradientState
+from torch import nn
+
+import tensorhold
+from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
+
+pytestmark = pytest.mark.long
+
+
+def joined(client, name, net, optimizer="sgd"):
+    create_from_module(client, name, net, optimizer=optimizer, consistency="bsp", workers=1)
+    return client.join(name, 0, 1)
+
+
+def step(net, optimizer):
+    optimizer.zero_grad()
+    net(torch.randn(4, 2)).square().mean().backward()
+    optimizer.step()
+
+
+def test_the_search_for_a_module_spares_tuples_that_other_threads_build(client, name):
+    stop, failures = threading.Event(), []
+
+    def prefetch():
+        while not stop.is_set():
+            try:
+                tuple(stop.wait(0) or os.sched_yield() for _ in range(3))
+            except SystemError as failure:
+                failures.append(failure)
+
+    thread = threading.Thread(target=prefetch)
+    with joined(client, name, nn.Linear(2, 2)) as worker:
+        thread.start()
+        try:
+            for _ in range(10):
+                RemoteOptimizer(nn.Linear(2, 2), worker)
+        finally:
+            stop.set()
+            thread.join()
+    assert not failures
+
+
+def test_an_infinite_buffer_is_told_and_keeps_no_others_out(server, client, name):
+    net = nn.BatchNorm1d(2)
+    net.register_buffer("best", torch.zeros(1))
+    with joined(client, name, net) as worker, tensorhold.connect(server.address) as other:
+        optimizer = RemoteOptimizer(net, worker)
+        net.best.fill_(torch.inf)
+        ends = time.monotonic() + 30
+        with warnings.catch_warnings(record=True) as told:
+            warnings.simplefilter("always", UserWarning)
+            while not any("best" in str(one.message) for one in told):
+                assert time.monotonic() < ends
+                step(net, optimizer)
+        assert other.pull(name)["num_batches_tracked"] > 0
+        net.best.fill_(1)
+    assert client.pull(name)["best"] == 1
+
+
+@pytest.mark.parametrize("place", [0, 1])
+def test_renumbered_layers_overwrite_no_frozen_ones(client, name, place):
+    net = nn.Sequential(*(nn.Linear(2, 2).requires_grad_(i == 0) for i in range(3)))
+    worker = joined(client, name, net)
+    step(net, RemoteOptimizer(net, worker))
+    before = {key: one.tolist() for key, one in net.state_dict().items()}
+    net.insert(place, nn.Dropout())
+    with pytest.warns(UserWarning, match="now|no longer") as told:
+        worker.close()
+    assert {key: one.tolist() for key, one in client.pull(name).items()} == before
+    assert any("1.weight is called 2.weight" in str(one.message) for one in told)
+
+
+def test_frozen_layers_that_swap_their_places_are_stored(client, name):
+    net = nn.Sequential(*(nn.Linear(2, 2).requires_grad_(i == 0) for i in range(3)))
+    with joined(client, name, net) as worker:
+        step(net, RemoteOptimizer(net, worker))
+        net[1], net[2] = net[2], net[1]
+    assert client.pull(name)["1.weight"].tolist() == net[1].weight.tolist()
+
+
+@pytest.fixture
+def accelerator():
+    AcceleratorState._reset_state(True)
+    yield Accelerator(cpu=True, gradient_accumulation_steps=4)
+    AcceleratorState._reset_state(True)
+    GradientState._reset_state()
+
+
+def accumulate(accelerator, net, optimizer):
+    for batch in torch.linspace(0, 1, 32).view(16, 2):
+        with accelerator.accumulate(net):
+            accelerator.backward(net(batch).square().mean())
+            optimizer.step()
+            optimizer.zero_grad()
+
+
+def test_accumulated_batches_are_one_inner_step(client, name, accelerator):
+    net = nn.Linear(2, 2)
+    twin = copy.deepcopy(net)
+    accumulate(accelerator, twin, accelerator.prepare(torch.optim.SGD(twin.parameters(), 0.1)))
+    inner = torch.optim.SGD(net.parameters(), 0.1)
+    with joined(client, name, net, tensorhold.Optimizer("sgd", {"lr": 1})) as worker:
+        outer = DiLoCo(net, accelerator.prepare(inner), worker, 2)
+        accumulate(accelerator, net, outer)
+        assert (outer.inner_steps, outer.outer_steps) == (4, 2)
+        torch.testing.assert_close(net.weight, twin.weight)
+        with pytest.warns(UserWarning, match="prepared inner optimizer"):
+            accumulate(accelerator, net, accelerator.prepare(DiLoCo(net, inner, worker, 2)))
+
+
+def test_moving_in_tells_what_steps_would_do_otherwise(client, name):
+    net = nn.Linear(2, 2)
+    local = torch.optim.SGD([{"params": net.parameters(), "l1": 0.1}])
+    local.register_step_post_hook(lambda *_: None)
+    with pytest.warns(UserWarning, match="L1 penalty|step hooks") as told:
+        create_from_module(client, name, net, optimizer=local)
+    assert len(told) == 2
+
+
+CHILD = """
+import atexit, multiprocessing, sys, threading
+atexit.register(lambda: client.close())  # runs after the library's own handler
+import numpy, tensorhold
+
+def train(worker):
+    threading.main_thread().join()
+    worker.step({"w": numpy.ones(1, "f4")})
+
+def child():
+    threading.Thread(target=train, args=[client.join(sys.argv[2], 0, 1)]).start()
+
+client = tensorhold.connect(sys.argv[1])
+process = multiprocessing.get_context("fork").Process(target=child)
+process.start()
+process.join()
+"""
+
+
+def test_threads_and_exit_handlers_outlive_the_main_function(server, client, name):
+    sgd = tensorhold.Optimizer("sgd", {"lr": 1})
+    client.create_model(name, {"w": (1,)}, optimizer=sgd, consistency="bsp", workers=1)
+    done = subprocess.run(
+        [sys.executable, "-c", CHILD, server.address, name],
+        env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
+        capture_output=True, text=True, timeout=120, check=True,
+    )  # fmt: skip
+    assert "Traceback" not in done.stderr
+    assert client.pull(name)["w"] == -1
