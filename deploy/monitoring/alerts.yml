@@ -86,6 +86,11 @@ groups:
         expr: min by (job, identity) (tensorhold_token_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
         annotations: {summary: "The last token of {{ $labels.identity }} ends in {{ $value | humanizeDuration }}."}
+      - alert: TensorholdExposed
+        expr: tensorhold_exposed == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} listens beyond its host without access control or TLS."}
       - alert: TensorholdBackupOld
         expr: time() - max by (archive) (tensorhold_checkpoint_timestamp_seconds) > 36 * 3600
         labels: {severity: critical}

@@ -30,6 +30,7 @@ tests:
       - {series: 'tensorhold_checkpoint_timestamp_seconds{job="node",instance="b",archive="/backups"}', values: '0x60'}
     alert_rule_test:
       - {eval_time: 1h, alertname: TensorholdTokenEnds, exp_alerts: []}
+      - {eval_time: 1h, alertname: TensorholdExposed, exp_alerts: []}
       - {eval_time: 1h, alertname: TensorholdBackupOld, exp_alerts: []}
       - {eval_time: 1h, alertname: TensorholdServerDown, exp_alerts: []}
       - {eval_time: 1h, alertname: TensorholdServerUnreachable, exp_alerts: []}
@@ -233,6 +234,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: tensorhold, identity: ci}
             exp_annotations: {summary: "The last token of ci ends in 7d 0h 0m 0s."}
+  - name: TensorholdExposed
+    interval: 1m
+    input_series:
+      - {series: 'tensorhold_exposed{job="tensorhold",instance="a"}', values: '1x60'}
+      - {series: 'tensorhold_exposed{job="tensorhold",instance="b"}', values: '0x60'}
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: TensorholdExposed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: tensorhold, instance: a}
+            exp_annotations: {summary: "a listens beyond its host without access control or TLS."}
   - name: TensorholdBackupOld
     interval: 1h
     input_series:

@@ -58,6 +58,18 @@ class CatalogLimitsTest {
   }
 
   @Test
+  void filesOfAModelAreLimitedInNumber(@TempDir Path data) throws Exception {
+    ModelSpec.Builder spec = spec("m", 10).toBuilder();
+    for (int i = 0; i <= 100_000; i++) {
+      spec.addFilesBuilder().setName("f" + i);
+    }
+    try (LocalServer server = LocalServer.withCatalog(data, "");
+        TensorholdClient client = server.connect()) {
+      assertThat(refusal(() -> client.create(spec.build()))).isEqualTo("LIMIT");
+    }
+  }
+
+  @Test
   void tagsLeaveMemoryForWorkersAndBackups(@TempDir Path data) throws Exception {
     try (LocalServer server = LocalServer.withCatalog(data, "1MiB");
         TensorholdClient client = server.connect()) {

@@ -15,11 +15,13 @@ import io.netty.channel.nio.NioIoHandler;
 import io.netty.channel.socket.nio.NioSocketChannel;
 import io.netty.handler.codec.http2.DefaultHttp2DataFrame;
 import io.netty.handler.codec.http2.DefaultHttp2Headers;
+import io.netty.handler.codec.http2.DefaultHttp2HeadersEncoder;
 import io.netty.handler.codec.http2.DefaultHttp2HeadersFrame;
 import io.netty.handler.codec.http2.Http2CodecUtil;
 import io.netty.handler.codec.http2.Http2Flags;
 import io.netty.handler.codec.http2.Http2FrameCodecBuilder;
 import io.netty.handler.codec.http2.Http2FrameTypes;
+import io.netty.handler.codec.http2.Http2Headers;
 import io.netty.handler.codec.http2.Http2MultiplexHandler;
 import io.netty.handler.codec.http2.Http2StreamChannel;
 import io.netty.handler.codec.http2.Http2StreamChannelBootstrap;
@@ -36,6 +38,8 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /**
  * A client that begins many large requests and ends none, as one does that hangs while it sends.
@@ -124,6 +128,54 @@ class HalfSentRequestsTest {
     }
   }
 
+  /** Each frame takes more heap than it has bytes. */
+  @ParameterizedTest
+  @ValueSource(ints = {0, 1})
+  void requestInTinyFramesLeavesHeapForOthers(int frameBytes) throws Exception {
+    try (LocalCluster processes = Replicas.processes("-Xmx96m")) {
+      processes.startServers(1, "--shards=1", "--memory.budget=32MiB");
+      try (TensorholdClient client = Replicas.connect(processes);
+          Socket socket = new Socket()) {
+        assertThat(client.list("", false)).isEmpty(); // it serves
+        socket.connect(socketAddress(processes.address(0)));
+        ByteBuf all = Unpooled.buffer().writeBytes(Http2CodecUtil.connectionPrefaceBuf());
+        all.writeMedium(0).writeByte(Http2FrameTypes.SETTINGS).writeByte(0).writeInt(0);
+        DefaultHttp2HeadersEncoder encoder = new DefaultHttp2HeadersEncoder();
+        for (int stream = 1; stream < 800; stream += 2) {
+          ByteBuf head = Unpooled.buffer();
+          encoder.encodeHeaders(stream, headers("Cluster/GetClusterMap"), head);
+          all.writeMedium(head.readableBytes()).writeByte(Http2FrameTypes.HEADERS);
+          all.writeByte(Http2Flags.END_HEADERS).writeInt(stream).writeBytes(head);
+          data(all, stream, 5).writeByte(0).writeInt(16_000);
+          for (int i = 0; i < 15_000; i++) {
+            data(all, stream, frameBytes).writeZero(frameBytes);
+          }
+        }
+        try {
+          all.readBytes(socket.getOutputStream(), all.readableBytes());
+        } catch (IOException closed) {
+          assertThat(processes.log(0)).contains("bytes of requests that are not whole");
+        }
+        assertThat(client.list("", false)).isEmpty();
+      }
+      assertThat(processes.log(0)).doesNotContain("OutOfMemoryError");
+    }
+  }
+
+  private static ByteBuf data(ByteBuf into, int stream, int bytes) {
+    return into.writeMedium(bytes).writeByte(Http2FrameTypes.DATA).writeByte(0).writeInt(stream);
+  }
+
+  private static Http2Headers headers(String method) {
+    return new DefaultHttp2Headers()
+        .method("POST")
+        .scheme("http")
+        .authority("test")
+        .path("/tensorhold.v1." + method)
+        .add("content-type", "application/grpc")
+        .add("te", "trailers");
+  }
+
   private static Socket withPartOfAFrame(String address) throws IOException {
     ByteBuf all = Unpooled.buffer().writeBytes(Http2CodecUtil.connectionPrefaceBuf());
     all.writeMedium(0).writeByte(Http2FrameTypes.SETTINGS).writeByte(0).writeInt(0);
@@ -176,16 +228,7 @@ class HalfSentRequestsTest {
             .handler(new ChannelInboundHandlerAdapter())
             .open()
             .get();
-    var _ =
-        stream.write(
-            new DefaultHttp2HeadersFrame(
-                new DefaultHttp2Headers()
-                    .method("POST")
-                    .scheme("http")
-                    .authority("test")
-                    .path("/tensorhold.v1." + method)
-                    .add("content-type", "application/grpc")
-                    .add("te", "trailers")));
+    var _ = stream.write(new DefaultHttp2HeadersFrame(headers(method)));
     ByteBuf half = Unpooled.buffer(SENT_BYTES);
     half.writeByte(0).writeInt(declaredBytes).writeZero(SENT_BYTES - 5);
     return stream.writeAndFlush(new DefaultHttp2DataFrame(half));

@@ -49,6 +49,11 @@ final class Snapshot {
    */
   private static final long MAX_DECLARED_BYTES = Runtime.getRuntime().maxMemory() / 8;
 
+  /** Heap of an uploaded file's objects, here and in a listing, and of each of its tensors. */
+  private static final long FILE_HEAP = 400;
+
+  private static final long PART_HEAP = 48;
+
   /** Checksums per pull: the client keeps objects for each block until it has arrived. */
   private static final int BATCH_BLOCKS = 16_384;
 
@@ -97,7 +102,10 @@ final class Snapshot {
     this.model = model;
     this.version = version;
     this.describedBytes = heapBytes(model.model().getSpec());
-    model.model().getSpec().getFilesList().forEach(file -> uploaded.put(file.getName(), file));
+    List<UploadedFile> listed = model.model().getSpec().getFilesList();
+    reserve(
+        listed.stream().mapToLong(file -> FILE_HEAP + PART_HEAP * file.getTensorsCount()).sum());
+    listed.forEach(file -> uploaded.put(file.getName(), file));
     reserve(
         Integer.BYTES * tensorsAndAttachments(model).stream().mapToLong(Parameter::blocks).sum());
     try {

@@ -10,6 +10,9 @@ import io.netty.channel.ChannelInboundHandlerAdapter;
 import io.netty.channel.ChannelOutboundHandlerAdapter;
 import io.netty.handler.codec.http2.Http2ConnectionHandler;
 import io.netty.handler.codec.http2.Http2Error;
+import io.netty.handler.codec.http2.Http2Exception;
+import io.netty.handler.codec.http2.Http2FrameListenerDecorator;
+import io.netty.util.ReferenceCountUtil;
 import io.netty.util.internal.PlatformDependent;
 import io.netty.util.internal.logging.InternalLogger;
 import io.netty.util.internal.logging.InternalLoggerFactory;
@@ -27,6 +30,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.LongAdder;
+import java.util.function.Function;
 
 /**
  * Back-pressure for one connection of a server, so that requests being received never exhaust the
@@ -42,6 +46,9 @@ import java.util.concurrent.atomic.LongAdder;
  * lasts, or seven eighths are in use, connections are closed, also if they send no more: those of
  * the address that holds most, and of these the ones that have held most for longest. Small
  * requests of other clients are not delayed.
+ *
+ * <p>Each read and each frame also takes heap, however few its bytes. That is counted with the
+ * buffer, and above an eighth of the heap connections are closed in the same way.
  */
 final class InboundMemory extends ChannelInboundHandlerAdapter {
   private static final InternalLogger log = InternalLoggerFactory.getInstance(InboundMemory.class);
@@ -62,6 +69,13 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
   /** While all connections hold less, none is closed at once: the rest may be garbage. */
   private static final long TOLERATED_BYTES = MOST / 8 * 3;
 
+  private static final long MOST_HEAP = Runtime.getRuntime().maxMemory() / 8;
+
+  /** Heap of the objects around a buffer that was read, and around a frame's slice of it. */
+  private static final int READ_HEAP = 384;
+
+  private static final int FRAME_HEAP = 96;
+
   private static final int PAUSE_MILLIS = 2;
 
   /**
@@ -75,6 +89,9 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
 
   /** Bytes that all connections hold. */
   private static final LongAdder HELD = new LongAdder();
+
+  /** Heap that all connections hold. */
+  private static final LongAdder HEAP = new LongAdder();
 
   /** Whether an event loop runs {@link #whileExhausted}. */
   private static final AtomicBoolean WATCHED = new AtomicBoolean();
@@ -99,8 +116,14 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
   /** Sum of their sizes times the milliseconds of their reads; may overflow. Guarded by this. */
   private long heldSince;
 
-  /** Whether {@link #free} has chosen the connection. Guarded by the class. */
-  private boolean ending;
+  /** Heap that goes with these buffers. Guarded by this. */
+  private long heap;
+
+  /** DATA frames that the present read has completed. */
+  private int frames;
+
+  /** Whether {@link #free} has chosen the connection. */
+  private volatile boolean ending;
 
   private InboundMemory(Http2ConnectionHandler http2, ChannelHandlerContext context) {
     this.http2 = http2;
@@ -112,6 +135,7 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
   static void watch(Http2ConnectionHandler http2, ChannelHandlerContext context) {
     InboundMemory memory = new InboundMemory(http2, context);
     context.pipeline().addBefore(context.name(), null, memory).addFirst(memory.new Gate());
+    http2.decoder().frameListener(memory.new FrameCount());
     OPEN.add(memory);
     context.channel().closeFuture().addListener(closed -> OPEN.remove(memory));
   }
@@ -159,11 +183,32 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
     }
   }
 
+  /** Counts DATA frames, and drops the empty ones, which gRPC would keep without any buffer. */
+  private final class FrameCount extends Http2FrameListenerDecorator {
+    FrameCount() {
+      super(http2.decoder().frameListener());
+    }
+
+    @Override
+    public int onDataRead(
+        ChannelHandlerContext at, int stream, ByteBuf data, int padding, boolean last)
+        throws Http2Exception {
+      if (!data.isReadable() && !last) {
+        return padding;
+      }
+      frames++;
+      return super.onDataRead(at, stream, data, padding, last);
+    }
+  }
+
   /** A view of a buffer that was read, which counts as held until any thread releases it. */
   private final class Held extends UnpooledDirectByteBuf {
     private final ByteBuf read;
     private final int bytes;
     private final long since = millis();
+
+    /** Heap that is counted for it; -1 once it is released. Guarded by the connection. */
+    private int counted;
 
     Held(ByteBuf read) {
       super(read.alloc(), read.nioBuffer(), read.readableBytes());
@@ -172,11 +217,26 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
       hold(bytes, since);
     }
 
+    void countHeap(int more) {
+      synchronized (InboundMemory.this) {
+        if (counted == 0) {
+          counted = more;
+          heap += more;
+          HEAP.add(more);
+        }
+      }
+    }
+
     @Override
     protected void deallocate() {
       super.deallocate();
       read.release();
-      hold(-bytes, since);
+      synchronized (InboundMemory.this) {
+        hold(-bytes, since);
+        heap -= counted;
+        HEAP.add(-counted);
+        counted = -1;
+      }
     }
   }
 
@@ -192,9 +252,17 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
 
   @Override
   public void channelRead(ChannelHandlerContext next, Object message) {
-    if (message instanceof ByteBuf read && read.isDirect()) {
+    if (ending) {
+      ReferenceCountUtil.release(message);
+    } else if (message instanceof ByteBuf read && read.isDirect()) {
       received(read.readableBytes());
-      next.fireChannelRead(new Held(read));
+      Held view = new Held(read);
+      frames = 0;
+      next.fireChannelRead(view);
+      view.countHeap(READ_HEAP + frames * FRAME_HEAP);
+      if (HEAP.sum() > MOST_HEAP) {
+        free(HEAP.sum() - MOST_HEAP / 4 * 3, InboundMemory::holdingHeap);
+      }
     } else {
       next.fireChannelRead(message);
     }
@@ -203,7 +271,7 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
   private void received(int bytes) {
     long used = DIRECT.getMemoryUsed();
     if (used > CRITICAL_BYTES && HELD.sum() > TOLERATED_BYTES) {
-      free(used - EXHAUSTED_BYTES);
+      free(used - EXHAUSTED_BYTES, InboundMemory::holding);
     }
     if (used > EXHAUSTED_BYTES && WATCHED.compareAndSet(false, true)) {
       whileExhausted(System.nanoTime(), false);
@@ -240,7 +308,8 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
       WATCHED.set(false);
     } else if (nanos > PATIENCE_NANOS) {
       lookAgain(System.nanoTime(), false);
-      free(Math.min(used - SCARCE_BYTES, HELD.sum() / 2)); // answers take this memory, too
+      // Answers take this memory, too.
+      free(Math.min(used - SCARCE_BYTES, HELD.sum() / 2), InboundMemory::holding);
     } else if (nanos > COLLECT_NANOS && !collected) {
       lookAgain(since, true);
       System.gc(); // unreachable buffers count as used; the JDK collects only at the very limit
@@ -265,6 +334,10 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
     return new Holding(this, held, held * millis() - heldSince);
   }
 
+  private synchronized Holding holdingHeap() {
+    return new Holding(this, heap, heap); // whatever its age
+  }
+
   /** The connections of one address that hold something. */
   private static final class Holder {
     private final Queue<Holding> connections =
@@ -273,11 +346,11 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
   }
 
   /** Ends connections that hold so many bytes together, counting those that are ending. */
-  private static synchronized void free(long bytes) {
+  private static synchronized void free(long bytes, Function<InboundMemory, Holding> memory) {
     long missing = bytes;
     Map<Object, Holder> byAddress = new HashMap<>();
     for (InboundMemory connection : OPEN) {
-      Holding holding = connection.holding();
+      Holding holding = memory.apply(connection);
       if (connection.ending) {
         missing -= holding.bytes;
       } else if (holding.bytes > 0) {

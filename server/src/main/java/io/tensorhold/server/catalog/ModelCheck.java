@@ -83,9 +83,13 @@ public final class ModelCheck {
   /**
    * Refuses files of a new model whose names lead out of the folder that somebody exports it to.
    *
-   * @throws Refusal NAME_INVALID
+   * @throws Refusal NAME_INVALID; LIMIT if it lists more files than it could have parameters
    */
   static void checkFileNames(ModelSpec spec) {
+    if (spec.getFilesCount() > Limits.PARAMETERS) {
+      throw Refusal.limit(
+          "files", spec.getFilesCount(), Limits.PARAMETERS, "files of a model: value=%d limit=%d");
+    }
     for (ParameterSpec file : spec.getParametersList()) {
       if (file.getAttachment() && !FileNames.isInside(file.getName())) {
         throw new Refusal(
