@@ -71,7 +71,7 @@ record ClusterCreation(
   private void createShards() throws IOException {
     repair.create();
     for (ShardReplica shard : shards) {
-      if (shard.stateMachine().damage() == null) {
+      if (repair.isNew(shard)) {
         raft.groups().create(shard.group(), me);
       }
     }

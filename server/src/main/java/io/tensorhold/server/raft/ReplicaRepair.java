@@ -127,10 +127,15 @@ final class ReplicaRepair implements AutoCloseable {
   void create() throws IOException {
     forAll(
         shard -> {
-          if (!raft.holds(shard.group()) && shard.stateMachine().damage() == null) {
+          if (isNew(shard)) {
             var _ = shard.stateMachine().inspect(-1);
           }
         });
+  }
+
+  /** Whether a shard has yet to be created here; not one that is being restarted or repaired. */
+  boolean isNew(ShardReplica shard) {
+    return !logs.exists(shard.group()) && !raft.holds(shard.group()) && !isDamaged(shard);
   }
 
   /** Work on a shard. */

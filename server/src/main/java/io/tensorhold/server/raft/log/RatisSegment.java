@@ -17,6 +17,8 @@ import java.util.stream.IntStream;
 import java.util.zip.CRC32C;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.server.protocol.TermIndex;
+import org.apache.ratis.thirdparty.com.google.protobuf.CodedInputStream;
+import org.apache.ratis.thirdparty.com.google.protobuf.CodedOutputStream;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -34,6 +36,9 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
   private static final Logger log = LoggerFactory.getLogger(RatisSegment.class);
   private static final int HEADER_BYTES = 8;
   private static final int CRC_BYTES = 4;
+
+  /** Term, index and content. */
+  private static final int ENTRY_FIELDS = 3;
 
   /** What a disk writes whole or not at all. */
   private static final int PAGE_BYTES = 4096;
@@ -144,7 +149,9 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
     }
     int end = endOf(bytes, torn);
     boolean unwritten = lacksPage(bytes, torn, end);
-    if (!unwritten && (end - torn > MAX_RECORD_BYTES || (end >= 0 && end <= written))) {
+    if ((!unwritten && (end - torn > MAX_RECORD_BYTES || (end >= 0 && end <= written)))
+        || isWholeButForItsLength(bytes, torn)
+        || coversLaterRecord(bytes, torn, Math.min(end, written), first + whole.size())) {
       throw new IOException(
           ("the log file %s is damaged at byte %d: restore it from a backup, or remove this"
                   + " server from the cluster and let it join again with an empty data directory")
@@ -155,6 +162,56 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
       log.warn("{}: truncated at byte {}, where a record was half-written", file, torn);
       truncate(torn);
     }
+  }
+
+  /** Whether a record matches its checksum under the length that the fields of its entry give. */
+  private static boolean isWholeButForItsLength(ByteBuffer bytes, int start) {
+    int last = bytes.limit() - CRC_BYTES;
+    for (int body = start + 1; body <= start + Integer.BYTES && body < last; body++) {
+      CodedInputStream fields = CodedInputStream.newInstance(bytes.slice(body, last - body));
+      try {
+        for (int i = 0; i < ENTRY_FIELDS && fields.skipField(fields.readTag()); i++) {
+          int length = fields.getTotalBytesRead();
+          byte[] varint = new byte[CodedOutputStream.computeUInt32SizeNoTag(length)];
+          CodedOutputStream.newInstance(varint).writeUInt32NoTag(length);
+          CRC32C crc = new CRC32C();
+          crc.update(varint);
+          crc.update(bytes.slice(body, length));
+          if ((int) crc.getValue() == bytes.getInt(body + length)) {
+            int page = start - start % PAGE_BYTES + PAGE_BYTES;
+            return !isZero(bytes, start, Math.min(page, last)); // else its first page is missing
+          }
+        }
+      } catch (IOException noEntry) {
+        // The length has another number of bytes, or the entry is not whole.
+      }
+    }
+    return false;
+  }
+
+  /** Whether a whole record of a later entry begins inside of one, whose length is wrong then. */
+  private static boolean coversLaterRecord(ByteBuffer bytes, int start, int end, long index) {
+    for (int at = start + 1; at < end; at++) {
+      int next = endOf(bytes, at);
+      if (next < 0 || next > bytes.limit()) {
+        continue;
+      }
+      CodedInputStream fields = CodedInputStream.newInstance(bytes.array(), at, next - at);
+      try {
+        if (fields.readUInt32() > 0
+            && fields.readRawByte() == LogEntryProto.TERM_FIELD_NUMBER << 3
+            && fields.readUInt64() > 0
+            && fields.readRawByte() == LogEntryProto.INDEX_FIELD_NUMBER << 3) {
+          long later = fields.readUInt64() - index;
+          if (later > 0 && later <= at - start && matchesChecksum(bytes, at, next)) {
+            return true;
+          }
+        }
+      } catch (IOException noEntry) {
+        // No record begins here.
+      }
+    }
+    return false;
   }
 
   /**

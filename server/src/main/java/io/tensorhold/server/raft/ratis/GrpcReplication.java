@@ -67,6 +67,8 @@ public final class GrpcReplication implements RpcType {
     private static final long RETRY_NANOS = Duration.ofMillis(100).toNanos();
     private static final long REREAD_NANOS = Duration.ofMillis(500).toNanos();
 
+    private static final int BELIEVED_REFUSALS = 5;
+
     /** A disk that is away for some seconds is not worth a copy of the database. */
     private static final long LASTING_NANOS = Duration.ofSeconds(15).toNanos();
 
@@ -83,6 +85,14 @@ public final class GrpcReplication implements RpcType {
 
     private final AppendWindow window;
 
+    /** See {@link FirstCopy#index}. */
+    private final long firstCopy;
+
+    /** The follower's next index by its last refused heartbeats, and how many of them said so. */
+    private long refusedAt;
+
+    private int refusals;
+
     Appender(RaftServer.Division server, LeaderState leader, FollowerInfo follower) {
       super(server, leader, follower);
       // The follower is taken to have as much heap as this server, and as many shards.
@@ -91,6 +101,23 @@ public final class GrpcReplication implements RpcType {
               ? shard.heap()::messageBytes
               : () -> Long.MAX_VALUE;
       window = new AppendWindow(limit, this::hasPendingDataRequests);
+      firstCopy = isMember() ? -1 : FirstCopy.index(server, follower.getId());
+    }
+
+    /**
+     * Believes a follower that keeps saying that it has less than it acknowledged, as after a
+     * restore. Ratis does so only when it has a new entry. A single such answer may just be late.
+     */
+    @Override
+    protected long getNextIndexForInconsistency(long requestFirstIndex, long replyNextIndex) {
+      if (requestFirstIndex < 0 && replyNextIndex <= getFollower().getMatchIndex()) {
+        refusals = replyNextIndex == refusedAt ? refusals + 1 : 1;
+        refusedAt = replyNextIndex;
+        if (refusals % BELIEVED_REFUSALS == 0) {
+          return replyNextIndex;
+        }
+      }
+      return super.getNextIndexForInconsistency(requestFirstIndex, replyNextIndex);
     }
 
     @Override
@@ -218,6 +245,9 @@ public final class GrpcReplication implements RpcType {
       admitMember();
       TermIndex first = super.shouldNotifyToInstallSnapshot();
       FollowerInfo follower = getFollower();
+      if (follower.getMatchIndex() < firstCopy && getRaftLog().getStartIndex() <= firstCopy) {
+        return TermIndex.valueOf(getServer().getInfo().getCurrentTerm(), firstCopy + 1);
+      }
       long next = follower.getNextIndex();
       // Before a follower has answered once, its snapshot index is 0, which says nothing of it.
       boolean continues =

@@ -126,7 +126,7 @@ final class NewMemberVotes {
   }
 
   /** A private field of an object of Ratis, which has no method for it. */
-  private static Object field(Object of, String name) throws ReflectiveOperationException {
+  static Object field(Object of, String name) throws ReflectiveOperationException {
     Field field = of.getClass().getDeclaredField(name);
     field.setAccessible(true);
     return field.get(of);

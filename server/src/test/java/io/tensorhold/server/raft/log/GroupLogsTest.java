@@ -121,6 +121,35 @@ class GroupLogsTest {
     assertThat(files.log(group.getUuid()).members()).hasBinaryContent(members.toByteArray());
   }
 
+  @ParameterizedTest
+  @ValueSource(ints = {0, 1 << 16})
+  void damagedLengthIsNotTakenForATornRecord(int zeros) throws IOException {
+    ByteArrayOutputStream log = new ByteArrayOutputStream();
+    log.write(LogRecords.HEADER);
+    int[] starts = new int[3];
+    for (int i = 0; i < starts.length; i++) {
+      starts[i] = log.size();
+      LogEntryProto.Builder entry = LogEntryProto.newBuilder().setTerm(1).setIndex(10 + i);
+      entry.getConfigurationEntryBuilder().addPeersBuilder().setAddress("x".repeat(1 + 99 * i));
+      log.write(LogRecords.record(entry.build()));
+    }
+    log.write(new byte[zeros]);
+    for (int start : starts) {
+      for (int bit = 0; bit < 16; bit++) {
+        byte[] damaged = log.toByteArray();
+        damaged[start + bit / 8] ^= (byte) (1 << (bit % 8));
+        assertRefused(damaged);
+      }
+    }
+    assertRefused(ByteBuffer.wrap(log.toByteArray()).putInt(starts[1], 0xff70_1234).array());
+  }
+
+  private void assertRefused(byte[] segment) throws IOException {
+    Path open = Files.write(current.resolve("log_inprogress_10"), segment);
+    assertThatThrownBy(() -> logs.recover(group)).hasMessageContaining("is damaged at byte");
+    assertThat(open).hasBinaryContent(segment);
+  }
+
   /** A disk may write the second of two pages before the first. */
   @ParameterizedTest
   @ValueSource(ints = {0, 4096, 8192})
