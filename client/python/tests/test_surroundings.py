@@ -132,6 +132,93 @@ def test_moving_in_tells_what_steps_would_do_otherwise(client, name):
     assert len(told) == 2
 
 
+def trainer(kind, net, worker):
+    inner = torch.optim.SGD(net.parameters(), 1)
+    return DiLoCo(net, inner, worker, 1) if kind == "diloco" else RemoteOptimizer(net, worker)
+
+
+def counter(client, name, **options):
+    """A module whose one weight `count` raises by 1."""
+    net = nn.Linear(1, 1, bias=False)
+    nn.init.zeros_(net.weight)
+    sgd = tensorhold.Optimizer("sgd", {"lr": 1})
+    create_from_module(client, name, net, optimizer=sgd, **options)
+    return net
+
+
+def count(net, optimizer):
+    net.weight.grad = -torch.ones(1, 1)
+    optimizer.step()
+
+
+@pytest.mark.parametrize(("kind", "options"), [("remote", {}), ("diloco", {"quorum": 1})])
+def test_a_forgotten_worker_sends_no_steps_of_its_successor(client, name, kind, options):
+    net = counter(client, name, **options)
+    with client.join(name) as forgotten, client.join(name) as worker:
+        count(net, trainer(kind, net, forgotten))
+        count(net, trainer(kind, net, worker))
+        client.push(name, {"weight": torch.ones(1, 1).numpy()}, "add")
+    assert client.pull(name)["weight"] == 3
+
+
+@pytest.mark.parametrize("first", ["remote", "diloco"])
+@pytest.mark.parametrize("second", ["remote", "diloco"])
+def test_a_module_of_a_model_that_was_set_aside_is_warned_of(client, name, first, second):
+    net = counter(client, name, consistency="bsp", workers=1)
+    client.versions(name).seal("v")
+    with client.join(name, 0, 1) as former:
+        count(net, trainer(first, net, former))
+        client.roll_back(name, "v", aside=f"{name}-aside")
+        with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="an open worker"):
+            trainer(second, net, worker)
+
+
+def test_set_values_that_replace_steps_of_others_are_logged(client, name, caplog):
+    net = counter(client, name)
+    with client.join(name, 0) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        for others in 0, 1:
+            client.push(name, {"weight": others * torch.ones(1, 1).numpy()}, "add")
+            nn.init.constant_(net.weight, 9)
+            count(net, optimizer)
+            assert caplog.text.count("replace steps") == others
+        with pytest.warns(UserWarning, match="shared memory"):
+            RemoteOptimizer(net.share_memory(), worker)
+
+
+@pytest.mark.parametrize(
+    ("other", "told"),
+    [
+        ({"codec": "f32"}, "codec of weight=bf16"),
+        ({"durability": "logged"}, "durability=checkpointed"),
+        (
+            {
+                "optimizer": tensorhold.Optimizer(
+                    "sgd", schedule="cosine", schedule_hyper={"period": 9}
+                )
+            },
+            "schedule=constant",
+        ),
+    ],
+    ids=["codec", "durability", "schedule"],
+)
+def test_an_existing_model_tells_how_it_differs(client, name, other, told):
+    net = counter(client, name, codec="bf16", durability="checkpointed")
+    with pytest.warns(UserWarning, match=told):
+        create_from_module(client, name, net, exist_ok=True, **{"optimizer": "sgd"} | other)
+
+
+def test_tensors_can_be_swapped_and_freed(client, name):
+    net = nn.BatchNorm1d(2)
+    worker = joined(client, name, net)
+    step(net, RemoteOptimizer(net, worker))
+    torch.utils.swap_tensors(net.running_var, torch.full((2,), 7.0))
+    net.running_mean = net.running_mean.to("meta")
+    with pytest.warns(UserWarning, match="running_mean is sparse or on the meta"):
+        worker.close()
+    assert client.pull(name)["running_var"].tolist() == [7, 7]
+
+
 CHILD = """
 import atexit, multiprocessing, sys, threading
 atexit.register(lambda: client.close())  # runs after the library's own handler

@@ -45,7 +45,7 @@ def timing(quorum: types_pb2.QuorumSpec) -> dict[str, float]:
     return {"grace": quorum.grace_ms / 1000}
 
 
-def clipping(optimizer: types_pb2.OptimizerSpec) -> dict[str, float]:
+def _clipping(optimizer: types_pb2.OptimizerSpec) -> dict[str, float]:
     """The limits of gradients; 0: none."""
     return {"clip_norm": optimizer.clip_norm, "clip_value": optimizer.clip_value}
 
@@ -110,6 +110,46 @@ def warn_of_tables(
             warn_of_hyper(existing.name, one.name, _kinds(one), defaults | _kinds(table))
 
 
+def warn_of_tensors(
+    wanted: Iterable[types_pb2.ParameterSpec], existing: types_pb2.ModelSpec
+) -> None:
+    """Warns of the first tensor that is stored with another dtype, or codec if one was given."""
+
+    def form(one: types_pb2.ParameterSpec) -> dict[str, str]:
+        codec = {"codec": Codec(one.codec).label} if one.codec else {}
+        return {"dtype": types_pb2.DType.Name(one.dtype).lower(), **codec}
+
+    stored = {one.name: form(one) for one in existing.parameters if not one.HasField("table")}
+    for one in wanted:
+        if one.name in stored and not form(one).items() <= stored[one.name].items():
+            warn_of_hyper(existing.name, one.name, form(one), stored[one.name])
+            return
+
+
+def warn_of_options(given: Mapping[str, Any], existing: types_pb2.ModelSpec) -> None:
+    """Warns of arguments of `create_model` that the model has other values for."""
+    has = {
+        "durability": types_pb2.Durability.Name(existing.durability).lower(),
+        "staleness": existing.staleness,
+        "on_straggler": types_pb2.StragglerPolicy.Name(existing.on_straggler).lower(),
+        "staleness_aware_rate": existing.staleness_aware_rate,
+        "allow_nonfinite": existing.allow_nonfinite,
+    }
+    asked = {key: one for key, one in given.items() if key in has and one}
+    asked |= {key: one.lower() for key, one in asked.items() if isinstance(one, str)}
+    warn_of_hyper(existing.name, "", asked, has)
+
+
+def warn_of_optimizer(wanted: types_pb2.OptimizerSpec, existing: types_pb2.ModelSpec) -> None:
+    """Warns of other limits of gradients, and of another schedule than the one that was given."""
+    name, has = existing.name, existing.optimizer
+    warn_of_hyper(name, "", _clipping(wanted), _clipping(has))
+    if kind := wanted.schedule.kind:
+        warn_of_hyper(name, "", {"schedule": kind}, {"schedule": has.schedule.kind or "constant"})
+        if kind == has.schedule.kind:
+            warn_of_hyper(name, "its schedule", wanted.schedule.hyper, has.schedule.hyper)
+
+
 def require_same(wanted: types_pb2.ModelSpec, existing: types_pb2.ModelSpec) -> None:
     """Compares parameters, and how the model is trained and kept.
 
@@ -118,6 +158,7 @@ def require_same(wanted: types_pb2.ModelSpec, existing: types_pb2.ModelSpec) -> 
     """
     require_traits(wanted.name, _traits(wanted), _traits(existing))
     warn_of_hyper(wanted.name, "", wanted.optimizer.hyper, existing.optimizer.hyper)
-    warn_of_hyper(wanted.name, "", clipping(wanted.optimizer), clipping(existing.optimizer))
+    warn_of_optimizer(wanted.optimizer, existing)
+    warn_of_tensors(wanted.parameters, existing)
     warn_of_hyper(wanted.name, "", timing(wanted.quorum), timing(existing.quorum))
     warn_of_tables(wanted.parameters, existing)

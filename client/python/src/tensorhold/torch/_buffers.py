@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import time
 import warnings
-import weakref
 from collections.abc import Awaitable, Iterable, Mapping
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -35,7 +34,7 @@ from tensorhold.errors import (
     error,
 )
 from tensorhold.model import Model
-from tensorhold.torch._edits import Edits, Named, Outer
+from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
 from tensorhold.torch._loading import load_copies, state_of
 from tensorhold.torch.state import (
@@ -118,9 +117,7 @@ class Buffers:
         """The first that each tensor had."""
         self._sent: set[str] = set()
         self._first = frozenset(_state(self._modules))
-        self._first_tensors = weakref.WeakValueDictionary(
-            {key: one for key, one in _state(self._modules).items() if torch.is_tensor(one)}
-        )
+        self._first_tensors = _state(self._modules)  # swap_tensors allows no weak references
         self._left_out = edits.told
         """Names of what the model has no place for, and the program was told of."""
         self._turn = asyncio.Lock()
@@ -350,7 +347,7 @@ class Buffers:
 
         Untrained tensors that only swap their names are stored under the new ones.
         """
-        first = dict(self._first_tensors)
+        first = self._first_tensors
         renumbered = state.keys() != self._first
         former = {
             id(one): name
@@ -422,6 +419,8 @@ class Buffers:
                     reasons[name] = f"{shape} none"
                 elif replaced and name not in self._first and "parametrizations" in name.split("."):
                     reasons[name] = f'the parametrization of {name} is newer than "{model.name}"'
+            elif not has_elements(tensor):
+                reasons[name] = f"{name} is sparse or on the meta device now"
             elif not _fits(model, name, tensor):
                 reasons[name] = f"{shape} {list(model[name].shape)}, with earlier values"
             elif replaced and _is_untied(tensor, state.get(model.aliases.get(name, name))):
@@ -470,7 +469,7 @@ def _is_untied(tensor: torch.Tensor, first: torch.Tensor | None) -> bool:
 
 
 def _fits(model: Model, name: str, tensor: torch.Tensor) -> bool:
-    return name in model and tuple(tensor.shape) == model[name].shape
+    return name in model and tuple(tensor.shape) == model[name].shape and has_elements(tensor)
 
 
 def _state(modules: Iterable[Named]) -> dict[str, torch.Tensor]:

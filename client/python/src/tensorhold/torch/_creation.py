@@ -9,11 +9,12 @@ from typing import Any
 import torch
 
 from tensorhold._existing import (
-    clipping,
     quorum_traits,
     require_traits,
     timing,
     warn_of_hyper,
+    warn_of_optimizer,
+    warn_of_options,
     warn_of_tables,
 )
 from tensorhold.client import Client
@@ -189,7 +190,8 @@ def existing(
     warn_of_tables([one.to_proto(key) for key, one in tables.items()], model.spec)
     warn_of_hyper(name, "", timing(rounds), timing(model.spec.quorum))
     if optimizer:
-        warn_of_hyper(name, "", clipping(optimizer.to_proto()), clipping(model.spec.optimizer))
+        warn_of_optimizer(optimizer.to_proto(), model.spec)
+    warn_of_options(options, model.spec)
     kept = {"": optimizer, **own} if optimizer else {}
     for key, asked in kept.items():
         hyper = dict(model.spec.optimizer.hyper) if key == "" else model[key].hyper

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import warnings
 from collections.abc import Container, Iterable, Mapping, Set
 from typing import Protocol
@@ -23,6 +24,14 @@ Named = tuple[torch.nn.Module, Mapping[str, str]]
 """A module, and what its tensors are called in the model where that differs."""
 
 _WRITING = object()
+
+
+logger = logging.getLogger("tensorhold")
+
+
+def has_elements(tensor: torch.Tensor) -> bool:
+    """Whether its values are in memory, one beside the other."""
+    return not tensor.is_meta and tensor.layout == torch.strided
 
 
 class PulledState(Protocol):
@@ -99,6 +108,9 @@ class Edits:
         self._turn = asyncio.Lock()
         self._sent: set[str] = set()
         """Names of the tensors whose changes were sent since the latest step began."""
+        self._released: set[str] = set()
+        """Names of the tensors that another worker of this process has claimed since."""
+        self._told_of_overwriting = False
         self._replace_earlier()
         add_holder(worker, self)
 
@@ -132,23 +144,44 @@ class Edits:
         if self._counts:
             self._latest[name] = tensor.detach().to("cpu", copy=True)
 
-    def warn_of_other_models(self, tensors: Iterable[torch.Tensor]) -> None:
-        """Warns if an open worker of another model would take steps of these tensors for edits."""
-        given, name = {id(one) for one in tensors}, self._core.model.name
+    def claim(self, tensors: Iterable[torch.Tensor]) -> None:
+        """Keeps others from taking this worker's steps of tensors for changes by the program.
+
+        Other workers of the model stop comparing them until their own next step. Of workers of
+        other models, and of other processes, the program is warned.
+        """
+        given, model = {id(one): one for one in tensors}, self._core.model
+        alone = model.consistency == "bsp" and model.spec.workers == 1
+        if not alone and any(one.is_cpu and one.is_shared() for one in given.values()):
+            warnings.warn(
+                f"the tensors are in shared memory: if other processes train them too, their steps "
+                f'of "{model.name}" count as changes by hand; train a copy.deepcopy of the module',
+                stacklevel=3,
+            )
+        self._released -= {name for name, one in self.tensors.items() if id(one) in given}
+        of_model = holders_of_model(self._core.cluster, model)
         for other in holders_of_process():
-            if (
-                isinstance(other, Edits)
-                and other._counts
-                and not other._core.closed
-                and (model := other._core.model.name) != name
-                and not given.isdisjoint(map(id, list(other.tensors.values())))
-            ):
+            if not isinstance(other, Edits) or other is self or other._core.closed:
+                continue
+            sent = dict(other.tensors) if other._counts else {}
+            sent |= other.diloco.tensors() if other.diloco else {}
+            shared = {name for name, one in sent.items() if id(one) in given}
+            if shared and other in of_model:
+                other._release(shared)
+            elif shared:
                 warnings.warn(
-                    f'an open worker of model "{model}" trains these tensors, too, so that model '
-                    f'will get the weights that are trained for "{name}": close that worker before '
-                    f"this optimizer is made, or train a copy of the module",
+                    f'an open worker of model "{other._core.model.name}" trains these tensors, '
+                    f'too, so that model will get the weights that are trained for "{model.name}": '
+                    f"close that worker before this optimizer is made, or train a copy of the "
+                    f"module",
                     stacklevel=3,
                 )
+
+    def _release(self, names: Set[str]) -> None:
+        if self.diloco is not None:
+            self.tensors.update(self.diloco.tensors())  # they are no buffers of this worker
+            self.diloco.end(names)
+        self._released |= names
 
     def begin_step(self, tensors: Mapping[str, torch.Tensor]) -> None:
         """Sends the changes so far, and begins a step of an optimizer's tensors.
@@ -202,6 +235,7 @@ class Edits:
                 # The store may have got an edit after the step: undoing it is another edit.
                 if own and (name in kept or name not in self._sent):
                     self._latest[name] = values
+                    self._released.discard(name)
             finally:
                 self._stamps[name] = object()
         for state in list(self.states.values()):
@@ -243,12 +277,18 @@ class Edits:
 
     def changes(self) -> dict[str, torch.Tensor]:
         """Copies of the values that have changed, by name."""
-        names = [name for name in list(self._latest) if name not in self.outer]
+        names = [
+            name
+            for name in list(self._latest)
+            if name not in self.outer and name not in self._released
+        ]
         return {name: one for name in names if (one := self._change(name)) is not None}
 
     def _change(self, name: str) -> torch.Tensor | None:
         """A copy of a tensor that has changed; None also while a step replaces its values."""
-        while (stamp := self._stamps.get(name)) is not _WRITING:
+        while (stamp := self._stamps.get(name)) is not _WRITING and has_elements(
+            self.tensors[name]
+        ):
             latest, now = self._latest[name], self.tensors[name].detach().to("cpu")
             if now.shape != latest.shape or same(now, latest.to(now.dtype)):
                 break
@@ -273,6 +313,8 @@ class Edits:
             wanted = torch.where(changed, now.float(), there)
             if wanted.equal(there):
                 continue
+            if not together and not self._told_of_overwriting:
+                self._tell_of_overwriting(name, there, changed & (wanted != there))
             # No sum leads back from NaN or infinity.
             if together or not (difference := wanted - there).isfinite().all():
                 assigned[name] = wanted.numpy()
@@ -288,6 +330,17 @@ class Edits:
                 await self._core.change(values, operation)
         self._sent.update(changes)  # first: `end_step` then leaves these in `_latest`
         self._latest.update(changes)  # in their own dtype, which may have more digits
+
+    def _tell_of_overwriting(self, name: str, there: torch.Tensor, edited: torch.Tensor) -> None:
+        latest = self._latest[name]
+        if (edited & (there.to(latest.dtype) != latest)).any():
+            self._told_of_overwriting = True
+            logger.warning(
+                'values that the program has set in %s replace steps that others have made of "%s" '
+                "meanwhile; to refresh a module, call pull_state_dict(client, model, module)",
+                name,
+                self._core.model.name,
+            )
 
     def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""

@@ -219,7 +219,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if said := names_given(named_parameters, given, members):
             for group in self.param_groups:
                 group["param_names"] = [said[one] for one in group["params"]]
-        self._exchange.edits.warn_of_other_models(trained_here.values())
+        self._exchange.edits.claim(trained_here.values())
         buffers = self._take_turn()
         self._made = True
         self._loader.note_overwritten(buffers.overwritten)

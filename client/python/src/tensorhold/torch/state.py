@@ -18,10 +18,11 @@ import torch
 from numpy.typing import NDArray
 
 from tensorhold._arrays import checked, push_parts
+from tensorhold._existing import warn_of_tensors
 from tensorhold._layout import whole
 from tensorhold._push_check import check_blocks
 from tensorhold._rates import at_base_rate
-from tensorhold._specs import with_codecs
+from tensorhold._specs import parameter_specs, with_codecs
 from tensorhold.client import Client
 from tensorhold.errors import ExistsError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Tensor
@@ -212,7 +213,8 @@ def create_from_module(
         options: as `Client.create_model` takes them: consistency, workers, …
 
     Raises:
-        ExistsError: MODEL_EXISTS; with `exist_ok`, it has other parameters or options.
+        ExistsError: MODEL_EXISTS; with `exist_ok`, it has other parameters, workers, consistency
+            or kind of optimizer. Other differences are warned of.
     """
     from tensorhold.torch._groups import layout, warn_of_layout  # these import this module
     from tensorhold.torch._optimizer_state import create_states
@@ -256,10 +258,26 @@ def create_from_module(
                 model = existing(
                     client, name, state, tables or {}, known, own if known else {}, options
                 )
+                warn_of_tensors(parameter_specs(_tensors(state, tied, codec, {})), model.spec)
                 if isinstance(optimizer, torch.optim.Optimizer):
                     warn_of_layout(model, options["metadata"])
     remember(model, module)
     return model
+
+
+def _tensors(
+    state: Mapping[str, torch.Tensor],
+    tied: Mapping[str, str],
+    codec: str | Sequence[str],
+    own: Mapping[str, Optimizer],
+) -> dict[str, Tensor]:
+    tensors: dict[str, Tensor] = {}
+    for key, one in state.items():
+        if key not in tied:
+            dtype = DTYPES[one.dtype]
+            optimizer = own.get(key) if dtype in ("f32", "f16", "bf16") else None
+            tensors[key] = Tensor(tuple(one.shape), dtype, optimizer=optimizer)
+    return with_codecs(codec, tensors)
 
 
 def _create(
@@ -275,13 +293,7 @@ def _create(
     **options: Any,
 ) -> Model:
     arrays = {key: to_numpy(key, one) for key, one in state.items() if key not in tied}
-    tensors: dict[str, Tensor] = {}
-    for key in arrays:
-        dtype = DTYPES[state[key].dtype]
-        computable = dtype in ("f32", "f16", "bf16")
-        optimizer = own.get(key) if computable else None
-        tensors[key] = Tensor(tuple(state[key].shape), dtype, optimizer=optimizer)
-    stored: dict[str, Tensor | TableSpec] = {**tables, **with_codecs(codec, tensors)}
+    stored: dict[str, Tensor | TableSpec] = {**tables, **_tensors(state, tied, codec, own)}
     model = client.create_model(name, stored, aliases=tied, loading=True, **options)
     try:
         for some in in_portions(arrays, f"to {name}", progress):
