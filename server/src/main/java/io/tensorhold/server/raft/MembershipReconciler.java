@@ -7,6 +7,7 @@ import static java.util.stream.Collectors.mapping;
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.raft.ratis.FirstCopy;
 import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
 import java.util.ArrayList;
@@ -27,6 +28,8 @@ import java.util.function.IntConsumer;
 import java.util.function.IntPredicate;
 import java.util.function.Predicate;
 import org.apache.ratis.protocol.RaftGroupId;
+import org.apache.ratis.protocol.RaftPeerId;
+import org.apache.ratis.server.RaftServer;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -293,7 +296,7 @@ final class MembershipReconciler {
         return;
       }
       if (holders.size() > 1) {
-        requireIntact(shard);
+        requireIntact(shard, holders);
       }
       prepare(shard.group(), members, isReachable);
       groups.reconfigure(shard.group(), members, List.of());
@@ -309,9 +312,14 @@ final class MembershipReconciler {
    * Reads the only replica of a shard before its database is copied to others. Alone it serves what
    * is intact; with the same damage in all replicas, each would wait for a repair from another.
    */
-  private void requireIntact(ShardReplica shard) throws IOException {
-    if (groups.members(shard.group()).size() > 1
-        || raft.server().getDivision(shard.group()).getRaftLog().getStartIndex() <= 0) {
+  private void requireIntact(ShardReplica shard, List<String> holders) throws IOException {
+    RaftServer.Division own = raft.server().getDivision(shard.group());
+    boolean copied =
+        own.getRaftLog().getStartIndex() > 0
+            || holders.stream()
+                .filter(id -> !id.equals(me.getId()))
+                .anyMatch(id -> FirstCopy.index(own, RaftPeerId.valueOf(id)) >= 0);
+    if (groups.members(shard.group()).size() > 1 || !copied) {
       return; // another replica repairs it, or new ones replay the whole log
     }
     Scan scan = scans.get(shard);

@@ -20,13 +20,13 @@ import org.apache.ratis.server.raftlog.RaftLog;
  * <p>Nor is a large log replayed. Ratis gives a member its vote when it lacks fewer than 1,000
  * entries, whatever their size, and commits may then wait until it has all of them.
  */
-final class FirstCopy {
+public final class FirstCopy {
   private static final long REPLAYED_BYTES = 64L << 20;
 
   private FirstCopy() {}
 
   /** The index that the copy has to reach; negative if the joiner needs none. */
-  static long index(RaftServer.Division leader, RaftPeerId joiner) {
+  public static long index(RaftServer.Division leader, RaftPeerId joiner) {
     long index = hasLargeLog(leader) ? 1 : RaftLog.INVALID_LOG_INDEX;
     boolean wasMember = false;
     for (RaftConfiguration members : history(leader)) {
