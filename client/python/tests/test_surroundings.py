@@ -161,6 +161,17 @@ def test_a_forgotten_worker_sends_no_steps_of_its_successor(client, name, kind, 
     assert client.pull(name)["weight"] == 3
 
 
+def test_rank_0_sends_edits_but_no_steps_of_a_worker_that_it_takes_turns_with(client, name):
+    net = counter(client, name)
+    with client.join(name, 0) as first, client.join(name, 1) as second:
+        for optimizer in RemoteOptimizer(net, first), RemoteOptimizer(net, second):
+            count(net, optimizer)
+        client.push(name, {"weight": torch.ones(1, 1).numpy()}, "add")
+        client.versions(name).seal("v")
+        nn.init.constant_(net.weight, 9)
+    assert (client.pull(name, version="v")["weight"], client.pull(name)["weight"]) == (3, 9)
+
+
 @pytest.mark.parametrize("first", ["remote", "diloco"])
 @pytest.mark.parametrize("second", ["remote", "diloco"])
 def test_a_module_of_a_model_that_was_set_aside_is_warned_of(client, name, first, second):

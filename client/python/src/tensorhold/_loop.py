@@ -11,6 +11,7 @@ import os
 import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from concurrent.futures import thread as pools
 from multiprocessing import util
 from types import FrameType
 from typing import Any, ClassVar, Protocol, TypeVar
@@ -186,7 +187,7 @@ class LoopThread:
                 file=sys.stderr,
             )
         for shared in list(cls._shared.values()):
-            if shared.process == os.getpid():
+            if shared.process == os.getpid() and not shared.loop.is_closed():
                 shared._exit()
         for end in list(cls.after_exit):
             end()
@@ -315,10 +316,11 @@ def _exit_after_threads() -> None:
             threads[0].join()
         LoopThread.exit(failed)
 
-    if others():
+    # Threads of pools never end by themselves, and this process may first wait for its children.
+    if any(one not in pools._threads_queues for one in others()):
         threading.Thread(target=end, name="tensorhold-exit", daemon=False).start()
     else:
-        end()
+        LoopThread.exit()
 
 
 atexit.register(LoopThread.exit)

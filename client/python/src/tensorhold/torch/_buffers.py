@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 import warnings
+import weakref
 from collections.abc import Awaitable, Iterable, Mapping
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -117,7 +118,7 @@ class Buffers:
         """The first that each tensor had."""
         self._sent: set[str] = set()
         self._first = frozenset(_state(self._modules))
-        self._first_tensors = _state(self._modules)  # swap_tensors allows no weak references
+        self._first_owners = _owners(self._modules)
         self._left_out = edits.told
         """Names of what the model has no place for, and the program was told of."""
         self._turn = asyncio.Lock()
@@ -347,18 +348,19 @@ class Buffers:
 
         Untrained tensors that only swap their names are stored under the new ones.
         """
-        first = self._first_tensors
+        first, now = self._first_owners, _owners(self._modules)
         renumbered = state.keys() != self._first
         former = {
-            id(one): name
-            for name, one in first.items()
-            if state.get(name) is not one and (renumbered or self._is_trained(name))
+            owner: name
+            for name, owner in first.items()
+            if owner[0]() is not None
+            and now.get(name) != owner
+            and (renumbered or self._is_trained(name))
         }
         return {
-            name: former[id(one)]
-            for name, one in state.items()
-            if first.get(name) is not one
-            and former.get(id(one), name).rpartition(".")[0] != name.rpartition(".")[0]
+            name: former[one]
+            for name, one in now.items()
+            if one in former and first.get(name) != one
         }
 
     def _warn_of_moved(self, former: str, name: str) -> None:
@@ -481,6 +483,17 @@ def _state(modules: Iterable[Named]) -> dict[str, torch.Tensor]:
         for module, names in modules
         for key, one in context.run(state_of, module).items()
     }
+
+
+def _owners(modules: Iterable[Named]) -> dict[str, tuple[weakref.ref[torch.nn.Module], str]]:
+    """The layer that has each tensor, and its attribute there, by the name in the model."""
+    owners = {}
+    for module, names in modules:
+        for path, layer in module.named_modules(remove_duplicate=False):
+            for attribute in [*layer._parameters, *layer._buffers]:
+                key = f"{path}.{attribute}" if path else attribute
+                owners[names.get(key, key)] = weakref.ref(layer), attribute
+    return owners
 
 
 async def _ended(work: Awaitable[None]) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import warnings
+import weakref
 from collections.abc import Container, Iterable, Mapping, Set
 from typing import Protocol
 
@@ -108,8 +109,8 @@ class Edits:
         self._turn = asyncio.Lock()
         self._sent: set[str] = set()
         """Names of the tensors whose changes were sent since the latest step began."""
-        self._released: set[str] = set()
-        """Names of the tensors that another worker of this process has claimed since."""
+        self._peers: weakref.WeakSet[Edits] = weakref.WeakSet()
+        """Those of the model's other workers in this process that train the same tensors."""
         self._told_of_overwriting = False
         self._replace_earlier()
         add_holder(worker, self)
@@ -147,7 +148,7 @@ class Edits:
     def claim(self, tensors: Iterable[torch.Tensor]) -> None:
         """Keeps others from taking this worker's steps of tensors for changes by the program.
 
-        Other workers of the model stop comparing them until their own next step. Of workers of
+        Other workers of the model are told of each step, and their DiLoCos end. Of workers of
         other models, and of other processes, the program is warned.
         """
         given, model = {id(one): one for one in tensors}, self._core.model
@@ -158,17 +159,19 @@ class Edits:
                 f'of "{model.name}" count as changes by hand; train a copy.deepcopy of the module',
                 stacklevel=3,
             )
-        self._released -= {name for name, one in self.tensors.items() if id(one) in given}
         of_model = holders_of_model(self._core.cluster, model)
         for other in holders_of_process():
             if not isinstance(other, Edits) or other is self or other._core.closed:
                 continue
-            sent = dict(other.tensors) if other._counts else {}
-            sent |= other.diloco.tensors() if other.diloco else {}
-            shared = {name for name, one in sent.items() if id(one) in given}
+            trained = other.tensors | (other.diloco.tensors() if other.diloco else {})
+            shared = {name for name, one in trained.items() if id(one) in given}
             if shared and other in of_model:
-                other._release(shared)
-            elif shared:
+                self._peers.add(other)
+                other._peers.add(self)
+                if other.diloco is not None:
+                    other.tensors.update(trained)  # they are no buffers of that worker
+                    other.diloco.end(shared)
+            elif any(other._counts or name in other.outer for name in shared):
                 warnings.warn(
                     f'an open worker of model "{other._core.model.name}" trains these tensors, '
                     f'too, so that model will get the weights that are trained for "{model.name}": '
@@ -177,11 +180,11 @@ class Edits:
                     stacklevel=3,
                 )
 
-    def _release(self, names: Set[str]) -> None:
-        if self.diloco is not None:
-            self.tensors.update(self.diloco.tensors())  # they are no buffers of this worker
-            self.diloco.end(names)
-        self._released |= names
+    def tell_peers(self, name: str, tensor: torch.Tensor) -> None:
+        """Tells other workers of a tensor that it has the values of a step."""
+        for peer in list(self._peers) if self._peers else ():
+            if not peer._core.closed and peer.tensors.get(name) is tensor:
+                peer.watch(name, tensor)
 
     def begin_step(self, tensors: Mapping[str, torch.Tensor]) -> None:
         """Sends the changes so far, and begins a step of an optimizer's tensors.
@@ -235,7 +238,7 @@ class Edits:
                 # The store may have got an edit after the step: undoing it is another edit.
                 if own and (name in kept or name not in self._sent):
                     self._latest[name] = values
-                    self._released.discard(name)
+                self.tell_peers(name, tensor)
             finally:
                 self._stamps[name] = object()
         for state in list(self.states.values()):
@@ -277,11 +280,10 @@ class Edits:
 
     def changes(self) -> dict[str, torch.Tensor]:
         """Copies of the values that have changed, by name."""
-        names = [
-            name
-            for name in list(self._latest)
-            if name not in self.outer and name not in self._released
-        ]
+        # A peer that is being closed sends its inner steps before its heartbeats end.
+        live = [one for one in list(self._peers) if not one._core._beat.done()]
+        outer = [self.outer, *(one.outer for one in live)]
+        names = [name for name in list(self._latest) if not any(name in one for one in outer)]
         return {name: one for name in names if (one := self._change(name)) is not None}
 
     def _change(self, name: str) -> torch.Tensor | None:

@@ -442,6 +442,7 @@ class DiLoCo:
         for name, one in values.items():
             self._tensors[name].copy_(one)
             self._receive(name, self._updated[name])
+            Edits.of(self._worker).tell_peers(name, self._tensors[name])
 
     def __deepcopy__(self, _: object) -> DiLoCo:
         # Not an error: libraries copy what holds an optimizer, such as a module with its trainer.
