@@ -244,12 +244,13 @@ class Buffers:
 
     async def _push_in_turn(self, changed: Changes, began: float) -> None:
         async with self._turn:
-            await self._push(changed, began)
+            await self._push(changed, began, partly=True)
 
-    async def _push(self, changed: Changes, began: float) -> None:
+    async def _push(self, changed: Changes, began: float, partly: bool = False) -> None:
         try:
             if changed and await self._counts():
-                await self._store(await self._unrounded(changed))
+                store = self._store_valid if partly else self._core.change
+                await store(await self._unrounded(changed))
                 self._settle(changed)
             else:
                 self._send_later(changed)
@@ -260,7 +261,7 @@ class Buffers:
             now = time.monotonic()
             self._next = now + max(PERIOD_SECONDS, SHARE * (now - began))
 
-    async def _store(self, values: dict[str, Array]) -> None:
+    async def _store_valid(self, values: dict[str, Array]) -> None:
         """Assigns values. One that is refused, as for a NaN, raises when the others are stored."""
         try:
             await self._core.change(values)
