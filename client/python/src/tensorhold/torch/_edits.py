@@ -153,7 +153,9 @@ class Edits:
         """
         given, model = {id(one): one for one in tensors}, self._core.model
         alone = model.consistency == "bsp" and model.spec.workers == 1
-        if not alone and any(one.is_cpu and one.is_shared() for one in given.values()):
+        if not alone and any(
+            one.is_cpu and one.untyped_storage().is_shared() for one in given.values()
+        ):
             warnings.warn(
                 f"the tensors are in shared memory: if other processes train them too, their steps "
                 f'of "{model.name}" count as changes by hand; train a copy.deepcopy of the module',

@@ -131,13 +131,13 @@ final class FolderExport {
       if (name.equals(GgufExport.ENTRIES) || (uploaded && isAsWeights(name))) {
         continue;
       }
-      if (uploaded && isHidden(name)) {
-        hidden.add(quote(name));
-        continue;
-      }
       if (!uploaded
           && (name.startsWith(".") || name.matches("[^/]*\\.safetensors(\\.index\\.json)?"))) {
         throw notBeside(name);
+      }
+      if (isHidden(name) && (uploaded || FileNames.isInside(name))) { // the batch refuses others
+        hidden.add(quote(name));
+        continue;
       }
       batch.add(name, ByteString.EMPTY, List.of(attachment.getValue()), _ -> {});
     }

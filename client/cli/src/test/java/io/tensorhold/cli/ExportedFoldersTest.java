@@ -5,6 +5,7 @@ import static io.tensorhold.cli.UploadedFiles.text;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.cli.UploadedFiles.Tensor;
+import io.tensorhold.proto.v1.DType;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
@@ -19,6 +20,17 @@ class ExportedFoldersTest extends Uploading {
     hub.commit(created("team/slash"), model(1)).json();
     done("export", "team/slash@commit-1", folder + "/new/first/");
     assertSame("first", UploadedFiles.in(folder.resolve("new/first")), model(1));
+  }
+
+  @Test
+  void hiddenFilesInSubfoldersAreLeftOut() throws Exception {
+    var spec = AccessTest.model("nested").toBuilder();
+    for (String file : List.of("sub/.git/config", "sub/config")) {
+      spec.addParametersBuilder().setName(file).setDtype(DType.U8).addDims(2).setAttachment(true);
+    }
+    client.create(spec.build());
+    done("export", "nested", folder.toString());
+    assertThat(UploadedFiles.in(folder)).containsOnlyKeys(WEIGHTS, "sub/config");
   }
 
   @Test

@@ -103,6 +103,17 @@ class UploadRequestsTest extends Uploading {
         .contains("headers", "limit=3145728");
     assertThat(hub.commit(name, Map.of("../x", text("x"))).said()).contains("400", "without ..");
     assertThat(hub.commit(name, Map.of("config.json/x", text("x"))).said()).contains("folder of");
+    assertThat(
+            hub.commit(
+                    name,
+                    header,
+                    List.of(
+                        line(
+                            "lfsFile",
+                            Map.of(
+                                "path", "x", "oid", "0".repeat(64), "size", "1".repeat(60_000)))))
+                .said())
+        .contains("400", "digits of a file's size");
     assertThat(hub.commit(name, Map.of(), "none").said()).startsWith("404");
     assertThat(hub.commit(name, header, List.of(large(WEIGHTS, weights))).said())
         .contains("was not sent to this server");

@@ -25,6 +25,7 @@ import org.jspecify.annotations.Nullable;
 final class CommitRequest implements AutoCloseable {
   private static final int MAX_CHANGES = 10_000;
 
+  private static final int MAX_SIZE_DIGITS = 18;
   private static final int MAX_PATH_BYTES = io.tensorhold.server.base.Limits.NAME_BYTES;
   private static final Set<String> FIELDS =
       Set.of("summary", "description", "parentCommit", "path", "encoding", "oid", "size");
@@ -54,11 +55,11 @@ final class CommitRequest implements AutoCloseable {
   /**
    * A file that the repository has already, under any name.
    *
-   * @param size as the request has it; those of copies have none
+   * @param size as the request has it; 0 if it has none, as for a copy
    */
-  record Known(String path, ByteString sha256, String size) implements Change {
+  record Known(String path, ByteString sha256, long size) implements Change {
     boolean mayHave(long bytes) {
-      return !size.matches("[1-9]\\d*") || size.equals(Long.toString(bytes));
+      return size == 0 || size == bytes;
     }
   }
 
@@ -176,8 +177,16 @@ final class CommitRequest implements AutoCloseable {
     ByteString sha256 = Hash.sha256(value.getOrDefault("oid", ""));
     Spool.File sent = spool.open(new Spool.Key(repository, sha256));
     return sent == null
-        ? new Known(path, sha256, value.getOrDefault("size", ""))
+        ? new Known(path, sha256, size(value.getOrDefault("size", "")))
         : new Sent(path, keep(sent));
+  }
+
+  private static long size(String text) {
+    if (text.length() > MAX_SIZE_DIGITS) {
+      throw invalid(
+          "digits of a file's size: value=%d limit=%d".formatted(text.length(), MAX_SIZE_DIGITS));
+    }
+    return text.matches("\\d+") ? Long.parseLong(text) : 0;
   }
 
   /** Closes a file when this is closed. */

@@ -89,7 +89,7 @@ final class CleanupJobs implements AutoCloseable {
 
   private void work(ShardLog shard, List<CleanupTask> tasks, List<String> failed) {
     for (CleanupTask task : tasks) {
-      if (!closed && shard.leadership().leads() && !task.done(shard.state())) {
+      if (!closed && shard.leadership().leads() && !task.done(shard)) {
         try {
           task.work(shard, bytes -> disk.requireSpace(shard.shard(), bytes));
         } catch (StoreException e) { // it may last, and later tasks read other data

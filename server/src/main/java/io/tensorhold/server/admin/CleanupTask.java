@@ -8,7 +8,6 @@ import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ShardLog;
-import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
@@ -38,7 +37,7 @@ interface CleanupTask {
   }
 
   /** Whether a shard has done it. */
-  boolean done(ShardState shard);
+  boolean done(ShardLog shard);
 
   /**
    * Does it on a shard that this server leads.
@@ -52,16 +51,16 @@ interface CleanupTask {
 
   /**
    * The next tasks, the same on all servers; of many, the first part. A task to flatten a fork
-   * holds records of all of its parameters.
+   * holds records of all of its parameters, and of their parents.
    */
   static List<CleanupTask> due(CatalogState catalog) {
     List<CleanupTask> due = new ArrayList<>();
-    int parameters = 0;
+    long parameters = 0;
     for (PendingFlatten takeOver : catalog.pendingFlattens()) {
       if (parameters < Limits.PARAMETERS) {
-        due.add(new FlattenTask(takeOver));
+        due.add(new FlattenTask(takeOver, catalog.map().getShardCount()));
       }
-      parameters += takeOver.fork().parameters();
+      parameters += takeOver.fork().parameters() * (1L + takeOver.fork().parents().size());
     }
     catalog.deleting().stream()
         .limit(AT_ONCE)
@@ -95,8 +94,8 @@ interface CleanupTask {
     }
 
     @Override
-    public boolean done(ShardState shard) {
-      return ids.first() == 0 || shard.dropped(ids.first(), ids.last());
+    public boolean done(ShardLog shard) {
+      return ids.first() == 0 || shard.state().dropped(ids.first(), ids.last());
     }
 
     @Override
@@ -130,8 +129,8 @@ interface CleanupTask {
     }
 
     @Override
-    public boolean done(ShardState shard) {
-      return shard.versionGone(version);
+    public boolean done(ShardLog shard) {
+      return shard.state().versionGone(version);
     }
 
     @Override

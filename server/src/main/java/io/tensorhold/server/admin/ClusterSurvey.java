@@ -9,7 +9,6 @@ import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.ShardStatus;
-import io.tensorhold.server.shard.ShardState;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -166,8 +165,7 @@ public final class ClusterSurvey {
   private List<String> done(int shard, List<CleanupTask> chores) {
     ShardLog replica = node.shard(shard);
     try {
-      ShardState state = replica.state();
-      return chores.stream().filter(chore -> chore.done(state)).map(CleanupTask::name).toList();
+      return chores.stream().filter(chore -> chore.done(replica)).map(CleanupTask::name).toList();
     } catch (Refusal notReady) {
       return List.of();
     }

@@ -1,5 +1,7 @@
 package io.tensorhold.server.admin;
 
+import io.tensorhold.proto.v1.Model;
+import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.log.CatalogCommand;
@@ -13,13 +15,17 @@ import io.tensorhold.server.shard.command.ForkParent;
 import io.tensorhold.server.shard.command.LogEntry;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.row.RowScan;
+import io.tensorhold.wire.ShardHash;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.function.Consumer;
 import java.util.function.IntPredicate;
 import java.util.function.LongConsumer;
+import java.util.stream.IntStream;
 
 /**
  * Copies to a fork the blocks and rows that it reads in a deleted version. The version is freed
@@ -28,11 +34,20 @@ import java.util.function.LongConsumer;
 final class FlattenTask implements CleanupTask {
   private final PendingFlatten due;
   private final List<ParameterRecord> heirs;
+  private final int shards;
 
-  FlattenTask(PendingFlatten due) {
+  /** The id whose hash places the blocks of each heir. */
+  private final Map<Long, Long> placedAs = new HashMap<>();
+
+  FlattenTask(PendingFlatten due, int shards) {
+    Model fork = due.fork().created();
+    for (ParameterSpec one : fork.getSpec().getParametersList()) {
+      placedAs.put(one.getId(), one.getPlacedAs() == 0 ? one.getId() : one.getPlacedAs());
+    }
+    this.shards = shards;
     this.due = due;
     this.heirs =
-        ParameterRecords.of(due.fork().created()).values().stream()
+        ParameterRecords.of(fork).values().stream()
             .filter(parameter -> parameter.parent(due.version()) != null)
             .toList();
   }
@@ -49,13 +64,21 @@ final class FlattenTask implements CleanupTask {
   }
 
   @Override
-  public boolean done(ShardState shard) {
+  public boolean done(ShardLog shard) {
     return heirs.stream().noneMatch(heir -> dependsOnVersion(shard, heir));
   }
 
-  private boolean dependsOnVersion(ShardState shard, ParameterRecord heir) {
-    ParameterRecord known = shard.parameter(heir.id());
-    return known == null || known.parent(due.version()) != null;
+  private boolean dependsOnVersion(ShardLog shard, ParameterRecord heir) {
+    ParameterRecord known = shard.state().parameter(heir.id());
+    return known == null ? isPlacedOn(shard.shard(), heir) : known.parent(due.version()) != null;
+  }
+
+  /** Other shards get no record of it: the catalog's limit counts one for a small tensor. */
+  private boolean isPlacedOn(int shard, ParameterRecord heir) {
+    long id = Objects.requireNonNull(placedAs.get(heir.id()));
+    return heir.isTable()
+        || IntStream.range(0, heir.blocks())
+            .anyMatch(block -> ShardHash.shard(id, block, shards) == shard);
   }
 
   /** Logs the commands of a shard, with as many blocks in an entry as pushes may touch. */
@@ -71,7 +94,7 @@ final class FlattenTask implements CleanupTask {
     long touched = 0;
     int bytes = 0;
     for (ParameterRecord heir : heirs) {
-      if (!dependsOnVersion(shard.state(), heir)) {
+      if (!dependsOnVersion(shard, heir)) {
         continue;
       }
       if (bytes > Limits.ENTRY_TARGET_BYTES) { // many small tensors

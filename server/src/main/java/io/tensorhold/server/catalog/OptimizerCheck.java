@@ -20,13 +20,18 @@ public final class OptimizerCheck {
 
   private OptimizerCheck() {}
 
+  /** Whether a specification names no optimizer. */
+  public static boolean isNone(OptimizerSpec spec) {
+    return spec.getKind().isEmpty() || spec.getKind().equals(NONE);
+  }
+
   /**
    * The update rule of a specification, complete or not; null if there is no optimizer.
    *
    * @throws Refusal OPTIMIZER_INVALID naming what is wrong, the value seen and the value allowed
    */
   public static @Nullable UpdateRule rule(OptimizerSpec spec) {
-    if (spec.getKind().isEmpty() || spec.getKind().equals(NONE)) {
+    if (isNone(spec)) {
       if (spec.getHyperCount() > 0) {
         throw refusal(
             "hyper-parameters without an optimizer: value=%s; name its kind: %s"

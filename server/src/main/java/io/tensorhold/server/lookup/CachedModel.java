@@ -1,10 +1,13 @@
 package io.tensorhold.server.lookup;
 
 import io.tensorhold.proto.v1.Model;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.OptimizerSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelHyper;
+import io.tensorhold.server.catalog.OptimizerCheck;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.shard.ParameterRecords;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -37,12 +40,26 @@ public record CachedModel(
   static CachedModel of(StoredModel stored) {
     Model.Builder slim = stored.created().toBuilder();
     slim.getSpecBuilder().clearMetadata().clearAliases().clearFiles();
+    ModelSpec.Builder spec = slim.getSpecBuilder();
+    if (hasIdleSchedule(spec.getOptimizer())) {
+      spec.getOptimizerBuilder().clearSchedule();
+    }
+    for (int i = 0; i < spec.getParametersCount(); i++) {
+      if (hasIdleSchedule(spec.getParameters(i).getOptimizer())) {
+        spec.getParametersBuilder(i).getOptimizerBuilder().clearSchedule();
+      }
+    }
     Model model = slim.build();
     return new CachedModel(
         model,
         ParameterRecords.of(model),
         StepNeeds.of(model.getSpec()),
         ModelHyper.of(model.getSpec(), stored.hyper()));
+  }
+
+  /** A schedule without an optimizer is not checked, so it can have any size. */
+  private static boolean hasIdleSchedule(OptimizerSpec optimizer) {
+    return optimizer.hasSchedule() && OptimizerCheck.isNone(optimizer);
   }
 
   /**

@@ -2,17 +2,19 @@ package io.tensorhold.server.admin;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.SingleServerNode;
-import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.store.StoreException;
+import io.tensorhold.wire.ShardHash;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
@@ -92,8 +94,7 @@ class ControllerTest {
         controller.start();
         SingleServerNode.until(
             "the other model to be freed", () -> catalog.byId(other.getId()) == null);
-        assertThat(
-                new FlattenTask(catalog.pendingFlattens().getFirst()).done(node.shard(0).state()))
+        assertThat(new FlattenTask(catalog.pendingFlattens().getFirst(), 1).done(node.shard(0)))
             .isFalse();
         SingleServerNode.until(
             "a report", () -> survey.work().toString().contains("lack of disk space"));
@@ -114,7 +115,6 @@ class ControllerTest {
       var _ = RowEvictorTest.create(node, "second", base.getId(), version);
       delete(node, "base");
       List<CleanupTask> tasks = CleanupTask.due(node.catalog().state());
-      ShardState shard = node.shard(0).state();
       AtomicBoolean first = new AtomicBoolean(true);
       LongSupplier failsOnce =
           () -> {
@@ -130,7 +130,31 @@ class ControllerTest {
             .contains("first", "a row is damaged");
       }
 
-      assertThat(tasks).extracting(task -> task.done(shard)).containsExactly(false, true);
+      assertThat(tasks).extracting(task -> task.done(node.shard(0))).containsExactly(false, true);
+    }
+  }
+
+  @Test
+  void flattenedTensorIsKnownOnlyToTheShardOfItsBlock(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 2)) {
+      ClusterNode node = server.node();
+      CatalogCommand.Builder create = CatalogCommand.newBuilder();
+      var spec = create.getCreateBuilder().getSpecBuilder().setName("base");
+      spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(1);
+      long id = node.catalog().append(create.build()).join().getModel().getId();
+      Model base = Objects.requireNonNull(node.catalog().state().byId(id)).created();
+      spec.setName("fork");
+      create
+          .getCreateBuilder()
+          .getBaseBuilder()
+          .setModelId(id)
+          .setVersion(RowEvictorTest.seal(node, base));
+      node.catalog().append(create.build()).join();
+      delete(node, "base");
+      CleanupTask flatten = CleanupTask.due(node.catalog().state()).getFirst();
+      int home = ShardHash.shard(base.getSpec().getParameters(0).getId(), 0, 2);
+      assertThat(flatten.done(node.shard(home))).isFalse();
+      assertThat(flatten.done(node.shard(1 - home))).isTrue();
     }
   }
 

@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatCode;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.OpenSessionRequest;
 import io.tensorhold.server.base.Reason;
@@ -84,6 +85,22 @@ class CatalogCacheTest {
 
   private CatalogReply apply(CatalogCommand.Builder command) {
     return catalog.state.apply(1, catalog.state.appliedIndex() + 1, command.build());
+  }
+
+  @Test
+  void schedulesWithoutAnOptimizerAreNotCached() {
+    CatalogCommand.Builder create = CatalogCommand.newBuilder();
+    var spec = create.getCreateBuilder().getSpecBuilder().setName("m");
+    spec.getOptimizerBuilder().getScheduleBuilder().putHyper("unchecked", 1);
+    spec.addParametersBuilder()
+        .setName("w")
+        .setDtype(DType.F32)
+        .addDims(1)
+        .setOptimizer(spec.getOptimizer().toBuilder().setKind("none"));
+    long id = apply(create).getModel().getId();
+    assertThat(cache.model(id, false).model().toString())
+        .contains("none")
+        .doesNotContain("unchecked");
   }
 
   @Test

@@ -307,7 +307,15 @@ public record ParameterRecord(
 
   private ParameterRecord with(List<ForkParent> others) {
     return new ParameterRecord(
-        id, dtype, codec, elements, blockElements, updates, kind, others, rounds);
+        id,
+        dtype,
+        codec,
+        elements,
+        blockElements,
+        updates,
+        kind,
+        ForkParents.of(id, others),
+        rounds);
   }
 
   private static void write(DataOutputStream out, List<ForkParent> parents) throws IOException {

@@ -12,6 +12,7 @@ import io.tensorhold.numerics.Rounding;
 import io.tensorhold.numerics.Schedule;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
+import java.util.ArrayList;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
@@ -22,6 +23,26 @@ class ParameterRecordTest {
   private static UpdateRule plain(String kind, Map<String, Double> hyper) {
     return new UpdateRule(
         Optimizer.of(kind, hyper), Schedule.CONSTANT, 0, 0, StateCodec.F32, Rounding.NEAREST);
+  }
+
+  @Test
+  void parentsOfADeepForkTakeLittleHeap() {
+    List<List<ForkParent>> kept = new ArrayList<>();
+    long before = liveHeap();
+    for (long id = 1_000_000; id < 1_020_000; id++) {
+      List<ForkParent> parents = new ArrayList<>();
+      for (int depth = 1; depth < 50; depth++) {
+        parents.add(new ForkParent(id - 20_000L * depth, depth, depth % 2 == 0));
+      }
+      kept.add(ForkParents.of(id, parents));
+      assertThat(kept.getLast()).isEqualTo(parents);
+    }
+    assertThat((liveHeap() - before) / kept.size()).isLessThan(800); // 1,800 unless shared
+  }
+
+  private static long liveHeap() {
+    System.gc();
+    return Runtime.getRuntime().totalMemory() - Runtime.getRuntime().freeMemory();
   }
 
   @Test
