@@ -159,6 +159,8 @@ public final class SparseDiskFiles implements EngineFiles {
       for (Group group : written) {
         group.write(file, changes, weights);
       }
+      // If the folder is replaced after this, the unfinished file has left with the former one.
+      weights.requireLocked();
       file.finish();
     }
   }
@@ -270,6 +272,7 @@ public final class SparseDiskFiles implements EngineFiles {
           write(number, none, weights);
         }
       }
+      weights.requireLocked();
       Path first = folder.resolve(".first");
       try {
         Files.deleteIfExists(first);

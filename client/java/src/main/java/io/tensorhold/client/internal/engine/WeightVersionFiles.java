@@ -260,6 +260,7 @@ public final class WeightVersionFiles implements EngineFiles {
       first--;
     }
     for (int number = first; number < kept; number++) { // if that is cut short, the rest is found
+      weights.requireLocked();
       Durable.delete(version(number));
     }
   }
