@@ -196,7 +196,7 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
       if (next < 0 || next > bytes.limit()) {
         continue;
       }
-      CodedInputStream fields = CodedInputStream.newInstance(bytes.array(), at, next - at);
+      CodedInputStream fields = CodedInputStream.newInstance(bytes.slice(at, next - at));
       try {
         if (fields.readUInt32() > 0
             && fields.readRawByte() == LogEntryProto.TERM_FIELD_NUMBER << 3
