@@ -8,6 +8,7 @@ import java.util.Map;
 import org.apache.ratis.protocol.RaftPeerId;
 import org.apache.ratis.server.RaftConfiguration;
 import org.apache.ratis.server.RaftServer;
+import org.apache.ratis.server.impl.ServerImplUtils;
 import org.apache.ratis.server.raftlog.RaftLog;
 
 /**
@@ -27,6 +28,9 @@ public final class FirstCopy {
 
   /** The index that the copy has to reach; negative if the joiner needs none. */
   public static long index(RaftServer.Division leader, RaftPeerId joiner) {
+    if (!leader.getClass().getPackageName().equals(ServerImplUtils.class.getPackageName())) {
+      return RaftLog.INVALID_LOG_INDEX; // a simulated group does not send through GrpcReplication
+    }
     long index = hasLargeLog(leader) ? 1 : RaftLog.INVALID_LOG_INDEX;
     boolean wasMember = false;
     for (RaftConfiguration members : history(leader)) {
