@@ -104,7 +104,10 @@ def uploaded(server, client) -> str:
 
 def test_commits_without_a_tensor_are_left_out_of_its_page(server, browser, uploaded):
     browser.open(f"http://{server.http_address}/#/tensor/{uploaded.replace('/', '%2F')}/w")
-    text = browser.wait(lambda text: "Figures" in text or "no parameter" in text)
+    # The page before has figures, too, and stays until this one is drawn.
+    text = browser.wait(
+        lambda text: (uploaded in text and "Figures" in text) or "no parameter" in text
+    )
     assert "commit-2" in text
     assert "commit-1" not in text
 
