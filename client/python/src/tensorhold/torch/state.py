@@ -214,7 +214,7 @@ def create_from_module(
 
     Raises:
         ExistsError: MODEL_EXISTS; with `exist_ok`, it has other parameters, workers, consistency
-            or kind of optimizer. Other differences are warned of.
+            or kind of optimizer. Another dtype, codec, durability or schedule is warned of.
     """
     from tensorhold.torch._groups import layout, warn_of_layout  # these import this module
     from tensorhold.torch._optimizer_state import create_states
