@@ -89,7 +89,7 @@ class RowEvictorTest {
     long[] keys = {key};
     append(
         node,
-        EntryFormat.rows(
+        EntryFormat.step(
             null, new RowPush(tag, operation, table(model).id(), Codec.F32, keys, row)));
   }
 

@@ -63,7 +63,7 @@ class DamagedOnlyReplicaTest {
       RowPush push =
           new RowPush(new Tag(1, 1, 1), Operation.ASSIGN, TABLE.id(), Codec.F32, keys, values);
       server.node().shard(0).append(LogEntry.of(EntryFormat.register(TABLE))).join();
-      server.node().shard(0).append(LogEntry.of(EntryFormat.rows(null, push))).join();
+      server.node().shard(0).append(LogEntry.of(EntryFormat.step(null, push))).join();
     }
     try (SingleServerNode server = start()) { // its term begins another segment
       server.node().flush();

@@ -123,10 +123,10 @@ class AnyOrderTest {
       case 11 -> putRows();
       case 12 -> evict(index);
       case 13 -> random.nextInt(8) > 0 ? pushes() : forget();
-      case 14, 15, 16 -> EntryFormat.rows(null, rowPush(1));
+      case 14, 15, 16 -> EntryFormat.step(null, rowPush(1));
       case 17, 18 -> {
         int tags = 1 + random.nextInt(3);
-        yield EntryFormat.rows(stepPart(tags, true), rowPush(tags));
+        yield EntryFormat.step(stepPart(tags, true), rowPush(tags));
       }
       case 19, 20, 21 -> {
         int tags = 1 + random.nextInt(3);

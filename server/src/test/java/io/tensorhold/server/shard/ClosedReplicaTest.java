@@ -104,7 +104,7 @@ class ClosedReplicaTest {
       keys[i] = i;
       values[i * DIM] = value;
     }
-    return EntryFormat.rows(
+    return EntryFormat.step(
         null,
         new RowPush(
             new Tag(1, ++seq, 0),

@@ -53,7 +53,7 @@ class DroppedModelTest {
         List.of(
             EntryFormat.register(TENSOR),
             EntryFormat.register(TABLE),
-            EntryFormat.rows(null, rows),
+            EntryFormat.step(null, rows),
             EntryFormat.drop(TENSOR.id(), TABLE.id()));
     try (RocksDbResources rocks = new RocksDbResources(1 << 20)) {
       ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks);

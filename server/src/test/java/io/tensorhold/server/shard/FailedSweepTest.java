@@ -60,7 +60,7 @@ class FailedSweepTest {
 
   private static byte[] add(long seq) {
     MemorySegment values = MemorySegment.ofArray(new float[] {1});
-    return EntryFormat.rows(
+    return EntryFormat.step(
         null, new RowPush(new Tag(1, seq, 0), Operation.ADD, 7, Codec.F32, new long[] {1}, values));
   }
 }

@@ -407,7 +407,7 @@ class ForksReplayTest {
     long[] key = {row};
     RowPush push =
         new RowPush(tag, operation, table, Codec.F32, key, MemorySegment.ofArray(values));
-    log.add(EntryFormat.rows(null, push));
+    log.add(EntryFormat.step(null, push));
   }
 
   private void replay(ReplayedShard shard) {

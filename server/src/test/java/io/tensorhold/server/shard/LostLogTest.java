@@ -39,7 +39,7 @@ class LostLogTest {
   private static byte[] add(float value, long seq) {
     MemorySegment values = MemorySegment.ofArray(new float[] {value});
     Tag tag = new Tag(1, seq, 0);
-    return EntryFormat.rows(
+    return EntryFormat.step(
         null, new RowPush(tag, Operation.ADD, TABLE.id(), Codec.F32, new long[] {5}, values));
   }
 

@@ -93,7 +93,7 @@ class LostRowsTest {
     Tag tag = new Tag(1, ++seq, seq);
     MemorySegment bytes = MemorySegment.ofArray(values);
     log.add(
-        EntryFormat.rows(null, new RowPush(tag, operation, table.id(), Codec.F32, keys, bytes)));
+        EntryFormat.step(null, new RowPush(tag, operation, table.id(), Codec.F32, keys, bytes)));
     return replay();
   }
 

@@ -91,7 +91,7 @@ class RowExpiryTest {
     seq++;
     Tag tag = new Tag(1, seq, seq);
     return apply(
-        EntryFormat.rows(null, new RowPush(tag, operation, TABLE, Codec.F32, keys, values)));
+        EntryFormat.step(null, new RowPush(tag, operation, TABLE, Codec.F32, keys, values)));
   }
 
   /** First values of the rows that there are. */

@@ -101,7 +101,7 @@ class RowScanTest {
   }
 
   private void push(float value, long... keys) {
-    apply(shard, EntryFormat.rows(null, command(Operation.ASSIGN, value, keys)));
+    apply(shard, EntryFormat.step(null, command(Operation.ASSIGN, value, keys)));
   }
 
   private static long[] keys(long from, long to) {
@@ -175,8 +175,8 @@ class RowScanTest {
   @Test
   void restoredRowsHaveTheirOptimizerStateAndSteps() {
     for (int i = 0; i < 3; i++) {
-      apply(shard, EntryFormat.rows(null, command(Operation.GRADIENT, 0.5f + i, keys(0, 400))));
-      apply(shard, EntryFormat.rows(null, command(Operation.GRADIENT, -i, keys(100, 200))));
+      apply(shard, EntryFormat.step(null, command(Operation.GRADIENT, 0.5f + i, keys(0, 400))));
+      apply(shard, EntryFormat.step(null, command(Operation.GRADIENT, -i, keys(100, 200))));
     }
     int bytes = TABLE.restoredRowBytes();
     try (ReplayedShard other = new ReplayedShard(folder.resolve("b"), 1 << 20, rocks);
@@ -195,12 +195,12 @@ class RowScanTest {
           Tag tag = new Tag(1, seq, seq);
           apply(
               other,
-              EntryFormat.rows(
+              EntryFormat.step(
                   null, new RowPush(tag, Operation.RESTORE, TABLE.id(), Codec.F32, keys, rows)));
         }
       }
       assertThat(all(other, Long.MIN_VALUE)).hasSize(400).isEqualTo(all(shard, Long.MIN_VALUE));
-      byte[] next = EntryFormat.rows(null, command(Operation.GRADIENT, 0.25f, keys(50, 150)));
+      byte[] next = EntryFormat.step(null, command(Operation.GRADIENT, 0.25f, keys(50, 150)));
       apply(shard, next);
       apply(other, next);
       assertThat(all(other, Long.MIN_VALUE)).isEqualTo(all(shard, Long.MIN_VALUE));
@@ -217,7 +217,7 @@ class RowScanTest {
     RowPush wrong =
         new RowPush(new Tag(1, 1, 1), Operation.RESTORE, TABLE.id(), Codec.F32, keys(0, 1), short1);
     byte[] done =
-        shard.state.apply(TERM, 1, List.of(ByteBuffer.wrap(EntryFormat.rows(null, wrong))));
+        shard.state.apply(TERM, 1, List.of(ByteBuffer.wrap(EntryFormat.step(null, wrong))));
     assertThat(Outcome.of(done[0])).isEqualTo(Outcome.INVALID);
     assertThat(all(shard, Long.MIN_VALUE)).isEmpty();
   }

@@ -406,7 +406,7 @@ class RowsReplayTest {
     seq++;
     Tag tag = new Tag(session, seq, 1);
     byte[] command =
-        EntryFormat.rows(
+        EntryFormat.step(
             mark,
             new RowPush(tag, operation, table.id(), Codec.F32, keys, values)
                 .with(ChangedHyper.of(table, operation, random)));

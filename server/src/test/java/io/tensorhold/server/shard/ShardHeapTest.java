@@ -143,7 +143,7 @@ class ShardHeapTest {
 
   private static byte[] gradient(long seq) {
     MemorySegment values = MemorySegment.ofArray(new float[] {1});
-    return EntryFormat.rows(
+    return EntryFormat.step(
         null,
         new RowPush(new Tag(1, seq, 0), Operation.GRADIENT, 7, Codec.F32, new long[] {5}, values));
   }

@@ -112,7 +112,7 @@ class UnlockedReadsTest {
     long[] keys = LongStream.range(first, first + ROWS / 2).toArray();
     MemorySegment values = values(value, DIM * keys.length);
     Tag tag = new Tag(1, seq, 0);
-    return EntryFormat.rows(
+    return EntryFormat.step(
         null, new RowPush(tag, Operation.ASSIGN, TABLE.id(), Codec.F32, keys, values));
   }
 

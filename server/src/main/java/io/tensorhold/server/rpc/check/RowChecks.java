@@ -18,6 +18,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.rpc.call.ServiceContext;
+import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.Push.Operation;
@@ -206,7 +207,12 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
     }
     Operation operation = operation(push.getOperationValue());
     Codec codec = codec("rows of " + name, header.getCodecValue());
-    RefCountedMemory memory = RefCountedMemory.allocate(0, payloadBytes);
+    // Of a BSP step, the mean is logged instead.
+    boolean averaged =
+        push.getStep() != 0 && cached.model().getSpec().getConsistency() == Consistency.BSP;
+    RefCountedMemory memory =
+        RefCountedMemory.allocate(
+            averaged ? 0 : EntryFormat.rowHeadroom(keys.length), payloadBytes);
     RowPush command =
         new RowPush(
             List.of(tag(push)), operation, table.id(), codec, keys, memory.content(), memory);

@@ -115,7 +115,7 @@ public final class EntryFormat {
    * Encodes a push with the part of the training step that it is, if any. Scale factors of the step
    * become those of the push when it is decoded.
    */
-  public static byte[] step(@Nullable StepPart step, BlockPush push) {
+  public static byte[] step(@Nullable StepPart step, Push push) {
     int head = headBytes(step, push);
     byte[] entry = new byte[Math.toIntExact(head + push.payload().byteSize())];
     writeHead(ByteBuffer.wrap(entry).order(ByteOrder.LITTLE_ENDIAN), step, push);
@@ -124,11 +124,19 @@ public final class EntryFormat {
   }
 
   /** Size of an entry of a push up to its payload. */
-  static int headBytes(@Nullable StepPart step, BlockPush push) {
+  static int headBytes(@Nullable StepPart step, Push push) {
+    int own =
+        switch (push) {
+          case BlockPush blocks -> headBytes(blocks);
+          case RowPush rows -> HEADER_BYTES + rows.headBytes();
+        };
+    return own + (step == null ? 0 : step.bytes());
+  }
+
+  private static int headBytes(BlockPush push) {
     return headBytes(push.tags().size(), push.parts(), push.factors() != null, push.saysSteps())
         + (push.changesHyper() ? HyperFormat.bytes(push.parts()) : 0)
-        + (push.contribution() == null ? 0 : Contribution.BYTES)
-        + (step == null ? 0 : step.bytes());
+        + (push.contribution() == null ? 0 : Contribution.BYTES);
   }
 
   private static int headBytes(int tags, List<Part> parts, boolean withFactors, boolean withSteps) {
@@ -151,10 +159,22 @@ public final class EntryFormat {
         + (step == null ? StepPart.ALONE_BYTES + Contribution.BYTES : step.bytes());
   }
 
+  /** Space for the usual head of an entry of rows. A longer head costs a copy of the values. */
+  public static long rowHeadroom(int keys) {
+    return 512 + 8L * keys;
+  }
+
   /** Writes an entry of a push up to its payload. */
-  static void writeHead(ByteBuffer out, @Nullable StepPart step, BlockPush push) {
+  static void writeHead(ByteBuffer out, @Nullable StepPart step, Push push) {
     long bytes = headBytes(step, push) + push.payload().byteSize();
     out.put((byte) FORMAT).putInt(Math.toIntExact(bytes - 5));
+    switch (push) {
+      case BlockPush blocks -> writeBlocksHead(out, step, blocks);
+      case RowPush rows -> writeRowsHead(out, step, rows);
+    }
+  }
+
+  private static void writeBlocksHead(ByteBuffer out, @Nullable StepPart step, BlockPush push) {
     out.put((byte) (step == null ? PUSH : step.numbered() ? STEP : STEP_BLOCKS));
     if (step != null) {
       step.write(out);
@@ -194,16 +214,12 @@ public final class EntryFormat {
     }
   }
 
-  /** Encodes a push of rows with the part of the training step that it is, if any. */
-  public static byte[] rows(@Nullable StepPart step, RowPush push) {
-    long bytes = (step == null ? 0 : step.bytes()) + push.bytes();
-    int type = step == null ? ROWS : step.numbered() ? STEP_ROWS : STEP_ROW_RANGE;
-    ByteBuffer out = command(type, bytes);
+  private static void writeRowsHead(ByteBuffer out, @Nullable StepPart step, RowPush push) {
+    out.put((byte) (step == null ? ROWS : step.numbered() ? STEP_ROWS : STEP_ROW_RANGE));
     if (step != null) {
       step.write(out);
     }
-    push.write(out);
-    return out.array();
+    push.writeHead(out);
   }
 
   /** Encodes a {@link Command.PutRows}. */

@@ -94,13 +94,6 @@ public final class LogEntry {
    * the payload where that has free space in front of it.
    */
   public static LogEntry of(@Nullable StepPart step, Push push) {
-    return switch (push) {
-      case BlockPush blocks -> ofBlocks(step, blocks);
-      case RowPush rows -> of(EntryFormat.rows(step, rows));
-    };
-  }
-
-  private static LogEntry ofBlocks(@Nullable StepPart step, BlockPush push) {
     int head = EntryFormat.headBytes(step, push);
     RefCountedMemory memory = push.memory();
     MemorySegment inPlace = memory == null ? null : memory.withFront(head);

@@ -1,6 +1,7 @@
 package io.tensorhold.server.shard.command;
 
 import io.tensorhold.server.base.RefCountedMemory;
+import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.util.ArrayList;
 import java.util.List;
@@ -16,6 +17,9 @@ public sealed interface Push permits BlockPush, RowPush {
 
   /** What it does to its blocks or rows. */
   Operation operation();
+
+  /** The encoded values, with which its command in the log ends. */
+  MemorySegment payload();
 
   /** The same push with other tags. */
   Push withTags(List<Tag> others);

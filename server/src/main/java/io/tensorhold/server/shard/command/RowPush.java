@@ -113,13 +113,18 @@ public record RowPush(
     };
   }
 
-  /** Size in the log. */
-  long bytes() {
-    long head = 24L * tags.size() + 1 + 8 + 1 + (hyper.isEmpty() ? 0 : HyperFormat.bytes(hyper));
-    return head + 4 + 8L * keys.length + values.byteSize();
+  @Override
+  public MemorySegment payload() {
+    return values;
   }
 
-  void write(ByteBuffer out) {
+  /** Size in the log, up to the values. */
+  int headBytes() {
+    int head = 24 * tags.size() + 1 + 8 + 1 + (hyper.isEmpty() ? 0 : HyperFormat.bytes(hyper));
+    return head + 4 + 8 * keys.length;
+  }
+
+  void writeHead(ByteBuffer out) {
     Tag.write(out, tags);
     int flags = hyper.isEmpty() ? 0 : EntryFormat.WITH_HYPER;
     out.put((byte) (operation.id | flags)).putLong(table).put((byte) codec.id());
@@ -127,7 +132,6 @@ public record RowPush(
       HyperFormat.write(out, hyper);
     }
     writeKeys(out, keys);
-    MemorySegment.ofBuffer(out).copyFrom(values);
   }
 
   static RowPush read(ByteBuffer in, int tagCount) {

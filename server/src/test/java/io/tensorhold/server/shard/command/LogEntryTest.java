@@ -15,6 +15,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
+import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -60,6 +61,26 @@ class LogEntryTest {
     samePayloadSameEntry(null, true, BYTES);
     samePayloadSameEntry(MARK, true, BYTES);
     samePayloadSameEntry(MARK, true, 40);
+  }
+
+  @Test
+  void rowsReachTheShardInTheMemoryThatReceivedThem() {
+    long before = OffHeap.allocated();
+    long[] keys = LongStream.range(0, 1024).toArray();
+    RefCountedMemory memory = RefCountedMemory.allocate(EntryFormat.rowHeadroom(1024), BYTES);
+    List<Tag> tags = List.of(new Tag(1, 2, 1));
+    RowPush push =
+        new RowPush(tags, Operation.GRADIENT, 9, Codec.F32, keys, memory.content(), memory)
+            .with(Map.of("lr", 0.5));
+    LogEntry entry = LogEntry.of(null, push);
+    push.release();
+    RowPush read = ((Command.PushRows) EntryFormat.read(entry.pieces()).getFirst()).push();
+    assertThat(read.keys()).isEqualTo(keys);
+    assertThat(read.hyper()).isEqualTo(push.hyper());
+    assertThat(read.values().address()).isEqualTo(push.values().address());
+    assertThat(read.values().byteSize()).isEqualTo(BYTES);
+    entry.release();
+    assertThat(OffHeap.allocated()).isEqualTo(before);
   }
 
   @Test
@@ -118,7 +139,7 @@ class LogEntryTest {
       RowPush rows =
           new RowPush(tags.getFirst(), Operation.GRADIENT, 9, Codec.F32, new long[] {3}, payload)
               .with(parts.getFirst().hyper());
-      byte[] ofRows = EntryFormat.rows(null, rows);
+      byte[] ofRows = EntryFormat.step(null, rows);
       RowPush readRows =
           ((Command.PushRows) EntryFormat.read(List.of(ByteBuffer.wrap(ofRows))).getFirst()).push();
       assertThat(readRows.hyper()).isEqualTo(rows.hyper());
