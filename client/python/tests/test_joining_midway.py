@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from collections.abc import Callable
 
 import numpy as np
 import pytest
+from conftest import until
 
 import tensorhold
 from tensorhold import Optimizer
@@ -37,13 +37,6 @@ def begin(worker: Worker, value: float) -> StepCore:
     return step
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    ends = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < ends
-        time.sleep(0.01)
-
-
 def in_background(work: Callable[[], object]) -> threading.Thread:
     thread = threading.Thread(target=work, daemon=True)
     thread.start()
@@ -63,7 +56,7 @@ def test_a_step_is_clipped_as_what_it_is_made_of(server, client, name, killed):
         else:
             first.close()
         step = begin(one, 1e-4)
-        wait_until(lambda: step.taken)  # shards have answered with norms
+        until(lambda: step.taken)  # shards have answered with norms
         first.abandon()
         other = late.join(name, 1, 2)
         joined = in_background(lambda: other.step({**filled(1e3, FIRST), **filled(1e-4, REST)}))
@@ -81,7 +74,7 @@ def test_ranks_go_on_after_a_step_that_some_shards_made_without_one(server, clie
         one = client.join(name, 0, 2)
         late.join(name, 1, 2).close()
         step = begin(one, 1)
-        wait_until(lambda: step.taken)  # some shards have made it
+        until(lambda: step.taken)  # some shards have made it
         other = late.join(name, 1, 2)
 
         def work() -> None:
@@ -121,7 +114,7 @@ def test_a_rank_joins_in_the_middle_of_a_step_larger_than_its_window(server, cli
         late.join(name, 1, 2).close()
         step = zero.begin(zero.plan([[model[first]], [model[tensor] for tensor in rest]]))
         zero.send(step, 0, {first: gradients[first]})
-        wait_until(lambda: step.taken)  # the lowest shard has made a part of it
+        until(lambda: step.taken)  # the lowest shard has made a part of it
         one = late.join(name, 1, 2)
         with pytest.raises(tensorhold.StepError, match="STEP_CLOSED"):
             one.step(gradients)
@@ -169,7 +162,7 @@ def test_a_job_that_was_killed_begins_again_with_all_ranks(client, name):
     def live() -> int:
         return len(client._loop.run(training_status(client.core.cluster, model.id)).sessions)
 
-    wait_until(lambda: not live())
+    until(lambda: not live())
     one = client.join(name, 0, 2)
     early = in_background(lambda: one.step({"w": np.full(9, 1, np.float32)}))
     early.join(2)

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from test_joining_midway import wait_until
+from conftest import until
 
 import tensorhold
 from tensorhold import Optimizer
@@ -39,7 +39,7 @@ def test_rank_that_waits_on_another_shard_learns_of_the_loss(client, name, monke
         plan = killed.plan([there, [model[one] for one in gradients if one not in names]])
         killed.send(killed.begin(plan), 0, gradients)
         step = thread.submit(waiting.step, gradients)
-        wait_until(lambda: is_made_there() or step.done())
+        until(lambda: is_made_there() or step.done())
 
         # To the worker, this is how a new leader of that shard alone looks.
         waiting.core.session.terms[model.id, lost] += 1

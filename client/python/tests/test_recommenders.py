@@ -51,6 +51,37 @@ def test_a_batch_beyond_all_slices_is_refused_and_changes_nothing(client, name):
     assert client.pull_rows(model.table("rows"), [1, 2]).tolist() == [[-1], [0]]
 
 
+def test_a_loader_that_fails_loses_no_prefetched_batch():
+    def loader():
+        yield from range(3)
+        raise OSError("the stream broke")
+
+    batches = prefetched(loader(), lambda _: {})
+    assert [next(batches) for _ in range(3)] == [0, 1, 2]
+    with pytest.raises(OSError, match="the stream broke"):
+        next(batches)
+
+
+def test_an_unknown_state_codec_is_refused_with_the_allowed_ones():
+    with pytest.raises(tensorhold.InvalidError, match='value="bf16" allowed=f32, float8'):
+        Optimizer("adam", state_codec="bf16").to_proto()
+
+
+@pytest.mark.long
+def test_a_step_that_exceeds_the_whole_overlay_is_made():
+    small = {"shards": 2, "memory.budget": "64MiB", "disk.reserve": "1MiB"}
+    keys, tables = np.arange(11_000), {"few": TableSpec(2), "many": TableSpec(64, shards=1)}
+    options = {"consistency": "bsp", "workers": 1, "durability": "checkpointed"}
+    rows = {key: (keys, np.ones((len(keys), one.dim), "f4")) for key, one in tables.items()}
+    with tensorhold.start_server(config=small) as own, tensorhold.connect(own.address) as client:
+        model = client.create_model("m", tables, optimizer=Optimizer("adam", {"lr": 1}), **options)
+        with client.join("m", 0, 1) as worker:
+            worker.step({}, rows)
+            worker.step({}, rows)
+        for table in model.tables.values():
+            np.testing.assert_allclose(client.pull_rows(table, keys), -2, rtol=1e-4)
+
+
 def test_prefetched_rows_lack_one_step_at_most_and_lose_none(client, name):
     tables = {"rows": TableSpec(1)}
     model = client.create_model(name, tables, optimizer=SGD, consistency="bsp", workers=1)

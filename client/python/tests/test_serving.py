@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import multiprocessing
-import time
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -12,7 +11,7 @@ from functools import partial
 import numpy as np
 import pytest
 import torch
-from conftest import Server
+from conftest import Server, until
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec
@@ -24,13 +23,6 @@ from tensorhold.torch import follow
 pytestmark = pytest.mark.long
 
 KEYS = np.arange(3000)
-
-
-def until(condition) -> None:
-    end = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.005)
 
 
 def seal(client, name: str, number: int) -> tensorhold.Version:

@@ -10,8 +10,8 @@ import urllib.request
 
 import numpy as np
 import pytest
-from conftest import Server
-from test_joining_midway import in_background, wait_until
+from conftest import Server, until
+from test_joining_midway import in_background
 from test_training import together
 
 import tensorhold
@@ -146,10 +146,10 @@ def test_a_step_goes_on_without_a_rank_whose_next_one_does_not_fit(short_server)
         client.join("gone-on", 1).close()
         step = zero.begin(zero.plan([[first], rest]))
         zero.send(step, 0, {first.name: gradients[first.name]})
-        wait_until(lambda: step.taken)  # the lowest shard has made a part of it without rank 1
+        until(lambda: step.taken)  # the lowest shard has made a part of it without rank 1
         one = client.join("gone-on", 1)
         zero.send(step, 1, {tensor.name: gradients[tensor.name] for tensor in rest})
-        wait_until(lambda: steps_with_dropped(client, model))
+        until(lambda: steps_with_dropped(client, model))
         with pytest.raises(tensorhold.StepError, match="STEP_CLOSED"):
             one.step(gradients)
         finished = in_background(lambda: (zero.finish(step), zero.step(gradients)))
@@ -173,11 +173,11 @@ def test_no_memory_is_kept_for_gradients_of_a_step_that_was_given_up(short_serve
         step, later, before = one.begin(plan), one.begin(plan), received(short_server)
         later._header.step = later._header.open_step = 2  # as after STEP_CLOSED
         one.send(step, 0, gradients)
-        wait_until(lambda: received(short_server) >= before + (12 << 20))
-        wait_until(lambda: steps_with_dropped(client, model) == {1})
+        until(lambda: received(short_server) >= before + (12 << 20))
+        until(lambda: steps_with_dropped(client, model) == {1})
         one._loop.run(step.stop())
         one.send(later, 0, gradients)
-        wait_until(lambda: steps_with_dropped(client, model) == {2})
+        until(lambda: steps_with_dropped(client, model) == {2})
         client.delete_model("given-up")
 
 
@@ -203,7 +203,7 @@ def test_the_last_message_of_a_long_step_is_read_while_all_others_wait(short_ser
             step = worker.begin(worker.plan([[one] for one in order]))
             for bucket, one in enumerate(order[: 1 if rank else None]):
                 worker.send(step, bucket, {one.name: gradient})
-        wait_until(lambda: step.taken)
+        until(lambda: step.taken)
         last = tensors[-1].name
         assert client.pull("long", [last])[last] == -1
         client.delete_model("long")

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
-from test_joining_midway import wait_until
+from conftest import until
 from test_training import together
 
 import tensorhold
@@ -139,7 +139,7 @@ def test_ranks_with_other_buckets_and_other_rates_change_nothing(client, name):
         all_tensors = list(worker.model.values())
         buckets = [[one] for one in all_tensors] if rank else [all_tensors]
         if rank:
-            wait_until(lambda: any(one.waits for one in worker._loop.run(worker.core._steps())))
+            until(lambda: any(one.waits for one in worker._loop.run(worker.core._steps())))
         step = worker.begin(worker.plan(buckets), hyper={"": {"lr": 1 + rank}})
         with pytest.raises(tensorhold.InvalidError, match="OPTIMIZER_INVALID"):
             worker.complete(step, dict.fromkeys(range(len(buckets)), gradients))
@@ -205,7 +205,7 @@ def test_a_step_whose_norm_is_not_finite_leaves_no_gradient(client, name):
 
     def again(rank: int) -> None:
         if rank:
-            wait_until(lambda: fast.last_step == 1 or waits())
+            until(lambda: fast.last_step == 1 or waits())
         if not fast.last_step:
             (fast, slow)[rank].step({"w": (1, 3)[rank] * ONES})
 
@@ -247,7 +247,7 @@ def test_the_step_after_a_norm_that_is_not_finite_waits_for_a_slower_rank(client
         with pytest.raises(tensorhold.InvalidError, match="NONFINITE"):
             fast.step({"w": gradients[0]})
         again = thread.submit(fast.step, {"w": ONES})
-        wait_until(lambda: again.done() or waits_at_shard(fast))
+        until(lambda: again.done() or waits_at_shard(fast))
         assert not again.done()
         with pytest.raises(tensorhold.InvalidError, match="NONFINITE"):
             slow.finish(step)

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from test_joining_midway import wait_until
+from conftest import until
 from test_steps import waits
 from test_training import together
 
@@ -335,7 +335,7 @@ def test_a_rank_is_told_that_others_leave_out_its_tensor_also_when_the_step_is_m
     before = client.pull(name)
     alone = ranks[1].begin(ranks[1].plan([[model[first]]]))
     ranks[1].send(alone, 0, {first: one})
-    wait_until(lambda: (client.pull(name)[first] != before[first]).all())
+    until(lambda: (client.pull(name)[first] != before[first]).all())
     ranks[0].send(step, 1, {later: one})
     with pytest.raises(tensorhold.InvalidError, match="different blocks or tables in step 1"):
         ranks[0].finish(step)

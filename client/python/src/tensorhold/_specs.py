@@ -127,7 +127,8 @@ class Optimizer:
         if self.clip_norm is not None:
             spec.clip_norm = self.clip_norm
         if self.state_codec:
-            spec.state_codec = types_pb2.StateCodec.Value(f"STATE_{self.state_codec.upper()}")
+            kind = types_pb2.StateCodec
+            spec.state_codec = enum_of(kind, "state_codec", self.state_codec, "STATE_")
         if self.stochastic_rounding is not None:
             spec.rounding = (
                 types_pb2.ROUNDING_STOCHASTIC
@@ -357,12 +358,12 @@ def parameter_specs(
     return [_parameter_spec(name, value) for name, value in parameters.items()] + texts
 
 
-def enum_of(kind: Any, what: str, name: str) -> Any:
+def enum_of(kind: Any, what: str, name: str, prefix: str = "") -> Any:
     """The protocol's number of a name; 0 if it is empty."""
     if not name:
         return 0
-    names = kind.keys()
+    names = [one.removeprefix(prefix) for one in kind.DESCRIPTOR.values_by_name]
     if name.upper() not in names:
         allowed = ", ".join(one for one in names if not one.endswith("UNSPECIFIED")).lower()
         raise error("REQUEST_INVALID", f'{what}: value="{name}" allowed={allowed}')
-    return kind.Value(name.upper())
+    return kind.Value(prefix + name.upper())

@@ -30,9 +30,9 @@ from tensorhold._two_phase import (
     own_factors,
     relies_on_leaders,
 )
-from tensorhold._waits import StepWaits
+from tensorhold._waits import StepWaits, logger
 from tensorhold.codecs import Codec
-from tensorhold.errors import error
+from tensorhold.errors import TensorholdError, error
 from tensorhold.gradients import Encoder, GradientCodec, StepPlan
 from tensorhold.v1 import data_pb2, rows_pb2, training_pb2, types_pb2
 
@@ -464,6 +464,15 @@ class StepCore:
         else:
             return
         warnings.warn(f'a step of model "{model.name}" {what}', stacklevel=1)
+
+    def _log_if_partial(self, refusal: TensorholdError) -> None:
+        """Tells that the servers have refused only some of its messages."""
+        if self.taken:
+            logger.warning(
+                'step %d of model "%s" was refused (%s), and parts of it may be applied. The next '
+                "step only adds what is missing: give it the same batch",
+                self.number, self._model.name, refusal.reason,
+            )  # fmt: skip
 
     def record(self) -> StepRecord:
         """Its duration and traffic so far."""

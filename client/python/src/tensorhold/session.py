@@ -25,9 +25,11 @@ from tensorhold._steps import StepCore, StepRecord
 from tensorhold._two_phase import is_two_phase
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
+    DamagedError,
     DeadlineError,
     ExistsError,
     InvalidError,
+    LimitError,
     SessionExpiredError,
     StepError,
     TensorholdError,
@@ -501,6 +503,8 @@ class WorkerCore:
                 await self._step_closed(step.number)
             elif isinstance(failure, TensorholdError) and failure.reason in REFUSED_FOR_ALL:
                 await self._withdraw()  # before other ranks' next gradients complete the step
+            elif isinstance(failure, LimitError | DamagedError):
+                step._log_if_partial(failure)
             raise
         replaced = step.number <= self.last_step
         self.made(step)

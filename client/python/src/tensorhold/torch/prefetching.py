@@ -39,12 +39,24 @@ def prefetched(
             for embedding in pulls:
                 embedding._fetched = {}
 
-    for batch in batches:
+    failure: Exception | None = None
+
+    def loaded() -> Iterator[Batch]:
+        nonlocal failure
+        try:
+            for batch in batches:  # noqa: UP028 (`yield from` would close the caller's generator)
+                yield batch
+        except Exception as raised:  # the batch before is good, and comes first
+            failure = raised
+
+    for batch in loaded():
         ahead.append((batch, {one: _pull(one, some) for one, some in ids(batch).items()}))
         if exact or len(ahead) > 1:
             yield from take()
     while ahead:
         yield from take()
+    if failure is not None:
+        raise failure
 
 
 def _pull(embedding: Any, ids: Any) -> dict[bytes, Any]:

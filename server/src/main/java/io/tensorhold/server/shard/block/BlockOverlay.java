@@ -47,10 +47,13 @@ public final class BlockOverlay {
    * Applies a push: all of it or, if a block can't be read, nothing, since it is sent again.
    *
    * @param index counts the pushes, for stochastic rounding
-   * @throws Refusal LIMIT if the overlay would become too large
+   * @throws Refusal LIMIT if the overlay would become too large. An empty one takes any push, since
+   *     no checkpoint could make more room
    */
   public void apply(BlockPush push, Map<Long, ParameterRecord> parameters, long index) {
-    requireSpace(push, parameters);
+    if (!blocks.isEmpty()) {
+      requireSpace(push, parameters);
+    }
     boolean updates = push.received().isEmpty();
     for (Part part : push.parts()) {
       BlockKey key = new BlockKey(part.parameter(), part.block());
@@ -87,7 +90,7 @@ public final class BlockOverlay {
           "the blocks changed since the last checkpoint take %d bytes, limit=%d: checkpoint the model, or give the server more memory");
     }
     long most = mostBlocks.getAsLong();
-    if (needed > bytes && blocks.size() >= most) { // an empty overlay takes any push
+    if (needed > bytes && blocks.size() >= most) {
       throw Refusal.limit(
           "overlay",
           blocks.size(),

@@ -66,9 +66,11 @@ public final class RowOverlay {
    * Applies a push.
    *
    * @param index counts the pushes, for stochastic rounding
-   * @throws Refusal LIMIT if the overlay would become too large
+   * @throws Refusal LIMIT if the overlay would become too large. An empty one takes any push, since
+   *     no checkpoint could make more room
    */
   public void apply(RowPush push, ParameterRecord table, long index) {
+    boolean empty = changed.isEmpty() && frozen.isEmpty();
     RowCache rows =
         changed.computeIfAbsent(
             table.id(), id -> new RowCache(table.rowBytes(), limit.getAsLong(), total));
@@ -82,7 +84,9 @@ public final class RowOverlay {
             .filter(i -> slots[i] == RowCache.ABSENT)
             .mapToLong(i -> keys[i])
             .toArray();
-    requireSpace((long) missing.length * rows.rowBytes());
+    if (!empty) {
+      requireSpace((long) missing.length * rows.rowBytes());
+    }
     if (missing.length > 0) {
       copy(table, missing, rows);
       rows.find(keys, 0, keys.length, slots);
