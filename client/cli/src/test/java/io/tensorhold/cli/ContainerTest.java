@@ -147,6 +147,8 @@ class ContainerTest {
                 .start()
                 .waitFor())
         .isZero();
+    copiedSettingsRemoveNobody();
+
     for (Process server : servers) {
       server.destroy();
     }
@@ -168,6 +170,19 @@ class ContainerTest {
       assertThat(client.map().getClusterId()).isEqualTo(cluster);
       Parameter weights = client.model("kept").parameter("w");
       assertThat(client.pullFloats(weights)).containsExactly(3, 4);
+    }
+  }
+
+  private void copiedSettingsRemoveNobody() throws Exception {
+    ProcessBuilder copy = container(1, "server").redirectOutput(log(3).toFile());
+    copy.environment().put("TENSORHOLD_LISTEN", "127.0.0.1:" + LocalCluster.freePort());
+    copy.environment().put("TENSORHOLD_DATA_DIR", volume(3).toString());
+    Process twin = copy.start();
+    try {
+      untilLogged(3, "is running at " + address(3));
+    } finally {
+      twin.destroy();
+      twin.waitFor();
     }
   }
 
