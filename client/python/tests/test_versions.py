@@ -415,3 +415,12 @@ def test_gradients_say_what_they_were_computed_at(client, name, rule):
         client.pull(b.model)
         b.step(one)  # has seen all
         assert client.pull(name)["w"].tolist() == [stale - 1, stale - 1]
+
+
+@pytest.mark.long
+def test_more_seals_than_the_cluster_makes_at_once_are_all_made(server, name):
+    with tensorhold.connect(server.address, deadline=120) as patient:
+        versions = patient.versions(patient.create_model(name, {"w": [1]}))
+        names = [f"v{number}" for number in range(100)]
+        with ThreadPoolExecutor(len(names)) as pool:
+            assert [one.name for one in pool.map(versions.seal, names)] == names

@@ -20,6 +20,7 @@ import io.tensorhold.proto.v1.Version;
 import io.tensorhold.proto.v1.VersionsGrpc;
 import io.tensorhold.server.admin.SharingReport;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelCheck;
 import io.tensorhold.server.catalog.ModelVersions;
@@ -40,6 +41,7 @@ import io.tensorhold.wire.VisibleText;
 import io.tensorhold.wire.WireLimits;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeoutException;
 import java.util.function.BooleanSupplier;
 import java.util.stream.Stream;
@@ -54,6 +56,10 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
   /** Of a title or description that is shortened. */
   private static final int BRIEF_BYTES = 80;
 
+  /** Seals at once: each has a thread, which may wait for a step of the model's workers. */
+  private static final int SEALS = 64;
+
+  private final Semaphore sealThreads = new Semaphore(SEALS);
   private final ServiceContext server;
   private final ClusterLogs node;
   private final Errors errors;
@@ -77,8 +83,20 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
         () -> {
           ModelCheck.checkVersionName("version", request.getName());
           SealVersionRequest signed = request.hasCommit() ? withAuthor(request) : request;
-          return node.catalog().fence().thenApplyAsync(led -> seal(signed), server.executor());
+          return node.catalog().fence().thenCompose(led -> sealOnThread(signed));
         });
+  }
+
+  private CompletableFuture<Version> sealOnThread(SealVersionRequest request) {
+    if (!sealThreads.tryAcquire()) {
+      throw new Refusal(
+          Reason.UNAVAILABLE,
+          "versions that are being sealed: limit=%d; try again".formatted(SEALS));
+    }
+    return CompletableFuture.completedFuture(request)
+        .thenApplyAsync(this::seal, server.executor())
+        .whenComplete((_, _) -> sealThreads.release())
+        .copy();
   }
 
   private SealVersionRequest withAuthor(SealVersionRequest request) {

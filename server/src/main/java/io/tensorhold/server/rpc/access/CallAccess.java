@@ -54,6 +54,9 @@ public final class CallAccess<Q, A> {
   /** Is audited though it takes no grant to manage; a schedule may call it at each step. */
   private static final String SET_OPTIMIZER = "Catalog/SetOptimizer";
 
+  /** Is not audited though it takes that grant: a loader calls it each second. */
+  private static final String KEEP_LOADING = "Catalog/KeepLoading";
+
   private final AccessControl control;
   private final String method;
   private final MethodRule<Q, A> rule;
@@ -103,7 +106,7 @@ public final class CallAccess<Q, A> {
     this.rule = rule;
     this.caller = caller;
     this.always = this.method.startsWith("Access/");
-    this.audited = rule.audited() || method.equals(SET_OPTIMIZER);
+    this.audited = (rule.audited() && !method.equals(KEEP_LOADING)) || method.equals(SET_OPTIMIZER);
   }
 
   /**
