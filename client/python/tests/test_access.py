@@ -5,15 +5,17 @@ from __future__ import annotations
 import contextlib
 import os
 import pickle
+import re
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import huggingface_hub
 import numpy as np
 import pytest
-from conftest import Server, watching
+from conftest import Server, until, watching
 
 import tensorhold
 
@@ -109,3 +111,53 @@ def test_what_is_no_token_is_refused_without_being_shown(tmp_path: Path) -> None
     assert "words" not in str(told.value)
     with pytest.raises(tensorhold.InvalidError, match="token's file"):
         tensorhold.connect("127.0.0.1:1", token=tmp_path / "none")
+
+
+def test_a_step_that_a_limit_stops_half_way_is_told_and_can_be_completed(
+    closed: tuple[Server, str], caplog: pytest.LogCaptureFixture
+) -> None:
+    server, _ = closed
+    token = server.command("access", "token", "create", "tenant", "--manage=quota")
+    sgd = tensorhold.Optimizer("sgd", {"lr": 1})
+    batch = {"w": np.ones(1, "f4")}, {"rows": ([7], np.ones((1, 1), "f4"))}
+    with tensorhold.connect(server.address, token=token) as client:
+        parts = {"w": [1], "rows": tensorhold.TableSpec(1)}
+        model = client.create_model("quota", parts, optimizer=sgd, consistency="bsp", workers=1)
+        with client.join("quota", 0, 1) as worker:
+
+            def is_refused() -> bool:
+                try:
+                    worker.step(*batch)
+                except tensorhold.LimitError:
+                    return True
+                return False
+
+            server.command("access", "limit", "tenant", "--stored-bytes=1")
+            until(is_refused)
+            assert "parts of it may be applied" in caplog.text
+            server.command("access", "limit", "tenant", "--stored-bytes=0")
+            until(lambda: not is_refused())
+            assert client.pull(model)["w"].item() == -worker.last_step
+            assert client.pull_rows(model.table("rows"), [7]).item() == -worker.last_step
+
+
+def test_tokens_over_http_take_no_shared_memory(
+    closed: tuple[Server, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, _ = closed
+    assert server._process is not None
+    maps = Path(f"/proc/{server._process.pid}/maps")
+
+    def shared() -> set[str]:
+        return set(re.findall("tensorhold-[0-9a-f]{32}", maps.read_text()))
+
+    before = shared()
+    token = server.command("access", "token", "create", "author", "--manage=team/card").strip()
+    monkeypatch.setattr("huggingface_hub.constants.ENDPOINT", f"http://{server.http_address}")
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_DISABLE_TELEMETRY", True)
+    api = huggingface_hub.HfApi(token=token)
+    api.create_repo("team/card")
+    api.upload_file(path_or_fileobj=b"card " * 9000, path_in_repo="README.md", repo_id="team/card")
+    for _ in range(10):
+        assert api.model_info("team/card").id == "team/card"
+    assert shared() <= before

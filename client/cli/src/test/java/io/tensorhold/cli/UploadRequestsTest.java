@@ -17,6 +17,7 @@ import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.wire.BackupVersion;
 import io.tensorhold.wire.BearerToken;
 import java.net.Socket;
 import java.net.URI;
@@ -375,8 +376,18 @@ class UploadRequestsTest extends Uploading {
   }
 
   @Test
+  void theDeepestPathThatIsTakenCanBeDownloaded() throws Exception {
+    String name = created("team/deep");
+    String path = "d/".repeat(120) + "x";
+    assertThat(hub.commit(name, Map.of("d/" + path, text("x"))).said()).contains("120 folders");
+    hub.commit(name, Map.of(path, text("x"))).json();
+    assertThat(hub.download(name, "main")).containsOnlyKeys(path);
+  }
+
+  @Test
   void mainIsABranchAndNoTag() throws Exception {
     hub.commit(created("team/branch"), Map.of("README.md", text("card"))).json();
+    client.versions(client.model("team/branch")).seal(BackupVersion.name());
     JsonNode references = hub.get("/api/models/team/branch/refs").json();
     assertThat(references.get("tags").findValuesAsText("name")).containsExactly("commit-1");
   }

@@ -252,6 +252,26 @@ class UploadTest extends Uploading {
 
   @Test
   @Tag("long")
+  void loadedWeightsStayUntilAllPartsOfOthersAreThere() throws Exception {
+    Path own = Files.write(folder.resolve(WEIGHTS), safetensors(new Tensor("a", "I32", 1, 1)));
+    for (String whole : List.of(WEIGHTS, "pytorch_model.bin")) {
+      String name = "team/part-by-part-" + whole.charAt(0);
+      done("load", own.toString(), "--name=" + name);
+      List<String> parts = List.of("a-" + whole, "b-" + whole);
+      Map<String, byte[]> files = new TreeMap<>();
+      files.put(whole + ".index.json", UploadedFiles.index(parts, part -> part.substring(0, 1)));
+      hub.commit(name, files).json();
+      for (String part : parts) {
+        assertThat(hub.download(name, "main")).containsKey(WEIGHTS);
+        files.put(part, safetensors(new Tensor(part.substring(0, 1), "I32", 1, 2)));
+        hub.commit(name, Map.of(part, files.get(part))).json();
+      }
+      assertSame("main", hub.download(name, "main"), files);
+    }
+  }
+
+  @Test
+  @Tag("long")
   void theIndexSaysWhichPartsAreTheWeights() throws Exception {
     String name = created("team/parts");
     for (int parts = 2; parts <= 3; parts++) {

@@ -3,6 +3,7 @@ package io.tensorhold.http;
 import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.client.internal.SharedSlots;
 import io.tensorhold.proto.v1.Identity;
 import io.tensorhold.proto.v1.IdentityLimits;
 import io.tensorhold.proto.v1.WhoAmIResponse;
@@ -38,7 +39,10 @@ final class Callers implements AutoCloseable {
     private record Seen(Identity identity, long nanos) {}
 
     private Caller(ClientOptions options) {
-      client = TensorholdClient.connect(options);
+      // Each would take 16 MiB, until the garbage collector finds it.
+      client =
+          ScopedValue.where(SharedSlots.WANTED, NOBODY.equals(options.token()))
+              .call(() -> TensorholdClient.connect(options));
     }
 
     private Identity identity() {

@@ -37,7 +37,6 @@ import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.function.BiPredicate;
 import java.util.function.Predicate;
-import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -262,24 +261,46 @@ final class CommitPlan {
 
   /**
    * The weights of a model that was loaded are given out in files that the store has made up. If
-   * the model comes again in other files, readers would go on taking those.
+   * all of the model comes again in other files, readers would go on taking those.
    */
-  private void dropMadeUpWeights() {
+  private void dropMadeUpWeights() throws IOException {
     String name =
         FolderLayout.of(model().model().getSpec().getMetadataMap(), model().attachments().keySet())
             .weights();
     String whole = name + ".safetensors";
     String pickled = FolderLayout.pickled(name) + ".bin";
-    boolean again =
-        Stream.of(whole, pickled)
-            .anyMatch(file -> sent.containsKey(file) || sent.containsKey(file + ".index.json"));
     Predicate<ModelFile> madeUp =
         file ->
             hasTensors(file) && FileHashes.oid(before.snapshot().uploaded(file.name())).isEmpty();
-    if (again && before.snapshot().files().values().stream().anyMatch(madeUp)) {
-      kept.values().removeIf(madeUp);
-      kept.remove(whole + ".index.json");
+    if (before.snapshot().files().values().stream().noneMatch(madeUp)) {
+      return;
     }
+    Set<String> others = replacement(whole);
+    Set<String> replacement = others.isEmpty() ? replacement(pickled) : others;
+    if (!replacement.isEmpty()) {
+      Predicate<ModelFile> former = madeUp.or(file -> file.name().equals(whole + ".index.json"));
+      kept.values().removeIf(former.and(file -> !replacement.contains(file.name())));
+    }
+  }
+
+  /** A file of weights, or its index and parts, if all are there and some are new; else none. */
+  private Set<String> replacement(String whole) throws IOException {
+    if (sent.containsKey(whole)) {
+      return Set.of(whole);
+    }
+    String index = whole + ".index.json";
+    Predicate<String> isThere = path -> sent.containsKey(path) || kept.containsKey(path);
+    Set<String> files = new HashSet<>(Set.of(index));
+    boolean complete =
+        isThere.test(index)
+            && allEntries(
+                index,
+                (_, part) -> {
+                  files.add(part);
+                  return isThere.test(part);
+                });
+    boolean isNew = files.stream().anyMatch(sent::containsKey);
+    return complete && files.size() > 1 && isNew ? files : Set.of();
   }
 
   /**

@@ -19,6 +19,7 @@ import java.io.IOException;
 import java.time.Duration;
 import java.util.HashSet;
 import java.util.List;
+import java.util.Locale;
 import java.util.Set;
 import java.util.concurrent.Semaphore;
 import java.util.regex.Matcher;
@@ -195,7 +196,9 @@ final class Committer {
         main == null
             ? revisions.find(client, model, Revisions.MAIN).commit()
             : revisions.commit(client, main);
-    if (!commit.regionMatches(true, 0, parent, 0, parent.length())) {
+    String former = main == null ? commit : revisions.formerCommit(client, main);
+    String given = parent.toLowerCase(Locale.ROOT);
+    if (!commit.startsWith(given) && !former.startsWith(given)) {
       throw new TensorholdException(
           "PARENT_COMMIT",
           "main of \"%s\" is the commit %s by now, and not %s"

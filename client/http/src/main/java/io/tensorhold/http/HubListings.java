@@ -255,9 +255,9 @@ final class HubListings {
 
   private Map<String, Object> references(TensorholdClient client, ModelHandle model) {
     List<Map<String, String>> tags = new ArrayList<>();
-    revisions
-        .versions(client, model)
-        .forEach((commit, version) -> tags.add(reference("tags", version.getName(), commit)));
+    Map<String, Version> versions = revisions.versions(client, model);
+    versions.values().removeIf(version -> BackupVersion.is(version.getName()));
+    versions.forEach((commit, version) -> tags.add(reference("tags", version.getName(), commit)));
     client
         .versions(model)
         .tags()

@@ -25,8 +25,8 @@ import org.jspecify.annotations.Nullable;
 /**
  * The states of models as revisions of repositories. {@code main} is the present state, unless a
  * version is tagged so; a version has its name, and its tags. Each has 40 digits besides that stand
- * for nothing else, as a commit has: those of a version follow from its number, those of the
- * present state from its content.
+ * for nothing else, as a commit has: those of a version follow from its number and its sealing,
+ * those of the present state from its content.
  *
  * <p>Thread-safe. A call to the cluster may wait for its caller's rate, so none is made under a
  * lock that other callers need.
@@ -148,9 +148,21 @@ final class Revisions {
     return byCommit;
   }
 
-  /** The 40 digits of a version. */
+  /**
+   * The 40 digits of a version. Clients cache files under them for ever, and a cluster that is
+   * restored from copies of its data directories gives out the same numbers again.
+   */
   String commit(TensorholdClient client, Version version) {
-    return new Hash().add(cluster(client)).add(version.getModelId()).add(version.getId()).hex(40);
+    return numbers(client, version).add(version.getSealedUnixMs()).add(version.getNonce()).hex(40);
+  }
+
+  /** The 40 digits that earlier releases gave a version; programs have pinned them. */
+  String formerCommit(TensorholdClient client, Version version) {
+    return numbers(client, version).hex(40);
+  }
+
+  private Hash numbers(TensorholdClient client, Version version) {
+    return new Hash().add(cluster(client)).add(version.getModelId()).add(version.getId());
   }
 
   /** A version of a model. */
@@ -236,10 +248,13 @@ final class Revisions {
               .formatted(model.name()));
     }
     Map<String, Version> all = versions(client, model);
+    List.copyOf(all.values()).forEach(one -> all.put(formerCommit(client, one), one));
     Version named = all.get(name); // no name or tag can stand in for the digits of another
-    if (named == null) {
-      named = tagged(client, model, name);
+    if (named != null) {
+      Revision pinned = of(client, model, named);
+      return new Revision(name, pinned.snapshot(), pinned.reader(), named);
     }
+    named = tagged(client, model, name);
     if (named == null && !name.equals(MAIN)) {
       named =
           all.values().stream().filter(one -> one.getName().equals(name)).findAny().orElse(null);

@@ -126,6 +126,27 @@ class ConcurrentChangesTest {
   }
 
   @Test
+  void versionWithTheNumberOfALostOneHasOtherDigits() {
+    ModelHandle model = client.create(new NewModel("restored").tensor("w", 1));
+    Version sealed = client.versions(model).seal("v1");
+    Version lost = sealed.toBuilder().setSealedUnixMs(sealed.getSealedUnixMs() - 1).build();
+    assertThat(revisions.find(client, model, "v1").commit())
+        .isEqualTo(revisions.commit(client, sealed));
+    assertThatThrownBy(() -> revisions.find(client, model, revisions.commit(client, lost)))
+        .hasMessageContaining("has no version");
+  }
+
+  @Test
+  void digitsOfEarlierReleasesStillNameTheirVersion() {
+    ModelHandle model = client.create(new NewModel("pinned").tensor("w", 1));
+    Version sealed = client.versions(model).seal("v1");
+    String pinned =
+        new Hash().add(client.map().getClusterId()).add(model.id()).add(sealed.getId()).hex(40);
+    assertThat(revisions.find(client, model, pinned).commit()).isEqualTo(pinned);
+    assertThat(revisions.find(client, model, pinned.substring(0, 7)).version()).isEqualTo(sealed);
+  }
+
+  @Test
   void versionThatTakesTheNameOfAnotherIsNotReadInItsPlace() {
     ModelHandle model = client.create(new NewModel("resealed").tensor("w", 1));
     ModelVersions versions = client.versions(model);

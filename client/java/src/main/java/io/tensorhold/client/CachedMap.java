@@ -4,6 +4,7 @@ import io.grpc.ManagedChannel;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import io.tensorhold.client.internal.ServerConnection;
+import io.tensorhold.client.internal.SharedSlots;
 import io.tensorhold.proto.v1.ClusterGrpc;
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.GetClusterMapRequest;
@@ -46,6 +47,7 @@ final class CachedMap {
   private final List<String> seeds;
   private final Function<String, ServerConnection> servers;
   private final Executor executor;
+  private final boolean sharesMemory = SharedSlots.WANTED.orElse(true);
   private final ReentrantLock querying = new ReentrantLock();
   private volatile LastQuery last = new LastQuery(System.nanoTime() - 1, null);
   private volatile @Nullable ClusterMap map;
@@ -243,7 +245,7 @@ final class CachedMap {
       ServerConnection server = servers.apply(address);
       try {
         ClusterMap answer = answer(server.channel());
-        server.tryLocal(answer);
+        server.tryLocal(answer, sharesMemory);
         return new Answer(address, answer, null);
       } catch (StatusRuntimeException e) {
         if (server.dropLocal()) { // nothing answers on the local socket any more

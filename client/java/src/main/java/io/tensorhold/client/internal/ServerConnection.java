@@ -105,7 +105,7 @@ public final class ServerConnection implements AutoCloseable {
   }
 
   /** Tries the socket that the server names in its map; TCP remains if anything fails. */
-  public void tryLocal(ClusterMap answer) {
+  public void tryLocal(ClusterMap answer, boolean sharesMemory) {
     if (local != null || !mayUseSocket(answer)) {
       return;
     }
@@ -125,7 +125,7 @@ public final class ServerConnection implements AutoCloseable {
     } catch (StatusRuntimeException unreachable) {
       // TCP remains.
     } finally {
-      if (!same || !use(new Local(channel, new SharedSlots(channel)))) {
+      if (!same || !use(new Local(channel, new SharedSlots(channel, sharesMemory)))) {
         channel.shutdownNow();
       }
     }

@@ -30,6 +30,9 @@ public final class SharedSlots implements AutoCloseable {
   /** Most bytes of a slot; the memory has space for the three that a pull uses. */
   public static final int SLOT_BYTES = WireLimits.PULL_EACH_BYTES;
 
+  /** Clients that are created while this is false share no memory: for processes with many. */
+  public static final ScopedValue<Boolean> WANTED = ScopedValue.newInstance();
+
   /** A smaller payload is as fast over the socket. */
   private static final int LEAST_BYTES = 16 << 10;
 
@@ -45,7 +48,8 @@ public final class SharedSlots implements AutoCloseable {
   private long begun = System.nanoTime() - PAUSE_NANOS;
   private boolean refused;
 
-  public SharedSlots(ManagedChannel channel) {
+  public SharedSlots(ManagedChannel channel, boolean wanted) {
+    this.refused = !wanted;
     this.channel = channel;
   }
 
