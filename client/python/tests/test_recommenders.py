@@ -68,7 +68,7 @@ def test_an_unknown_state_codec_is_refused_with_the_allowed_ones():
 
 
 @pytest.mark.long
-def test_a_step_that_exceeds_the_whole_overlay_is_made():
+def test_a_step_that_exceeds_the_whole_overlay_is_made_also_beside_a_deleted_model():
     small = {"shards": 2, "memory.budget": "64MiB", "disk.reserve": "1MiB"}
     keys, tables = np.arange(11_000), {"few": TableSpec(2), "many": TableSpec(64, shards=1)}
     options = {"consistency": "bsp", "workers": 1, "durability": "checkpointed"}
@@ -77,6 +77,11 @@ def test_a_step_that_exceeds_the_whole_overlay_is_made():
         model = client.create_model("m", tables, optimizer=Optimizer("adam", {"lr": 1}), **options)
         with client.join("m", 0, 1) as worker:
             worker.step({}, rows)
+            client.versions(model).seal("good")
+            worker.step({}, rows)
+        model = client.roll_back("m", "good", aside="bad")
+        with client.join("m", 0, 1) as worker:
+            client.delete_model("bad", flatten=True)
             worker.step({}, rows)
         for table in model.tables.values():
             np.testing.assert_allclose(client.pull_rows(table, keys), -2, rtol=1e-4)

@@ -304,6 +304,14 @@ public final class Overlay {
     }
   }
 
+  /** Frees the changes of a deleted model before the log drops it; its forks read versions. */
+  public void discard(long first, long last) {
+    synchronized (state) {
+      state.requireOpen();
+      drop(first, last);
+    }
+  }
+
   /** Removes models and their parameters. */
   void drop(long first, long last) {
     steps.drop(first, last);

@@ -333,14 +333,18 @@ public final class WritePath implements AutoCloseable {
   }
 
   /**
-   * Logs the overlays of a shard.
+   * Empties the overlay of a shard: into the log, unless a model is deleted.
    *
    * @param limited whether to go on after {@value #CHECKPOINT_SECONDS} s, though one is not logged
    */
   private void checkpointAll(int shard, boolean limited) {
     for (StoredModel stored : node.catalog().state().all()) {
-      if (stored.checkpointed() && stored.state() != ModelState.DELETING) {
+      if (stored.checkpointed()) {
         try {
+          if (stored.state() == ModelState.DELETING) { // for hours, if its forks are flattened
+            node.shard(shard).state().overlay().discard(stored.ids().first(), stored.ids().last());
+            continue;
+          }
           CachedModel model = node.catalogCache().model(stored.id(), true);
           CompletableFuture<Checkpointed> logged =
               checkpoint(model.model(), shard, model.records(), 0);
