@@ -35,7 +35,7 @@ final class EvictionPass {
   private final int shards;
   private final long now;
   private final boolean hiding;
-  private final StepHistogram counts = new StepHistogram();
+  private final StepHistogram counts;
 
   /** Of the old and small rows, if some of them have to stay for the minimum number; else null. */
   private @Nullable StepHistogram rationed;
@@ -61,6 +61,7 @@ final class EvictionPass {
     this.shards = RowShards.of(id, table.getTable().getShards(), shards).spread();
     this.now = now;
     this.hiding = hiding;
+    this.counts = new StepHistogram(now);
   }
 
   /** Evicts rows, until none is left to evict or {@code stop} is true. */
@@ -98,7 +99,7 @@ final class EvictionPass {
   /** Finds how many rows may go, and which are too many once the old and small ones have gone. */
   private void count(ShardRows rows, ParameterRecord table, long expired, BooleanSupplier stop) {
     long all = 0;
-    StepHistogram due = new StepHistogram();
+    StepHistogram due = new StepHistogram(now);
     try (RowScan scan = rows.scan(table, Long.MIN_VALUE);
         RowHistograms sums = new RowHistograms(table, Kernels.best())) {
       for (int count = scan.next(); count > 0 && !stop.getAsBoolean(); count = scan.next()) {

@@ -7,7 +7,10 @@ import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
+import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
@@ -52,9 +55,7 @@ public final class RowEvictor implements AutoCloseable {
 
   private void run() {
     List<StoredModel> models =
-        node.catalog().state().ready().stream()
-            .filter(model -> model.evicting() && !model.evictionPaused())
-            .toList();
+        node.catalog().state().ready().stream().filter(StoredModel::evicting).toList();
     for (int shard = 0; !models.isEmpty() && shard < node.shardCount() && !closed; shard++) {
       ShardLog one = node.shard(shard);
       attempt(one, "its rows", () -> evict(one, models));
@@ -72,8 +73,25 @@ public final class RowEvictor implements AutoCloseable {
     }
   }
 
-  private static boolean evicts(ParameterSpec parameter) {
-    return parameter.hasTable() && parameter.getTable().hasEviction();
+  /** The tables with an eviction, and those of their texts, which lose nothing but tombstones. */
+  private static List<ParameterSpec> evicting(List<ParameterSpec> parameters) {
+    List<ParameterSpec> tables = new ArrayList<>();
+    Map<String, Long> ofTexts = new HashMap<>();
+    for (ParameterSpec one : parameters) {
+      if (one.getTable().hasEviction()) {
+        tables.add(one);
+        ofTexts.put(one.getName() + ".texts", one.getTable().getEviction().getTombstoneSeconds());
+      }
+    }
+    for (ParameterSpec one : parameters) {
+      Long seconds = ofTexts.get(one.getName());
+      if (seconds != null && one.hasTable() && !one.getTable().hasEviction()) {
+        ParameterSpec.Builder texts = one.toBuilder();
+        texts.getTableBuilder().getEvictionBuilder().setTombstoneSeconds(seconds);
+        tables.add(texts.build());
+      }
+    }
+    return tables;
   }
 
   private void evict(ShardLog shard, List<StoredModel> models) {
@@ -84,8 +102,8 @@ public final class RowEvictor implements AutoCloseable {
     long now = shard.state().rows().logTime(); // a reading that is far off does not count
     for (StoredModel model : models) {
       boolean hiding = node.catalog().state().hidesRows(model);
-      for (ParameterSpec table : model.decode().getSpec().getParametersList()) {
-        if (evicts(table) && shard.leadership().leads()) {
+      for (ParameterSpec table : evicting(model.decode().getSpec().getParametersList())) {
+        if (!paused(model.id()) && shard.leadership().leads()) {
           EvictionPass pass = new EvictionPass(shard, table, node.shardCount(), now, hiding);
           String rows = "the rows of table " + table.getId();
           attempt(shard, rows, () -> pass.run(() -> closed || paused(model.id())));

@@ -1,5 +1,7 @@
 package io.tensorhold.server.admin;
 
+import java.util.SplittableRandom;
+
 /**
  * A histogram of the optimizer steps of rows, precise to 1/32. It finds the least frequent rows
  * without sorting them.
@@ -11,6 +13,12 @@ final class StepHistogram {
   private long rows;
   private int limit = -1;
   private long atLimit;
+  private final SplittableRandom ties;
+
+  /** Rows come by rising key, so chance has to decide among those with as many steps. */
+  StepHistogram(long seed) {
+    ties = new SplittableRandom(seed);
+  }
 
   void add(long steps) {
     counts[at(steps)]++;
@@ -34,7 +42,11 @@ final class StepHistogram {
   /** Whether a row is one of those; to be called once for each row. */
   boolean takes(long steps) {
     int at = at(steps);
-    return at < limit || (at == limit && atLimit-- > 0);
+    if (at != limit) {
+      return at < limit;
+    }
+    // Selection sampling (Knuth's algorithm S). Pushes may have added rows since the count.
+    return ties.nextLong(Math.max(1, counts[at]--)) < atLimit && atLimit-- > 0;
   }
 
   /** Bucket of a number of steps: one for each up to 63, then 32 for each power of two. */

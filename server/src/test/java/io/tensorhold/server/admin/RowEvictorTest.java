@@ -29,9 +29,11 @@ import java.lang.foreign.MemorySegment;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.LongSupplier;
 import java.util.function.Supplier;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -71,7 +73,7 @@ class RowEvictorTest {
   }
 
   private static ParameterRecord table(Model model) {
-    return ParameterRecords.of(model).values().iterator().next();
+    return ParameterRecords.of(model).get(model.getSpec().getParameters(0).getId());
   }
 
   private static void append(ClusterNode node, byte[] command) {
@@ -144,6 +146,43 @@ class RowEvictorTest {
       try (RowScan own = shard.state().rows().scanOwn(table(second), 0)) {
         assertThat(own.next()).isOne();
         assertThat(own.key(0)).isEqualTo(2);
+      }
+    }
+  }
+
+  @Test
+  void tiesAreNotDecidedByTheOrderOfKeys() {
+    StepHistogram steps = new StepHistogram(1);
+    IntStream.range(0, 4000).forEach(_ -> steps.add(1));
+    steps.choose(1000);
+    List<Integer> taken = IntStream.range(0, 4000).filter(_ -> steps.takes(1)).boxed().toList();
+    assertThat(taken).hasSize(1000).filteredOn(key -> key < 1000).hasSizeBetween(200, 300);
+    assertThat(steps.takes(1)).as("a row that came since").isFalse();
+  }
+
+  @Test
+  @org.junit.jupiter.api.Tag("long")
+  void textsLoseTheirTombstonesAndNoRows(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      ParameterSpec.Builder rows = ParameterSpec.newBuilder().setDtype(DType.F32);
+      rows.getTableBuilder().setDim(1);
+      CatalogCommand.Builder command = CatalogCommand.newBuilder();
+      var spec = command.getCreateBuilder().getSpecBuilder().setName("m");
+      spec.addParameters(rows.setName("rows.texts"));
+      rows.getTableBuilder().getEvictionBuilder().setTtlSeconds(1).setTombstoneSeconds(1);
+      spec.addParameters(rows.setName("rows"));
+      Model model = StoredModel.decode(node.catalog().append(command.build()).join().getModel());
+      push(node, model, 1, Operation.ASSIGN, 1);
+      push(node, model, 2, Operation.ASSIGN, 1);
+      push(node, model, 1, Operation.EVICT);
+      AtomicLong minutes = new AtomicLong();
+      try (RowEvictor _ = new RowEvictor(node, 1, () -> 60_000 * minutes.incrementAndGet())) {
+        SingleServerNode.until("some passes", () -> minutes.get() > 5);
+      }
+      try (RowScan stored = node.shard(0).state().rows().scanStored(table(model))) {
+        assertThat(stored.next()).isOne();
+        assertThat(stored.evicted(0)).isFalse();
       }
     }
   }
