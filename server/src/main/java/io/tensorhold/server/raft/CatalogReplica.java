@@ -117,8 +117,11 @@ final class CatalogReplica implements CatalogLog {
    * How much of the memory may be taken after a command. The last part is for what ends by itself.
    */
   private static long limitFor(CatalogCommand command, long memory) {
-    if (command.hasJoinModel() || BackupVersion.is(command.getSeal().getName())) {
+    if (command.hasJoinModel()) {
       return memory;
+    }
+    if (BackupVersion.is(command.getSeal().getName())) {
+      return memory - memory / RESERVE / 4;
     }
     return memory - memory / RESERVE / (command.hasCreate() ? 1 : 2);
   }

@@ -17,6 +17,9 @@ final class AuditDetail {
   static String of(Object request) {
     return switch (request) {
       case CreateModelRequest creation when creation.getEditionOf() != 0 -> "next commit";
+      case CreateModelRequest fork when fork.hasBase() ->
+          "shares version %d of model %d"
+              .formatted(fork.getBase().getVersion(), fork.getBase().getModelId());
       case DeleteModelRequest deletion when deletion.getNextEdition() ->
           "only an unfinished commit";
       case SealVersionRequest seal -> "version " + quoted(seal.getName());
