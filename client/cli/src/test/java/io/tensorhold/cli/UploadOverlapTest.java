@@ -5,6 +5,9 @@ import static io.tensorhold.cli.UploadedFiles.random;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import io.tensorhold.client.ModelHandle;
+import java.net.Socket;
+import java.net.URI;
 import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.List;
@@ -45,6 +48,30 @@ class UploadOverlapTest extends Uploading {
       String commit = hub.commit(name, sent).json().get("commitOid").asText();
       assertSame(changed, hub.download(name, commit), mine);
     }
+  }
+
+  @Test
+  void commitWhoseClientGoesWhileItWaitsIsDropped() throws Exception {
+    String name = created("team/abandoned");
+    URI url = URI.create("http://" + SharedServer.http());
+    Map<String, String> file = Map.of("path", "old", "encoding", "base64", "content", "eA==");
+    String body =
+        HubClient.JSON.writeValueAsString(HubClient.line("header", Map.of("summary", "old")))
+            + "\n"
+            + HubClient.JSON.writeValueAsString(HubClient.line("file", file));
+    String request =
+        "POST /api/models/%s/commit/main HTTP/1.1\r\nHost: %s\r\nContent-Type: application/x-ndjson\r\nContent-Length: %d\r\n\r\n%s"
+            .formatted(name, url.getAuthority(), body.length(), body);
+    ModelHandle model = client.model(name);
+    try (var _ = client.versions(model).nextEdition(model.model().getSpec(), null);
+        Socket leaving = new Socket(url.getHost(), url.getPort())) {
+      leaving.setSoTimeout(30_000);
+      leaving.getOutputStream().write(request.getBytes(StandardCharsets.US_ASCII));
+      leaving.shutdownOutput();
+      assertThat(leaving.getInputStream().readAllBytes()).asString().isEmpty();
+    }
+    hub.commit(name, Map.of("new", random(8, 1))).json();
+    assertThat(hub.download(name, "main")).containsOnlyKeys("new");
   }
 
   @Test

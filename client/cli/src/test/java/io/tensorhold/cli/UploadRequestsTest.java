@@ -380,6 +380,7 @@ class UploadRequestsTest extends Uploading {
     String name = created("team/deep");
     String path = "d/".repeat(120) + "x";
     assertThat(hub.commit(name, Map.of("d/" + path, text("x"))).said()).contains("120 folders");
+    assertThat(hub.commit(name, Map.of("ä".repeat(128), text("x"))).said()).contains("255 of each");
     hub.commit(name, Map.of(path, text("x"))).json();
     assertThat(hub.download(name, "main")).containsOnlyKeys(path);
   }
@@ -404,6 +405,7 @@ class UploadRequestsTest extends Uploading {
             "a/.GIT/config",
             ".git",
             "git~1/config",
+            ".g\u200cit/config",
             ".cache/huggingface/download/a.metadata")) {
       assertThat(hub.commit(name, Map.of(path, text("x"))).said()).startsWith("400");
       spec.addParameters(file.setName(path));

@@ -12,10 +12,12 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.BooleanSupplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -27,6 +29,9 @@ final class CommitRequest implements AutoCloseable {
 
   private static final int MAX_SIZE_DIGITS = 18;
   private static final int MAX_PATH_BYTES = io.tensorhold.server.base.Limits.NAME_BYTES;
+
+  /** Of a file or folder, on the file systems that it is downloaded to. */
+  private static final int MAX_NAME_BYTES = 255;
 
   /** The URL of a download has the repository and the revision besides. */
   private static final int MAX_FOLDERS = Exchange.URL_PARTS - 8;
@@ -70,6 +75,7 @@ final class CommitRequest implements AutoCloseable {
   /** The deletion of a file, or of all in a folder. */
   record Deleted(String path, boolean folder) implements Change {}
 
+  private BooleanSupplier awaited = () -> true;
   private final Spool spool;
   private final String repository;
   private final List<Change> changes = new ArrayList<>();
@@ -205,6 +211,18 @@ final class CommitRequest implements AutoCloseable {
     return copy;
   }
 
+  /** Has {@link #requireAwaited} ask whether the client is still there. */
+  void awaitedWhile(BooleanSupplier connected) {
+    awaited = connected;
+  }
+
+  /** Gives up a commit whose client has gone: it must not replace what was uploaded instead. */
+  void requireAwaited() throws IOException {
+    if (!awaited.getAsBoolean()) {
+      throw new IOException("the client has gone");
+    }
+  }
+
   /** Closes the copies of earlier attempts. */
   void dropCopies() {
     copies.forEach(Spool.File::close);
@@ -219,15 +237,21 @@ final class CommitRequest implements AutoCloseable {
   static String checked(String path) {
     if (path.getBytes(StandardCharsets.UTF_8).length > MAX_PATH_BYTES
         || path.chars().filter(one -> one == '/').count() > MAX_FOLDERS
+        || Arrays.stream(path.split("/"))
+            .anyMatch(one -> one.getBytes(StandardCharsets.UTF_8).length > MAX_NAME_BYTES)
         || !StandardCharsets.UTF_8.newEncoder().canEncode(path)
         || !ModelFile.isSafePath(path)
         || path.equals(ModelFile.GGUF_ENTRIES)) {
       throw new TensorholdException(
           "NAME_INVALID",
-          ("the path %s: allowed are up to %d bytes and %d folders, without .., .git, .cache/huggingface, backslashes, control"
+          ("the path %s: allowed are up to %d bytes, %d of each name, and %d folders, without .., .git, .cache/huggingface, backslashes, control"
                   + " characters, and a / or a drive such as C: in front, and not %s")
               .formatted(
-                  VisibleText.quote(path), MAX_PATH_BYTES, MAX_FOLDERS, ModelFile.GGUF_ENTRIES));
+                  VisibleText.quote(path),
+                  MAX_PATH_BYTES,
+                  MAX_NAME_BYTES,
+                  MAX_FOLDERS,
+                  ModelFile.GGUF_ENTRIES));
     }
     return path;
   }

@@ -85,7 +85,8 @@ final class Committer {
       throws IOException, InterruptedException {
     synchronized (committing) {
       while (!committing.add(name)) {
-        committing.wait();
+        request.requireAwaited();
+        committing.wait(PAUSE.toMillis());
       }
     }
     try {
@@ -121,6 +122,7 @@ final class Committer {
     requireFiles(model);
     ModelVersions versions = client.versions(model);
     Version main = versions.tags().get(Revisions.MAIN);
+    request.requireAwaited(); // only now: a commit that is made later overtakes this attempt
     if (main != null && main.getModelId() != model.id()) {
       throw new TensorholdException("VERSION_EXISTS", "another commit was made meanwhile");
     }

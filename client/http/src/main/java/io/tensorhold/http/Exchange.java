@@ -16,6 +16,7 @@ import io.netty.handler.codec.http.HttpVersion;
 import io.netty.handler.codec.http.LastHttpContent;
 import io.netty.handler.codec.http.QueryStringDecoder;
 import io.netty.handler.codec.http.QueryStringEncoder;
+import io.netty.handler.flow.FlowControlHandler;
 import io.netty.handler.ssl.SslHandler;
 import io.tensorhold.client.TensorholdException;
 import java.io.IOException;
@@ -27,6 +28,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.TimeUnit;
+import java.util.function.BooleanSupplier;
 import org.jspecify.annotations.Nullable;
 
 /** One request and its answer. A thread of its own may block in it. */
@@ -414,5 +416,15 @@ final class Exchange {
     if (!written.isSuccess()) {
       throw new IOException("the client has gone", written.cause());
     }
+  }
+
+  /** Tells whether the client is still connected; for the time after the body was read. */
+  BooleanSupplier watchConnection() {
+    // Only a read sees the end. A next request that it gets stays in this handler's queue.
+    var queue = channel.pipeline().context(FlowControlHandler.class);
+    if (queue != null) { // else it is closed
+      queue.read();
+    }
+    return channel::isActive;
   }
 }

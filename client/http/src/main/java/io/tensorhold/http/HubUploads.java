@@ -418,6 +418,7 @@ final class HubUploads {
         CommitRequest request = new CommitRequest(spool, name)) {
       Runnable check = stillWritable(exchange, name);
       request.read(new PermittedBody(exchange.body(Long.MAX_VALUE), check, System::nanoTime));
+      request.awaitedWhile(exchange.watchConnection());
       String from = exchange.from();
       Version version =
           PlatformThreads.call(

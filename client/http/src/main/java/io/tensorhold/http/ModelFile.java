@@ -41,6 +41,9 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
   private static final Pattern OF_TOOLS =
       Pattern.compile("(?i)(^|/)(\\.git|git~1|\\.cache/huggingface)[. ]*([/:]|$)");
 
+  /** Invisible characters, of which HFS+ ignores some in names. */
+  private static final Pattern IGNORED = Pattern.compile("\\p{Cf}");
+
   /** Bytes that are no tensor's. */
   record Own(long begin, ByteBuffer bytes) {
     long end() {
@@ -125,7 +128,8 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
    * don't check: a download into a clone would replace the configuration, which can run commands.
    */
   static boolean isSafePath(String path) {
-    return FileNames.isInside(path) && !OF_TOOLS.matcher(path).find();
+    return FileNames.isInside(path)
+        && !OF_TOOLS.matcher(IGNORED.matcher(path).replaceAll("")).find();
   }
 
   private static ModelFile uploaded(ModelHandle model, UploadedFile file) {
