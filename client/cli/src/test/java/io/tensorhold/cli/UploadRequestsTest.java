@@ -386,6 +386,11 @@ class UploadRequestsTest extends Uploading {
   }
 
   @Test
+  void aRefusalThatBeginsWithASpaceIsSent() throws Exception {
+    assertThat(hub.create(" a/tree").said()).startsWith("400 a/tree");
+  }
+
+  @Test
   void mainIsABranchAndNoTag() throws Exception {
     hub.commit(created("team/branch"), Map.of("README.md", text("card"))).json();
     client.versions(client.model("team/branch")).seal(BackupVersion.name());

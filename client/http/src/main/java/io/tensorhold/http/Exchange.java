@@ -334,7 +334,7 @@ final class Exchange {
 
   /** Sets a header of the answer; what is not ASCII is replaced. */
   void set(CharSequence name, Object value) {
-    headers.put(name.toString(), value.toString().replaceAll("[^ -~]", "?"));
+    headers.put(name.toString(), value.toString().replaceAll("[^ -~]", "?").strip());
   }
 
   /** Whether a part of the answer may have been sent. */

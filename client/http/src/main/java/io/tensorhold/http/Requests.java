@@ -286,6 +286,8 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
               try {
                 boolean again = answer.test(exchange);
                 context.executor().execute(() -> answered(context, its, again));
+              } catch (RuntimeException | Error e) { // nothing else would ever close it
+                exceptionCaught(context, e);
               } finally {
                 ended.complete(null);
               }

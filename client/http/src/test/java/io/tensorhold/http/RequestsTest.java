@@ -47,19 +47,35 @@ class RequestsTest {
   }
 
   @Test
+  void anAnswerThatFailsClosesItsConnection() throws Exception {
+    CompletableFuture<Boolean> answer = new CompletableFuture<>();
+    Requests requests = new Requests(new HttpLimits(), new Backlog(), exchange -> answer.join());
+    EmbeddedChannel channel = requested(requests);
+    CompletableFuture<Void> idle = new CompletableFuture<>();
+    requests.whenIdle(() -> idle.complete(null));
+    answer.completeExceptionally(new IllegalArgumentException("a fault of the server"));
+    idle.get(20, TimeUnit.SECONDS);
+    assertThat(channel.isOpen()).isFalse();
+  }
+
+  @Test
   void aClosedConnectionIsBusyUntilItsRequestEnds() throws Exception {
     CompletableFuture<Boolean> answer = new CompletableFuture<>();
     Requests requests = new Requests(new HttpLimits(), new Backlog(), exchange -> answer.join());
-    EmbeddedChannel channel = new EmbeddedChannel(false, false, requests);
-    channel.config().setRecvByteBufAllocator(new ReadSize());
-    channel.register();
-    channel.writeInbound(new DefaultHttpRequest(HttpVersion.HTTP_1_1, HttpMethod.GET, "/"));
-    channel.close().sync();
+    requested(requests).close().sync();
 
     CompletableFuture<Void> idle = new CompletableFuture<>();
     requests.whenIdle(() -> idle.complete(null));
     assertThat(idle).isNotDone();
     answer.complete(false);
     idle.get(20, TimeUnit.SECONDS);
+  }
+
+  private static EmbeddedChannel requested(Requests requests) throws Exception {
+    EmbeddedChannel channel = new EmbeddedChannel(false, false, requests);
+    channel.config().setRecvByteBufAllocator(new ReadSize());
+    channel.register();
+    channel.writeInbound(new DefaultHttpRequest(HttpVersion.HTTP_1_1, HttpMethod.GET, "/"));
+    return channel;
   }
 }
