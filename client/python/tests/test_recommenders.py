@@ -51,6 +51,40 @@ def test_a_batch_beyond_all_slices_is_refused_and_changes_nothing(client, name):
     assert client.pull_rows(model.table("rows"), [1, 2]).tolist() == [[-1], [0]]
 
 
+def test_a_change_to_f16_is_refused_if_a_row_would_be_infinite(client, name):
+    model = client.create_model(name, {"shows": TableSpec(1)})
+    client.push_rows(model.table("shows"), [7], np.full((1, 1), 1e5, "f4"))
+    client.versions(model).seal("v")
+    with pytest.raises(tensorhold.InvalidError, match="key 7 of shows: value=100000"):
+        client.change_model(name, "v", f"{name}-old", {"shows": TableSpec(1, dtype="f16")})
+    assert client.model(name).id == model.id
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("durability", ["logged", "checkpointed"])
+def test_more_dirty_keys_than_the_heap_holds_are_scanned_and_flushed(
+    durability, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("TENSORHOLD_HEAP", "96m")
+    config = {"shards": 1, "memory.budget": "2GiB", "disk.reserve": "1MiB"}
+    keys = np.random.default_rng(0).permutation(3_000_000) - 1_000_000
+    for first in (True, False):
+        with (
+            tensorhold.start_server(tmp_path, config=config) as own,
+            tensorhold.connect(own.address, deadline=120) as client,
+            concurrent.futures.ThreadPoolExecutor() as threads,
+        ):
+            if first:
+                client.create_model("m", {"rows": TableSpec(1)}, durability=durability)
+                client.push_rows(client.model("m").table("rows"), keys, keys.astype("f4")[:, None])
+            table = client.model("m").table("rows")
+            for scan in threads.map(list, [client.scan_rows(table) for _ in range(1 + first)]):
+                seen, values = map(np.concatenate, zip(*scan, strict=True))
+                assert np.array_equal(seen, np.sort(keys))
+                assert np.array_equal(values[:, 0], seen)
+            client.checkpoint("m")
+
+
 def test_a_loader_that_fails_loses_no_prefetched_batch():
     def loader():
         yield from range(3)

@@ -26,6 +26,7 @@ from tensorhold._rows import Keys, RowPush, Values, pull_rows, row_messages
 from tensorhold._scan import RowScan
 from tensorhold._session import SessionCore, nonce
 from tensorhold._specs import COMPUTABLE, TableSpec, Tensor, parameter_specs
+from tensorhold.codecs import Codec
 from tensorhold.errors import TensorholdError, error
 from tensorhold.v1 import catalog_pb2, types_pb2
 from tensorhold.versions import AsyncVersions, Version
@@ -37,6 +38,9 @@ ADDED = "tensorhold.added"
 
 _UNFINISHED_LOAD = "unfinished-load"
 """A tag that is about the present state of a model, not about its version."""
+
+_F16_OVERFLOW = 65520
+"""Smaller magnitudes are rounded to a finite f16."""
 
 _DEFAULT_ROW = 64
 """The `row` that a model with adagrad_row shows if it was created without one."""
@@ -167,6 +171,7 @@ class Successor:
             async with aclosing(RowScan(self._cluster, old, version.id).values()) as scan:
                 async for keys, values in scan:
                     rows = values[:, : new.dim]
+                    _require_storable(new, keys, rows)
                     if new.dim > old.dim:
                         rows, _ = await pull_rows(self._cluster, streams, new, keys, False)
                         rows[:, : old.dim] = values
@@ -182,6 +187,17 @@ class Successor:
         for model in reversed(self._unseen):
             with contextlib.suppress(TensorholdError):
                 await Catalog(self._cluster).delete_model(model.name, False, flatten=True)
+
+
+def _require_storable(table: Table, keys: Keys, rows: Values) -> None:
+    """Refuses values that f16 would store as infinite."""
+    if table.codec is Codec.F16 and not table.model.spec.allow_nonfinite:
+        for row, element in np.argwhere(abs(rows) >= _F16_OVERFLOW)[:1]:
+            raise error(
+                "NONFINITE",
+                f"key {keys[row]} of {table.name}: value={rows[row, element]:g} allowed=up to "
+                f"65504 in f16; take bf16 or f32",
+            )
 
 
 def _log_replaced(old: Table, new: Table, tags: list[str]) -> None:

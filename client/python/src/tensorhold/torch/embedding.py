@@ -177,7 +177,7 @@ class _Rows(torch.nn.Module):
         """Begins to pull the rows of a batch to come, as they are now; `forward` takes them.
 
         What this or another worker pushes meanwhile is not in them. One batch is kept at a time,
-        until the second backward pass after it.
+        until the second backward pass through this embedding after it.
         """
         self._fetched = self._fetch(ids)
 

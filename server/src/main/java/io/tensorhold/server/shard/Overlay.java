@@ -284,9 +284,9 @@ public final class Overlay {
     }
   }
 
-  /** Keys of a table's frozen rows, ascending; none in another term. */
-  public long[] frozenKeys(long leaderTerm, long table) {
-    return read(() -> leaderTerm == term ? rows.frozenKeys(table) : new long[0]);
+  /** See {@link RowOverlay#frozenKeys}; none in another term. */
+  public long[] frozenKeys(long leaderTerm, long table, long from) {
+    return read(() -> leaderTerm == term ? rows.frozenKeys(table, from) : new long[0]);
   }
 
   /** Copies those frozen rows that exist, of the keys from one position up to another. */

@@ -118,7 +118,7 @@ class RowOverlayTest {
   }
 
   private long[] sealed() {
-    return leader.overlay().frozenKeys(TERM, TABLE.id());
+    return leader.overlay().frozenKeys(TERM, TABLE.id(), Long.MIN_VALUE);
   }
 
   private void seal() {

@@ -2,11 +2,11 @@ package io.tensorhold.server.shard.row;
 
 import io.tensorhold.server.base.OffHeap;
 import java.lang.foreign.MemorySegment;
-import java.util.Arrays;
+import java.util.function.LongConsumer;
 
 /**
- * Cache of one table's rows: slots outside the heap, and an index over them; the heap has one byte
- * of flags for each slot. Runs under the shard's lock.
+ * Cache of one table's rows: slots, their flags and an index over them, all outside the heap. Runs
+ * under the shard's lock.
  *
  * <p>A row is clean, dirty or being flushed; only clean rows, which equal those on disk, are
  * evicted. The victim is chosen by generalized CLOCK: a use raises a row's counter up to {@value
@@ -27,7 +27,7 @@ final class RowCache {
   private final RowMemory total;
   private final RowPages pages;
   private final RowIndex index = new RowIndex();
-  private byte[] flags = new byte[0];
+  private final SlotFlags flags = new SlotFlags();
   private int rows;
   private int hand;
   private long dirtyRows;
@@ -132,8 +132,8 @@ final class RowCache {
 
   /** Records a use of a row, for eviction. */
   void use(int slot) {
-    if ((flags[slot] & USES) < MAX_USES) {
-      flags[slot]++;
+    if ((flags.get(slot) & USES) < MAX_USES) {
+      flags.set(slot, flags.get(slot) + 1);
     }
   }
 
@@ -151,7 +151,7 @@ final class RowCache {
    */
   int insert(long key) {
     int slot = pages.take(key);
-    flags[slot] = USED;
+    flags.set(slot, USED);
     index.put(key, slot);
     measure();
     rows++;
@@ -174,45 +174,43 @@ final class RowCache {
 
   /** Removes a row. */
   void remove(int slot) {
-    int flag = flags[slot];
+    int flag = flags.get(slot);
     count((flag & DIRTY) != 0 ? -1 : 0, (flag & FLUSHING) != 0 ? -1 : 0);
-    flags[slot] = 0;
+    flags.set(slot, 0);
     rows--;
     index.remove(pages.key(slot));
     pages.free(slot);
   }
 
   void markDirty(int slot) {
-    if ((flags[slot] & DIRTY) == 0) {
-      flags[slot] |= DIRTY;
+    if ((flags.get(slot) & DIRTY) == 0) {
+      flags.set(slot, flags.get(slot) | DIRTY);
       count(1, 0);
     }
   }
 
   boolean dirty(int slot) {
-    return (flags[slot] & DIRTY) != 0;
+    return (flags.get(slot) & DIRTY) != 0;
   }
 
   /** Marks a row that was read from disk with updates which the replay has yet to reach. */
   void markAhead(int slot) {
-    flags[slot] |= AHEAD;
+    flags.set(slot, flags.get(slot) | AHEAD);
   }
 
   boolean ahead(int slot) {
-    return (flags[slot] & AHEAD) != 0;
+    return (flags.get(slot) & AHEAD) != 0;
   }
 
   void clearAhead(int slot) {
-    flags[slot] &= ~AHEAD;
+    flags.set(slot, flags.get(slot) & ~AHEAD);
   }
 
   /** Adds a page, or more slots to the first one. */
   void addPage() {
     pages.grow();
     measure();
-    if (flags.length < pages.slots()) {
-      flags = Arrays.copyOf(flags, pages.slots());
-    }
+    flags.growTo(pages.slots());
   }
 
   /** Evicts a clean row that was not used lately; false if there is none. */
@@ -220,16 +218,16 @@ final class RowCache {
     if (dirtyRows + flushingRows >= rows) {
       return false;
     }
-    for (long steps = (MAX_USES + 2L) * flags.length; steps > 0; steps--) {
+    for (long steps = (MAX_USES + 2L) * flags.size(); steps > 0; steps--) {
       int slot = hand;
-      hand = hand + 1 == flags.length ? 0 : hand + 1;
-      int flag = flags[slot];
+      hand = hand + 1 == flags.size() ? 0 : hand + 1;
+      int flag = flags.get(slot);
       if ((flag & USED) != 0 && (flag & (DIRTY | FLUSHING)) == 0) {
         if ((flag & USES) == 0) {
           remove(slot);
           return true;
         }
-        flags[slot]--;
+        flags.set(slot, flag - 1);
       }
     }
     return false;
@@ -240,7 +238,7 @@ final class RowCache {
     for (int page = 0; page < pages.end(); page++) {
       if (pages.contains(page) && isClean(page)) {
         for (int slot = pages.firstSlot(page); slot < pages.endSlot(page); slot++) {
-          if ((flags[slot] & USED) != 0) {
+          if ((flags.get(slot) & USED) != 0) {
             remove(slot);
           }
         }
@@ -255,7 +253,7 @@ final class RowCache {
 
   private boolean isClean(int page) {
     for (int slot = pages.firstSlot(page); slot < pages.endSlot(page); slot++) {
-      if ((flags[slot] & (DIRTY | FLUSHING)) != 0) {
+      if ((flags.get(slot) & (DIRTY | FLUSHING)) != 0) {
         return false;
       }
     }
@@ -266,57 +264,67 @@ final class RowCache {
     return pages.count();
   }
 
-  /** Keys of all rows, ascending. */
-  long[] sortedKeys() {
-    return collect(USED, rows);
+  /** Calls back with the keys of all rows, in no order. */
+  void forEachKey(LongConsumer keys) {
+    forEachKey(USED, keys);
   }
 
-  /** Keys of the rows that are not flushed, ascending. */
-  long[] unflushedKeys() {
-    int count = 0;
-    for (byte flag : flags) {
-      count += (flag & (DIRTY | FLUSHING)) != 0 ? 1 : 0;
-    }
-    return collect(DIRTY | FLUSHING, count);
-  }
-
-  private long[] collect(int flag, int count) {
-    long[] found = new long[count];
-    int next = 0;
-    for (int slot = 0; slot < flags.length; slot++) {
-      if ((flags[slot] & flag) != 0) {
-        found[next++] = pages.key(slot);
+  private void forEachKey(int flag, LongConsumer keys) {
+    for (int slot = 0; slot < flags.size(); slot++) {
+      if ((flags.get(slot) & flag) != 0) {
+        keys.accept(pages.key(slot));
       }
     }
-    Arrays.sort(found);
-    return found;
   }
 
-  /** Begins a flush of all dirty rows, and returns their keys, ascending. */
-  long[] beginFlush() {
-    long[] flushed = collect(DIRTY, Math.toIntExact(dirtyRows));
-    for (int slot = 0; slot < flags.length; slot++) {
-      if ((flags[slot] & DIRTY) != 0) {
-        flags[slot] = (byte) ((flags[slot] & ~DIRTY) | FLUSHING);
+  /** The same of the rows that are not flushed. */
+  void forEachUnflushedKey(LongConsumer keys) {
+    forEachKey(DIRTY | FLUSHING, keys);
+  }
+
+  /** Upper bound of their number. */
+  long unflushedRows() {
+    return dirtyRows + flushingRows;
+  }
+
+  /** The lowest keys of all rows, from one on. */
+  KeyWindow keys(long from, int most) {
+    return window(USED, from, Math.min(most, rows));
+  }
+
+  /** The same of the rows that a flush is writing. */
+  KeyWindow flushingKeys(long from, int most) {
+    return window(FLUSHING, from, Math.min(most, flushingRows));
+  }
+
+  private KeyWindow window(int flag, long from, long most) {
+    KeyWindow.Builder window = new KeyWindow.Builder(from, most);
+    forEachKey(flag, window);
+    return window.build();
+  }
+
+  /** Begins a flush of all dirty rows. */
+  void beginFlush() {
+    for (int slot = 0; slot < flags.size(); slot++) {
+      if ((flags.get(slot) & DIRTY) != 0) {
+        flags.set(slot, (flags.get(slot) & ~DIRTY) | FLUSHING);
       }
     }
-    count(-dirtyRows, flushed.length - flushingRows);
-    return flushed;
+    count(-dirtyRows, dirtyRows - flushingRows);
   }
 
   /** Ends a flush: its rows are clean, or dirty again if it failed. */
-  void endFlush(long[] flushed, boolean written) {
-    for (long key : flushed) {
-      int slot = find(key);
-      if (slot != ABSENT && (flags[slot] & FLUSHING) != 0) {
-        flags[slot] &= ~FLUSHING;
+  void endFlush(boolean written) {
+    for (int slot = 0; slot < flags.size(); slot++) {
+      if ((flags.get(slot) & FLUSHING) != 0) {
+        flags.set(slot, flags.get(slot) & ~FLUSHING);
         if (!written) {
           markDirty(slot);
         }
       }
     }
     count(0, -flushingRows);
-    onDisk |= written && flushed.length > 0;
+    onDisk |= written;
   }
 
   /** Frees the memory. */
@@ -325,7 +333,7 @@ final class RowCache {
     pages.close();
     rows = 0;
     index.close();
-    flags = new byte[0];
+    flags.close();
     measure();
     count(-dirtyRows, -flushingRows);
   }

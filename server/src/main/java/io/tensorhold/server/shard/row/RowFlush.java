@@ -16,8 +16,9 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>They are not frozen: each is copied in its present state, a few at a time under the shard's
  * lock, and may contain updates that came after the flush began. A replay skips those for that row,
- * by its log index. So a flush needs no more memory than {@value #COPIED_ROWS} rows, and blocks
- * nobody. The rows that were kept for versions come last, with all that were replaced until then.
+ * by its log index. So a flush needs no more memory than {@value #COPIED_ROWS} rows and a {@link
+ * KeyWindow}. The rows that were kept for versions come last, with all that were replaced until
+ * then.
  */
 public final class RowFlush implements FlushBatch.Rows {
   private static final int COPIED_ROWS = 512;
@@ -28,8 +29,8 @@ public final class RowFlush implements FlushBatch.Rows {
     @Nullable Layer next() {
       Layer first = null;
       for (Layer layer : layers) {
-        boolean more = layer.next < layer.keys.length && !layer.rows.closed();
-        if (more && (first == null || layer.keys[layer.next] < first.keys[first.next])) {
+        boolean more = layer.hasKey(KeyWindow.OF_FLUSH / layers.size());
+        if (more && (first == null || layer.key() < first.key())) {
           first = layer;
         }
       }
@@ -41,13 +42,32 @@ public final class RowFlush implements FlushBatch.Rows {
   static final class Layer {
     private final long seal;
     private final RowCache rows;
-    private final long[] keys;
+    private KeyWindow window = KeyWindow.END;
+    private boolean begun;
     private int next;
 
-    Layer(long seal, RowCache rows, long[] keys) {
+    Layer(long seal, RowCache rows) {
       this.seal = seal;
       this.rows = rows;
-      this.keys = keys;
+    }
+
+    /** Whether there is a next key; takes a window of up to so many if the last is used up. */
+    private boolean hasKey(int most) {
+      if (next == window.keys().length) {
+        boolean more = !begun || !window.isLast();
+        long from = begun ? window.last() + 1 : Long.MIN_VALUE;
+        window = KeyWindow.END;
+        begun = true;
+        next = 0;
+        if (more) {
+          window = seal == LIVE ? rows.flushingKeys(from, most) : rows.keys(from, most);
+        }
+      }
+      return next < window.keys().length && !rows.closed();
+    }
+
+    private long key() {
+      return window.keys()[next];
     }
   }
 
@@ -70,7 +90,8 @@ public final class RowFlush implements FlushBatch.Rows {
     caches.forEach(
         (table, cache) -> {
           if (cache.dirtyBytes() > 0) {
-            parts.add(new Part(table, List.of(new Layer(LIVE, cache, cache.beginFlush()))));
+            cache.beginFlush();
+            parts.add(new Part(table, List.of(new Layer(LIVE, cache))));
           }
         });
     this.liveParts = parts.size();
@@ -111,7 +132,8 @@ public final class RowFlush implements FlushBatch.Rows {
       NavigableSet<Long> seals = versionsBegun ? versions.seals(from.table) : new TreeSet<>();
       Layer layer = from.next();
       while (layer != null && copied < COPIED_ROWS) {
-        long key = layer.keys[layer.next++];
+        long key = layer.key();
+        layer.next++;
         int slot = layer.rows.find(key);
         if (layer.seal != LIVE
             && !VersionedRows.isRead(
@@ -157,7 +179,7 @@ public final class RowFlush implements FlushBatch.Rows {
     for (Part ended : parts.subList(0, liveParts)) {
       Layer live = ended.layers.getFirst();
       if (!live.rows.closed()) {
-        live.rows.endFlush(live.keys, written);
+        live.rows.endFlush(written);
       }
     }
     versions.endFlush(written);

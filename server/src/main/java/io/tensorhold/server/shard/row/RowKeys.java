@@ -4,16 +4,18 @@ import io.tensorhold.server.store.RowReads;
 import io.tensorhold.server.store.ShardStore;
 import java.lang.foreign.MemorySegment;
 import java.util.Arrays;
+import java.util.List;
 import org.jspecify.annotations.Nullable;
 
 /**
  * Keys of a table's rows in ascending order, for a scan: of the rows on disk, and of those that
- * were not flushed when it began, which a flush may move to disk behind its position.
+ * were not flushed when their window was taken, which a flush may move to disk behind its position.
  */
 final class RowKeys {
   private final ShardStore store;
   private final long table;
-  private final long[] unflushed;
+  private final RowCache cache;
+  private long[] unflushed = {};
   private final long[] storedKeys = new long[RowReads.MOST];
   private final MemorySegment[] storedRows = new MemorySegment[RowReads.MOST];
   private int stored;
@@ -24,11 +26,26 @@ final class RowKeys {
   /** The row on disk of each of {@link #keys}; null if there was none. */
   final @Nullable MemorySegment[] rows = new MemorySegment[RowReads.MOST];
 
-  /** The keys of a table; {@code unflushed} ascend. */
-  RowKeys(ShardStore store, long table, long[] unflushed) {
+  /** The keys of a table, with the cache of its logged rows. */
+  RowKeys(ShardStore store, long table, RowCache cache) {
     this.store = store;
     this.table = table;
-    this.unflushed = unflushed;
+    this.cache = cache;
+  }
+
+  boolean hasUnflushed() {
+    return cache.unflushedRows() > 0;
+  }
+
+  /** Takes the next unflushed keys, with all of an overlay's layers; under the shard's lock. */
+  KeyWindow takeUnflushed(long from, int most, List<RowCache> overlay) {
+    long all = cache.unflushedRows() + overlay.stream().mapToLong(RowCache::rows).sum();
+    KeyWindow.Builder lowest = new KeyWindow.Builder(from, Math.min(most, all));
+    cache.forEachUnflushedKey(lowest);
+    overlay.forEach(layer -> layer.forEachKey(lowest));
+    KeyWindow window = lowest.build();
+    unflushed = window.keys();
+    return window;
   }
 
   /** Reads the first {@code most} rows on disk from a key on; needs no lock. */

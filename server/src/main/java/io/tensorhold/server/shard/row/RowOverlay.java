@@ -144,12 +144,13 @@ public final class RowOverlay {
       RowCache rows = requireNonNull(changed.remove(table));
       RowCache older = frozen.put(table, rows);
       if (older != null) {
-        for (long key : older.sortedKeys()) {
-          if (rows.find(key) == RowCache.ABSENT) {
-            int slot = older.find(key);
-            rows.append(key, older.page(slot), older.offset(slot));
-          }
-        }
+        older.forEachKey(
+            key -> {
+              if (rows.find(key) == RowCache.ABSENT) {
+                int slot = older.find(key);
+                rows.append(key, older.page(slot), older.offset(slot));
+              }
+            });
         older.close();
       }
     }
@@ -159,10 +160,10 @@ public final class RowOverlay {
     return rows.keySet().stream().filter(id -> IdRanges.between(first, id, last)).toList();
   }
 
-  /** Keys of a table's frozen rows, ascending. */
-  public long[] frozenKeys(long table) {
+  /** The lowest keys of a table's frozen rows from one on, ascending; none at the end. */
+  public long[] frozenKeys(long table, long from) {
     RowCache rows = frozen.get(table);
-    return rows == null ? new long[0] : rows.sortedKeys();
+    return rows == null ? new long[0] : rows.keys(from, KeyWindow.OF_FLUSH).keys();
   }
 
   /** Copies those frozen rows that exist, of the keys from one position up to another. */

@@ -13,7 +13,6 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.stream.IntStream;
-import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -21,8 +20,8 @@ import org.jspecify.annotations.Nullable;
  * the log has changed since some index, tombstones included.
  *
  * <p>It contains every row that existed when it began, in its state at the time of the visit. For
- * this it merges the keys on disk with those that were not flushed at the beginning: 8 bytes for
- * each dirty row. It neither loads nor evicts rows.
+ * this it merges the keys on disk with those that are not flushed, a {@link KeyWindow} at a time.
+ * It neither loads nor evicts rows.
  *
  * <p>Every row of a version still has its key among the live rows and tombstones, so a scan of a
  * version visits those, and replaces what has changed since by what was kept.
@@ -53,6 +52,10 @@ public final class RowScan implements AutoCloseable {
   private final RowUpdate update;
   private final List<RowKeys> sources = new ArrayList<>();
   private long from;
+
+  /** The last key up to which all sources know their unflushed rows. */
+  private long covered;
+
   private boolean ended;
   private long sortedKeys;
   private long visitedRows;
@@ -80,26 +83,32 @@ public final class RowScan implements AutoCloseable {
       if (since >= 0) {
         rows.requireTombstones(table, since);
       }
-      RowCache logged = rows.caches.of(table);
-      long[] unflushed =
-          Stream.of(layers())
-              .map(layer -> layer.equals(logged) ? layer.unflushedKeys() : layer.sortedKeys())
-              .flatMapToLong(Arrays::stream)
-              .sorted()
-              .distinct()
-              .toArray();
-      sources.add(new RowKeys(rows.store, table.id(), unflushed));
-      sortedKeys = unflushed.length;
+      sources.add(new RowKeys(rows.store, table.id(), rows.caches.of(table)));
       if (since < 0 && since != OWN) {
         for (ParameterRecord parent : rows.caches.inherited.sources(table)) {
-          unflushed = rows.caches.of(parent).unflushedKeys();
-          sources.add(new RowKeys(rows.store, parent.id(), unflushed));
-          sortedKeys += unflushed.length;
+          sources.add(new RowKeys(rows.store, parent.id(), rows.caches.of(parent)));
         }
       }
+      takeUnflushed();
     }
     this.update = new RowUpdate(Kernels.best());
     this.page = OffHeap.allocate((long) most * rowBytes);
+  }
+
+  /** Of all sources at one moment: the rows of a deleted parent move to its fork. */
+  private void takeUnflushed() {
+    List<RowCache> layers = List.of(layers());
+    List<RowCache> overlay = layers.subList(0, layers.size() - 1);
+    long unflushed = sources.stream().filter(RowKeys::hasUnflushed).count();
+    int share = KeyWindow.OF_SCAN / (int) Math.max(1, unflushed);
+    covered = Long.MAX_VALUE;
+    for (RowKeys source : sources) {
+      KeyWindow window =
+          source.takeUnflushed(
+              from, share, source.equals(sources.getFirst()) ? overlay : List.of());
+      covered = Math.min(covered, window.last());
+      sortedKeys += window.keys().length;
+    }
   }
 
   private RowCache[] layers() {
@@ -140,11 +149,18 @@ public final class RowScan implements AutoCloseable {
           rows.requireTombstones(table, since);
         }
         var _ = rows.indexOf(table, ofVersion);
+        if (from > covered) {
+          takeUnflushed();
+        }
         int candidates = candidates();
+        while (candidates > 0 && keys[candidates - 1] > covered) {
+          candidates--;
+        }
         visitedRows += candidates;
-        ended = candidates < most || keys[candidates - 1] == Long.MAX_VALUE;
+        long last = candidates < most ? covered : keys[candidates - 1];
+        ended = last == Long.MAX_VALUE;
         if (!ended) {
-          from = keys[candidates - 1] + 1;
+          from = last + 1;
         }
         return take(candidates);
       }
@@ -153,8 +169,8 @@ public final class RowScan implements AutoCloseable {
   }
 
   /**
-   * Whether it has visited half as many rows as it has sorted dirty keys at its beginning, under
-   * the shard's lock. Scans that begin anew sooner spend most of their time on that.
+   * Whether it has visited half as many rows as it has sorted dirty keys, under the shard's lock.
+   * Scans that begin anew sooner spend most of their time on that.
    */
   public boolean isAmortized() {
     return 2 * visitedRows >= sortedKeys;

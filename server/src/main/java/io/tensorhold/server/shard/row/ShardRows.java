@@ -249,13 +249,14 @@ public final class ShardRows {
   /** Calls back with every logged row of a table, whose memory is valid during the call. */
   public void forEach(ParameterRecord table, BiConsumer<RowKey, MemorySegment> consumer) {
     RowCache cache = caches.of(table);
-    for (long key : cache.sortedKeys()) {
-      int slot = cache.find(key);
-      MemorySegment row = cache.page(slot).asSlice(cache.offset(slot), cache.rowBytes());
-      if (!RowLayout.absent(row, 0)) {
-        consumer.accept(new RowKey(table.id(), key), row);
-      }
-    }
+    cache.forEachKey(
+        key -> {
+          int slot = cache.find(key);
+          MemorySegment row = cache.page(slot).asSlice(cache.offset(slot), cache.rowBytes());
+          if (!RowLayout.absent(row, 0)) {
+            consumer.accept(new RowKey(table.id(), key), row);
+          }
+        });
     store
         .liveRows()
         .forEach(

@@ -280,10 +280,13 @@ final class VersionedRows {
     for (Map<Layer, RowCache> layers : List.of(kept, flushing)) {
       layers.forEach(
           (layer, rows) -> {
-            for (long key : layer.table == table.id() ? rows.sortedKeys() : new long[0]) {
-              int slot = rows.find(key);
-              MemorySegment row = rows.page(slot).asSlice(rows.offset(slot), rows.rowBytes());
-              var _ = visitor.visit(key, layer.seal, row);
+            if (layer.table == table.id()) {
+              rows.forEachKey(
+                  key -> {
+                    int slot = rows.find(key);
+                    MemorySegment row = rows.page(slot).asSlice(rows.offset(slot), rows.rowBytes());
+                    var _ = visitor.visit(key, layer.seal, row);
+                  });
             }
           });
     }
@@ -312,7 +315,7 @@ final class VersionedRows {
         (layer, rows) ->
             tables
                 .computeIfAbsent(layer.table, id -> new ArrayList<>())
-                .add(new RowFlush.Layer(layer.seal, rows, rows.sortedKeys())));
+                .add(new RowFlush.Layer(layer.seal, rows)));
     List<RowFlush.Part> parts = new ArrayList<>();
     tables.forEach((table, layers) -> parts.add(new RowFlush.Part(table, layers)));
     return parts;
@@ -330,8 +333,10 @@ final class VersionedRows {
             onDisk.put(layer.table, true);
             rows.close();
           } else {
-            for (long key : newer == null ? new long[0] : newer.sortedKeys()) {
-              rows.append(key, newer.page(newer.find(key)), newer.offset(newer.find(key)));
+            if (newer != null) {
+              newer.forEachKey(
+                  key ->
+                      rows.append(key, newer.page(newer.find(key)), newer.offset(newer.find(key))));
             }
             RowCache replaced = kept.put(layer, rows);
             if (replaced != null) {

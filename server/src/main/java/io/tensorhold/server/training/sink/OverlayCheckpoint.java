@@ -112,7 +112,19 @@ final class OverlayCheckpoint {
 
   /** Logs the frozen rows of a table, one command after another. */
   private void logRows(ParameterRecord table) {
-    long[] keys = state.overlay().frozenKeys(term, table.id());
+    long from = Long.MIN_VALUE;
+    while (true) {
+      long[] keys = state.overlay().frozenKeys(term, table.id(), from);
+      logRows(table, keys);
+      if (keys.length == 0 || keys[keys.length - 1] == Long.MAX_VALUE) {
+        break;
+      }
+      from = keys[keys.length - 1] + 1;
+    }
+    state.overlay().rowsLogged(term, table.id());
+  }
+
+  private void logRows(ParameterRecord table, long[] keys) {
     int count = Math.max(1, Limits.ENTRY_TARGET_BYTES / (table.rowBytes() + Long.BYTES));
     for (int first = 0; first < keys.length; first += count) {
       int end = Math.min(keys.length, first + count);
@@ -121,7 +133,6 @@ final class OverlayCheckpoint {
       long touched = (long) put.keys().length * table.rowBytes();
       await(queue.command(term, LogEntry.of(EntryFormat.putRows(put)), Set.of(table), touched));
     }
-    state.overlay().rowsLogged(term, table.id());
   }
 
   private void await(CompletableFuture<PushAck> ack) {

@@ -4,10 +4,15 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import java.lang.foreign.ValueLayout;
 import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.Collections;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
+import java.util.Set;
+import java.util.TreeSet;
 import org.junit.jupiter.api.Test;
 
 /** The rows of one table in memory. */
@@ -54,8 +59,9 @@ class RowCacheTest {
         assertThat(cache.dropPage()).isTrue();
       }
       assertThat(cache.bytes()).isLessThan(2 * cache.pageBytes());
-      assertThat(cache.sortedKeys()).isNotEmpty();
-      for (long key : cache.sortedKeys()) {
+      long[] left = cache.keys(Long.MIN_VALUE, Integer.MAX_VALUE).keys();
+      assertThat(left).isNotEmpty();
+      for (long key : left) {
         assertThat(cache.find(key)).isNotEqualTo(RowCache.ABSENT);
       }
     } finally {
@@ -129,6 +135,29 @@ class RowCacheTest {
     }
   }
 
+  @Test
+  void windowsHaveEachKeyOnceAndInOrder() {
+    for (int round = 0; round < 200; round++) {
+      TreeSet<Long> all = new TreeSet<>(List.of(Long.MIN_VALUE, Long.MAX_VALUE));
+      random.longs(random.nextInt(600), -400, 400).forEach(all::add);
+      List<Long> given = new ArrayList<>();
+      all.forEach(key -> given.addAll(Collections.nCopies(1 + random.nextInt(3), key)));
+      if (round % 3 == 0) {
+        Collections.shuffle(given, random);
+      }
+      List<Long> seen = new ArrayList<>();
+      KeyWindow window = null;
+      while (window == null || !window.isLast()) {
+        var next = new KeyWindow.Builder(window == null ? Long.MIN_VALUE : window.last() + 1, 40);
+        (round % 3 == 1 ? given.reversed() : given).forEach(next::accept);
+        window = next.build();
+        assertThat(window.keys()).hasSizeBetween(1, 40);
+        Arrays.stream(window.keys()).forEach(seen::add);
+      }
+      assertThat(seen).isEqualTo(List.copyOf(all));
+    }
+  }
+
   /** A log entry asks for the sums, which must not take a look at thousands of tables. */
   @Test
   void sumsOverAllTablesFollowEachOfThem() {
@@ -136,7 +165,7 @@ class RowCacheTest {
     for (int table = 0; table < 5; table++) {
       tables.add(new RowCache(40 + 8 * table, 1 << 20, total));
     }
-    Map<RowCache, long[]> flushes = new HashMap<>();
+    Set<RowCache> flushes = new HashSet<>();
     for (int i = 0; i < 20_000; i++) {
       RowCache table = tables.get(random.nextInt(tables.size()));
       long key = random.nextInt(500);
@@ -144,14 +173,13 @@ class RowCacheTest {
       switch (random.nextInt(i % 2000 < 1000 ? 5 : 9)) {
         case 0, 1, 2 -> table.markDirty(slot == RowCache.ABSENT ? table.append(key) : slot);
         case 3 -> {
-          if (!flushes.containsKey(table)) {
-            flushes.put(table, table.beginFlush());
+          if (flushes.add(table)) {
+            table.beginFlush();
           }
         }
         case 4 -> {
-          long[] flushed = flushes.remove(table);
-          if (flushed != null) {
-            table.endFlush(flushed, random.nextBoolean());
+          if (flushes.remove(table)) {
+            table.endFlush(random.nextBoolean());
           }
         }
         case 5 -> table.dropPage();
