@@ -13,12 +13,16 @@ import java.util.function.LongConsumer;
 @SuppressWarnings("ArrayRecordComponent") // read in a loop, and never changed
 record KeyWindow(long[] keys, long last) {
   /** Keys that a flush or checkpoint of a shard holds. */
-  static final int OF_FLUSH = 1 << 20;
+  static final int OF_FLUSH = partOfHeap(32);
 
   /** Keys that a scan holds; 16 scans run at once. */
-  static final int OF_SCAN = 1 << 19;
+  static final int OF_SCAN = partOfHeap(96);
 
   static final KeyWindow END = new KeyWindow(new long[0], Long.MAX_VALUE);
+
+  private static int partOfHeap(int parts) {
+    return Math.clamp(Runtime.getRuntime().maxMemory() / parts / Long.BYTES, 1, 1 << 24);
+  }
 
   boolean isLast() {
     return last == Long.MAX_VALUE;
