@@ -27,6 +27,9 @@ final class GitIgnore {
   /** The rest of a stored file is not read. */
   private static final int MAX_BYTES = 64 << 10;
 
+  /** Each takes some 350 bytes of the heap, however short it is. */
+  private static final int MAX_RULES = 8192;
+
   /** Several times what 256 files, as clients name them at once, take with 300 rules. */
   private static final long MAX_STEPS = 100_000_000;
 
@@ -43,13 +46,19 @@ final class GitIgnore {
   private long steps;
 
   GitIgnore(String text) {
-    rules =
+    List<String> lines =
         text.replaceFirst("^\ufeff", "")
             .lines()
             .map(line -> line.replaceFirst("(?<![\\\\ ]) ++$", ""))
             .filter(line -> !line.isBlank() && !line.startsWith("#"))
-            .map(GitIgnore::rule)
             .toList();
+    if (lines.size() > MAX_RULES) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          "rules of .gitignore: value=%d limit=%d; use fewer rules"
+              .formatted(lines.size(), MAX_RULES));
+    }
+    rules = lines.stream().map(GitIgnore::rule).toList();
   }
 
   /** The rules that a revision has stored. */

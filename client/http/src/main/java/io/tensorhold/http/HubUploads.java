@@ -1,6 +1,7 @@
 package io.tensorhold.http;
 
 import com.fasterxml.jackson.core.JacksonException;
+import com.fasterxml.jackson.core.StreamReadConstraints;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
@@ -34,8 +35,12 @@ import org.jspecify.annotations.Nullable;
  * ones.
  */
 final class HubUploads {
+  /** A token of one byte can take 50 of the heap. These are enough for 8,000 files. */
+  private static final StreamReadConstraints OF_TREES =
+      CommitRequest.JSON.streamReadConstraints().rebuild().maxTokenCount(1 << 16).build();
+
   static final ObjectMapper JSON =
-      new ObjectMapper(CommitRequest.JSON.copy())
+      new ObjectMapper(CommitRequest.JSON.rebuild().streamReadConstraints(OF_TREES).build())
           .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS);
   private static final List<String> BATCH = List.of("info", "lfs", "objects", "batch");
   private static final List<String> KINDS = List.of("preupload", "commit", "tag", "branch");

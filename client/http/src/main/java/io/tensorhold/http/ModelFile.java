@@ -41,6 +41,9 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
   private static final Pattern OF_TOOLS =
       Pattern.compile("(?i)(^|/)(\\.git|git~1|\\.cache/huggingface)[. ]*([/:]|$)");
 
+  /** Of a piece that is read at once: each block that arrives is compared with all its views. */
+  private static final int PIECE_PARTS = 512;
+
   /** Invisible characters, of which HFS+ ignores some in names. */
   private static final Pattern IGNORED = Pattern.compile("\\p{Cf}");
 
@@ -211,6 +214,10 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
    */
   int piece(long offset, long most) {
     long end = Math.min(bytes, offset + most);
+    int beyond = firstFrom(offset) + PIECE_PARTS;
+    if (beyond < parts.size()) {
+      end = Math.min(end, parts.get(beyond).begin());
+    }
     for (Part part : between(end - 1, end)) {
       if (end < part.end()) {
         long inBlock = (end - part.beginOf(0)) % part.blockBytes();
@@ -222,8 +229,8 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     return (int) (end - offset);
   }
 
-  /** The parts with bytes from one place in the file to another. */
-  List<Part> between(long from, long to) {
+  /** The position of the first part that ends after a place in the file. */
+  private int firstFrom(long from) {
     int low = 0;
     int high = parts.size();
     while (low < high) {
@@ -234,6 +241,12 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
         high = middle;
       }
     }
+    return low;
+  }
+
+  /** The parts with bytes from one place in the file to another. */
+  List<Part> between(long from, long to) {
+    int low = firstFrom(from);
     int last = low;
     while (last < parts.size() && parts.get(last).begin < to) {
       last++;

@@ -17,8 +17,10 @@ import io.tensorhold.proto.v1.Version;
 import io.tensorhold.server.app.ServerConfig;
 import io.tensorhold.server.app.TensorholdServer;
 import io.tensorhold.wire.BearerToken;
+import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
+import java.lang.foreign.ValueLayout;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.nio.file.Path;
@@ -144,6 +146,25 @@ class ConcurrentChangesTest {
         new Hash().add(client.map().getClusterId()).add(model.id()).add(sealed.getId()).hex(40);
     assertThat(revisions.find(client, model, pinned).commit()).isEqualTo(pinned);
     assertThat(revisions.find(client, model, pinned.substring(0, 7)).version()).isEqualTo(sealed);
+  }
+
+  @Test
+  void manyViewsAreReadInSeveralPieces() throws IOException {
+    var spec = new NewModel("views").tensor("w", 1).spec();
+    for (int i = 0; i < 2000; i++) {
+      spec.addAliasesBuilder().setName("v" + i).setOf("w").addDims(1);
+    }
+    ModelHandle model = client.create(spec.build());
+    try (Session session = client.openSession("views")) {
+      addOne(session, model);
+    }
+    Revision main = revisions.find(client, model, "main");
+    ModelFile file = main.snapshot().files().get("model.safetensors");
+    assertThat(file.between(0, file.piece(0, file.bytes()))).hasSize(512);
+    ByteArrayOutputStream out = new ByteArrayOutputStream();
+    main.writeTo(file, out);
+    MemorySegment values = MemorySegment.ofArray(out.toByteArray()).asSlice(file.ownEnd());
+    assertThat(values.toArray(ValueLayout.JAVA_FLOAT_UNALIGNED)).hasSize(2001).containsOnly(1);
   }
 
   @Test

@@ -1,6 +1,7 @@
 package io.tensorhold.http;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import org.junit.jupiter.api.Test;
 
@@ -23,6 +24,11 @@ class GitIgnoreTest {
   void wildcardsStayWithinANameUnlessTheyAreDoubled() {
     check("*.py[cod]|v?|[!a-c]x", "a/b.pyc v1 dx", "b.py v12 bx");
     check("a/*.log|b/**/c|d/**", "a/1.log b/c b/1/2/c d/1/2", "a/1/2.log b/cc d");
+  }
+
+  @Test
+  void tooManyRulesAreRefused() {
+    assertThatThrownBy(() -> new GitIgnore("a\n".repeat(8193))).hasMessageContaining("limit=8192");
   }
 
   @Test

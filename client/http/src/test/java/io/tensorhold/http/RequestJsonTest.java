@@ -31,6 +31,15 @@ class RequestJsonTest {
     }
   }
 
+  @Test
+  void treeOfVeryManyTokensIsRefused() throws IOException {
+    String file = "{\"path\":\"a\",\"size\":1,\"sample\":\"\"},";
+    assertThat(HubUploads.JSON.readTree("[" + file.repeat(8000) + "0]")).hasSize(8001);
+    byte[] nested = ("[" + "[[]],".repeat(20_000) + "0]").getBytes(StandardCharsets.UTF_8);
+    assertThatThrownBy(() -> HubUploads.JSON.readTree(new ByteArrayInputStream(nested)))
+        .isInstanceOf(StreamConstraintsException.class);
+  }
+
   /** A parser that kept them would return the same string again. */
   @Test
   void namesOfFieldsAreNotKept() throws IOException {

@@ -26,7 +26,8 @@ record Exposure(List<String> hosts, boolean tls, Supplier<AccessTable> access)
     }
     List<String> missing = new ArrayList<>();
     if (!access.get().enforced()) {
-      missing.add("without access control (tensorhold access init)");
+      String command = access.get().initialized() ? "on" : "init";
+      missing.add("without access control (tensorhold access %s)".formatted(command));
     }
     if (!tls) {
       missing.add("without TLS (tls.certificate)");
