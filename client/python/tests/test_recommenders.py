@@ -270,3 +270,24 @@ def test_a_collection_of_bags_trains_as_torchrecs_does(client, name, weighted):
     for table in model.tables.values():
         rows = torch.from_numpy(client.pull_rows(table, all_ids))
         torch.testing.assert_close(rows, theirs.embedding_bags[table.name].weight.data)
+
+
+@pytest.mark.long
+def test_a_join_accepts_a_loss_for_the_embeddings_too(spare_server, name, caplog):
+    with tensorhold.connect(spare_server.address, deadline=60) as client:
+        net = torch.nn.Linear(1, 1)
+        options = {"optimizer": SGD, "durability": "checkpointed", "workers": 1}
+        model = create_from_module(client, name, net, tables={"rows": TableSpec(1)}, **options)
+        net.rows = RemoteEmbedding(client, model.table("rows"))
+        client.checkpoint(name)
+        for lost in (True, False):
+            with client.join(name, 0, 1) as worker:
+                remote = RemoteOptimizer(net, worker)
+                net.rows(torch.arange(40)).sum().backward()
+                remote.step()
+                net.rows.flush()
+            if lost:
+                spare_server.kill()
+                spare_server.start()
+        assert (client.pull_rows(model.table("rows"), np.arange(40)) == -1).all()
+    assert "rows that survived get them twice" in caplog.text

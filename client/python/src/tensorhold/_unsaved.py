@@ -17,6 +17,8 @@ class UnsavedPushes:
         """By model and shard: the first term that acknowledged any, and their number."""
         self.refusals: Counter[int] = Counter()
         """Checkpoints that reported a loss, by model: workers from before have steps to repeat."""
+        self.joined: dict[int, dict[int, int]] = {}
+        """By model and shard the term at the latest join, which has accepted earlier losses."""
 
     def of(self, model: int, shard: int) -> tuple[int, int]:
         """The term that has to hold them, and their number; (0, 0) if there are none."""

@@ -162,6 +162,8 @@ class WorkerCore:
                 model.name,
                 joined.rank,
             )
+        if model.checkpointed:
+            cluster.unsaved.joined[model.id] = terms
         for shard, term in terms.items():
             worker.session.terms[model.id, shard] = term
             cluster.unsaved.lost(model.id, shard, term)

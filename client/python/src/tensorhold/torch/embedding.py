@@ -45,6 +45,8 @@ class _Rows(torch.nn.Module):
     """Whether it was pickled with a worker, which stays in its process."""
     _other_model = ""
     """Name of the related model that its module is trained in, until a warning has told of it."""
+    _joined: dict[int, int] | None = None
+    """Terms of the shards at the client's latest join that it knows of."""
 
     def __init__(
         self, client: Client, table: Table, padding_idx: int | str | None, worker: Worker | None, *,
@@ -206,12 +208,29 @@ class _Rows(torch.nn.Module):
         """
         if self._process != os.getpid():
             self._start()
+        self._follow_join()
         pushes, self._pushes = self._pushes, []
         for failure in [push.exception() for push in pushes]:
             if failure is not None:
                 raise failure
         if self._noted:
             self._keep_admitted()
+
+    def _follow_join(self) -> None:
+        """Accepts the losses that a join has: told again, they would cost the next batch's rows."""
+        model = self.table.model
+        terms = self.client.core.cluster.unsaved.joined.get(model.id) if model.checkpointed else {}
+        if not terms or terms == self._joined:
+            return
+        self._joined = terms
+        concurrent.futures.wait(self._pushes)
+        for push in list(self._pushes):
+            if getattr(failure_of(push), "reason", "") == "OVERLAY_LOST":
+                push.exception()  # counts as reported
+                self._pushes.remove(push)
+        if self._session is not None:
+            own = self._session.core.terms
+            own.update({key: max(term, terms.get(key[1], 0)) for key, term in own.items()})
 
     def _steps(self) -> int:
         return 0 if self._worker is None else self._worker.last_step
@@ -254,6 +273,7 @@ class _Rows(torch.nn.Module):
         """The distinct rows, where each id's stands among them, and where the padding's does."""
         if self._process != os.getpid():
             self._start()
+        self._follow_join()
         keys, places = self._distinct(ids)
         trained = self.training and torch.is_grad_enabled() and not self._frozen
         model = self.table.model
@@ -426,6 +446,13 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
         own = worker.model.tables.get(one.table.name)
         if own is None or not _related(own, one.table):
             continue
+        if own.model.checkpointed and own.model.consistency == "asp" and not one._frozen:
+            logger.warning(
+                'rows of %s are no part of the steps of "%s", which is asp: if steps are repeated '
+                'after OVERLAY_LOST, rows that survived get them twice; take durability="logged", '
+                'or consistency="bsp"',
+                own.name, own.model.name,
+            )  # fmt: skip
         one._other_model = "" if own.id == one.table.id else worker.model.name
         if one._other_model:
             if one.training and not one._frozen:  # else when it is first trained
