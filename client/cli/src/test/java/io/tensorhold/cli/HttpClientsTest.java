@@ -164,8 +164,8 @@ class HttpClientsTest {
     for (String head :
         List.of(
             get.formatted("/livez", "a:b\r\n".repeat(101)),
-            get.formatted("/a".repeat(200), ""),
-            get.formatted("/livez?" + "a&".repeat(200), ""))) {
+            get.formatted("/a".repeat(300), ""),
+            get.formatted("/livez?" + "a&".repeat(300), ""))) {
       assertThat(line(send("127.0.0.1", head))).contains(" 400 ");
     }
   }

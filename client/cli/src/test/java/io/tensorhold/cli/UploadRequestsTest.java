@@ -378,9 +378,8 @@ class UploadRequestsTest extends Uploading {
   @Test
   void theDeepestPathThatIsTakenCanBeDownloaded() throws Exception {
     String name = created("team/deep");
-    String path = "d/".repeat(120) + "x";
-    assertThat(hub.commit(name, Map.of("d/" + path, text("x"))).said()).contains("120 folders");
-    assertThat(hub.commit(name, Map.of("ä".repeat(128), text("x"))).said()).contains("255 of each");
+    String path = "d/".repeat(255) + "x";
+    assertThat(hub.commit(name, Map.of("d/" + path, text("x"))).said()).contains("512 bytes");
     hub.commit(name, Map.of(path, text("x"))).json();
     assertThat(hub.download(name, "main")).containsOnlyKeys(path);
   }

@@ -12,7 +12,6 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -29,12 +28,6 @@ final class CommitRequest implements AutoCloseable {
 
   private static final int MAX_SIZE_DIGITS = 18;
   private static final int MAX_PATH_BYTES = io.tensorhold.server.base.Limits.NAME_BYTES;
-
-  /** Of a file or folder, on the file systems that it is downloaded to. */
-  private static final int MAX_NAME_BYTES = 255;
-
-  /** The URL of a download has the repository and the revision besides. */
-  private static final int MAX_FOLDERS = Exchange.URL_PARTS - 8;
 
   private static final Set<String> FIELDS =
       Set.of("summary", "description", "parentCommit", "path", "encoding", "oid", "size");
@@ -236,22 +229,14 @@ final class CommitRequest implements AutoCloseable {
   /** The path of a file, if a repository can have it. */
   static String checked(String path) {
     if (path.getBytes(StandardCharsets.UTF_8).length > MAX_PATH_BYTES
-        || path.chars().filter(one -> one == '/').count() > MAX_FOLDERS
-        || Arrays.stream(path.split("/"))
-            .anyMatch(one -> one.getBytes(StandardCharsets.UTF_8).length > MAX_NAME_BYTES)
         || !StandardCharsets.UTF_8.newEncoder().canEncode(path)
         || !ModelFile.isSafePath(path)
         || path.equals(ModelFile.GGUF_ENTRIES)) {
       throw new TensorholdException(
           "NAME_INVALID",
-          ("the path %s: allowed are up to %d bytes, %d of each name, and %d folders, without .., .git, .cache/huggingface, backslashes, control"
+          ("the path %s: allowed are up to %d bytes, without .., .git, .cache/huggingface, backslashes, control"
                   + " characters, and a / or a drive such as C: in front, and not %s")
-              .formatted(
-                  VisibleText.quote(path),
-                  MAX_PATH_BYTES,
-                  MAX_NAME_BYTES,
-                  MAX_FOLDERS,
-                  ModelFile.GGUF_ENTRIES));
+              .formatted(VisibleText.quote(path), MAX_PATH_BYTES, ModelFile.GGUF_ENTRIES));
     }
     return path;
   }

@@ -40,7 +40,7 @@ final class Exchange {
   private static final int FORM_BYTES = 64 << 10;
 
   /** Parts of a path and parameters: each becomes objects, which stay while the request waits. */
-  static final int URL_PARTS = 128;
+  private static final int URL_PARTS = 272; // the deepest file has 256
 
   private static final int PATIENCE_SECONDS = 30;
 
