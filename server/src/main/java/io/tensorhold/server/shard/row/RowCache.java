@@ -132,8 +132,9 @@ final class RowCache {
 
   /** Records a use of a row, for eviction. */
   void use(int slot) {
-    if ((flags.get(slot) & USES) < MAX_USES) {
-      flags.set(slot, flags.get(slot) + 1);
+    int flag = flags.get(slot);
+    if ((flag & USES) < MAX_USES) {
+      flags.set(slot, flag + 1);
     }
   }
 

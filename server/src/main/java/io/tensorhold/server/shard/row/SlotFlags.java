@@ -2,11 +2,15 @@ package io.tensorhold.server.shard.row;
 
 import io.tensorhold.server.base.OffHeap;
 import java.lang.foreign.MemorySegment;
-import java.lang.foreign.ValueLayout;
+import java.nio.ByteBuffer;
 
 /** A byte for each slot of a {@link RowCache}, outside the heap; zero at first. */
 final class SlotFlags {
   private MemorySegment bytes = MemorySegment.NULL;
+
+  /** The same memory, with fewer checks at each access: every pulled row has one. */
+  private ByteBuffer view = bytes.asByteBuffer();
+
   private int size;
 
   int size() {
@@ -14,11 +18,11 @@ final class SlotFlags {
   }
 
   int get(int slot) {
-    return bytes.get(ValueLayout.JAVA_BYTE, slot);
+    return view.get(slot);
   }
 
   void set(int slot, int flags) {
-    bytes.set(ValueLayout.JAVA_BYTE, slot, (byte) flags);
+    view.put(slot, (byte) flags);
   }
 
   void growTo(int slots) {
@@ -26,6 +30,7 @@ final class SlotFlags {
       MemorySegment larger = OffHeap.allocate(slots + slots / 4L).fill((byte) 0).copyFrom(bytes);
       OffHeap.free(bytes);
       bytes = larger;
+      view = bytes.asByteBuffer();
     }
     size = Math.max(size, slots);
   }
@@ -33,6 +38,7 @@ final class SlotFlags {
   void close() {
     OffHeap.free(bytes);
     bytes = MemorySegment.NULL;
+    view = bytes.asByteBuffer();
     size = 0;
   }
 }
