@@ -6,7 +6,7 @@ import java.nio.ByteBuffer;
 
 /** A byte for each slot of a {@link RowCache}, outside the heap; zero at first. */
 final class SlotFlags {
-  private MemorySegment bytes = MemorySegment.NULL;
+  private MemorySegment bytes = OffHeap.allocate(0);
 
   /** The same memory, with fewer checks at each access: every pulled row has one. */
   private ByteBuffer view = bytes.asByteBuffer();
