@@ -55,6 +55,12 @@ def step_grid(ranks: int) -> tuple[int, int]:
     return pieces, max(1, min(8, 32 // pieces))
 
 
+def _distinct(keys: Keys) -> Keys:
+    """As `np.unique` of one or more keys, which hashes since NumPy 2.3, and is slower for it."""
+    rising = np.sort(keys, axis=None)
+    return rising[np.append(True, rising[1:] != rising[:-1])]
+
+
 def _step_messages(table: Table, asked: Keys, shards: int, ranks: int, one: bool) -> int:
     """How many messages a shard gets of one rank's rows: one, or as many as a piece has slices.
 
@@ -65,7 +71,7 @@ def _step_messages(table: Table, asked: Keys, shards: int, ranks: int, one: bool
     most = min(MEAN_ROWS, MEAN_BYTES // (8 + 4 * table.dim)) // max(2, ranks)
     if len(asked) <= most:
         return 1
-    distinct = np.unique(asked)
+    distinct = _distinct(asked)
     for cut in (1,) if one else (1, slices):
         places = shards_of_rows(table.placed_as, table.shards, distinct, shards, pieces * cut)
         largest = int(np.bincount(places).max())
@@ -82,7 +88,9 @@ def _step_messages(table: Table, asked: Keys, shards: int, ranks: int, one: bool
 
 def _fitting_pieces(table: Table, asked: Keys, shards: int, most: int) -> int:
     """Number of pieces that a shard's rows are cut into, so that each fits a message."""
-    pieces, distinct = 1, np.unique(asked)
+    if len(asked) <= most:
+        return 1
+    pieces, distinct = 1, _distinct(asked)
     while len(distinct) > most:
         places = shards_of_rows(table.placed_as, table.shards, distinct, shards, pieces)
         if np.bincount(places).max() <= most:
