@@ -69,6 +69,26 @@ def test_shard_of_a_waiting_step_may_miss_one_poll(monkeypatch):
     assert asyncio.run(extensions()) == [1, 1, 1, 1, 0]
 
 
+def test_shard_that_answers_pushes_needs_no_poll(monkeypatch):
+    async def too_busy(*_: object) -> training_pb2.TrainingStatus:
+        return training_pb2.TrainingStatus()
+
+    def at(seconds: int) -> None:
+        monkeypatch.setattr(_waits, "time", SimpleNamespace(monotonic=lambda: seconds))
+
+    async def ask() -> None:
+        waits = _waits.StepWaits(SimpleNamespace(deadline=30), 1, "model", 0)
+        at(20)
+        waits.progressed(0)
+        at(30)
+        assert [await waits.more(0), await waits.more(1)] == [20, 0]
+        at(50)
+        assert await waits.more(0) == 0
+
+    monkeypatch.setattr(_waits, "training_status", too_busy)
+    asyncio.run(ask())
+
+
 @pytest.mark.long
 def test_step_of_an_abandoned_worker_logs_no_traceback(client, name, caplog):
     gc.collect()  # what other tests have left

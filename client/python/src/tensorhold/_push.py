@@ -366,7 +366,7 @@ class PushStream:
         if push is not None:
             push.withdraw()  # the server has received all of it
             if push.waits is not None:
-                push.waits.progressed()
+                push.waits.progressed(self._shard)
             push.taken |= not isinstance(answer, TensorholdError)
             push.end(answer)
 

@@ -83,10 +83,13 @@ class StepWaits:
         """Shards that may miss the next poll."""
         self._ended = False
         """Whether the last answer named nobody, and no push was answered since."""
+        self._working: dict[int, float] = {}
+        """By shard, time.monotonic() of a deadline after its latest answer to a push."""
 
-    def progressed(self) -> None:
+    def progressed(self, shard: int) -> None:
         """Notes that a push was answered: then the others have a deadline more."""
         self._ended = False
+        self._working[shard] = time.monotonic() + self._cluster.deadline
 
     async def more(self, shard: int) -> float:
         """Seconds that a push to a shard may still take after its deadline; 0: none."""
@@ -95,7 +98,10 @@ class StepWaits:
             if left <= 0:
                 await self._ask()
                 left = self._cluster.deadline
-        return left if shard in self._shards else 0.0
+        if shard in self._shards:
+            return left
+        # A shard that works off a large step may be too busy for the poll.
+        return max(0.0, self._working[shard] - time.monotonic()) if shard in self._working else 0.0
 
     async def look(self) -> training_pb2.TrainingStatus:
         """Asks the servers whom the step waits for."""

@@ -222,7 +222,7 @@ abstract class PushMessage {
       @Nullable TensorholdException refusal,
       @Nullable Frame<PushPullHeader> values) {
     if (step.waits != null) {
-      step.waits.progressed();
+      step.waits.progressed(shard);
     }
     if (refusal != null) {
       acknowledged.completeExceptionally(refusal);

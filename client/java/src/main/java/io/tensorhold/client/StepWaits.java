@@ -54,7 +54,8 @@ final class StepWaits {
   }
 
   /** Notes that a push was answered: then the others have a deadline more. */
-  synchronized void progressed() {
+  synchronized void progressed(int shard) {
+    waiting.answeredPush(shard, System.nanoTime());
     ended = false;
   }
 
@@ -63,7 +64,7 @@ final class StepWaits {
     if (!asking && System.nanoTime() - until >= 0) {
       asking = cluster.execute(this::ask);
     }
-    return asking || shards.contains(shard);
+    return asking || shards.contains(shard) || waiting.isWorking(shard, System.nanoTime());
   }
 
   /** Asks and logs whom a step waits for, well before its deadline. Does not block. */

@@ -14,4 +14,13 @@ class WaitingShardsTest {
     assertThat(shards.alive(Set.of(0), 31)).containsOnly(0, 1);
     assertThat(shards.alive(Set.of(0), 62)).containsOnly(0);
   }
+
+  @Test
+  void shardIsWorkingForADeadlineAfterItAnswersAPush() {
+    WaitingShards shards = new WaitingShards(30);
+    shards.answeredPush(0, 100);
+    assertThat(shards.isWorking(0, 129)).isTrue();
+    assertThat(shards.isWorking(0, 130)).isFalse();
+    assertThat(shards.isWorking(1, 100)).isFalse();
+  }
 }
