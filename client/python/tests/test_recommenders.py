@@ -228,6 +228,33 @@ def test_a_layer_that_was_added_to_a_model_is_trained(client, name):
     assert client.pull(name)["head.weight"].item() == 0
 
 
+def test_a_wider_table_gets_a_wider_layer_under_the_same_name(client, name):
+    net = torch.nn.ModuleDict({"body": torch.nn.Linear(1, 1), "head": torch.nn.Linear(1, 1, False)})
+    first = {"params": [net.body.bias, net.head.weight]}
+    local = torch.optim.SGD([first, {"params": [net.body.weight], "lr": 0.5}], lr=1.0)
+    tables = {"t": TableSpec(1), "unused": TableSpec(1, texts=True)}
+    create_from_module(client, name, net, tables=tables, optimizer=local, workers=1)
+    client.versions(name).seal("v1")
+    with pytest.raises(tensorhold.UnknownNameError):
+        client.change_model(name, "v1", f"{name}-before", {"haed.weight": None})
+    wider = {"t": TableSpec(2), "body.weight": np.ones((1, 2), np.float32)}
+    removed = dict.fromkeys(["head.weight", "unused"])
+    model = client.change_model(name, "v1", f"{name}-before", wider | removed)
+    assert [one.name for one in model.spec.parameters] == ["t", "body.weight", "body.bias"]
+    client.delete_model(f"{name}-before", flatten=True)
+    wide = torch.nn.ModuleDict({"body": torch.nn.Linear(2, 1)})
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(wide, worker)
+        wide.body.weight.sum().backward()
+        remote.step()
+    assert client.pull(name)["body.weight"].tolist() == [[0.5, 0.5]]
+    assert wide.body.bias.equal(net.body.bias)
+    client.versions(name).seal("v2")
+    client.change_model(name, "v2", f"{name}-with-bias", {"body.bias": None})
+    client.change_model(name, "v2", f"{name}-without", {"body.bias": tensorhold.Tensor((1,))})
+    assert client.pull(name)["body.bias"].tolist() == [0]
+
+
 @pytest.mark.parametrize("weighted", [False, True])
 def test_a_collection_of_bags_trains_as_torchrecs_does(client, name, weighted):
     pytest.importorskip("torchrec")

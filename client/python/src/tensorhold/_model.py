@@ -18,6 +18,9 @@ from tensorhold.codecs import Codec
 from tensorhold.errors import _similar, error
 from tensorhold.v1 import data_pb2, types_pb2
 
+TIED = "tied"
+"""Metadata: by further name of a tied tensor, the name that it is stored under, as JSON."""
+
 _NEWEST = 2**63 - 1
 """A step that no block is past: a gradient that was computed at it is never stale."""
 

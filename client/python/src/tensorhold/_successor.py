@@ -11,7 +11,7 @@ import json
 import logging
 import secrets
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, MutableMapping
 from contextlib import aclosing
 from typing import Any
 
@@ -20,8 +20,8 @@ import numpy as np
 from tensorhold._catalog import Catalog
 from tensorhold._checkpoint import checkpoint
 from tensorhold._loop import uninterrupted
-from tensorhold._model import Model, Parameter, Table
-from tensorhold._rates import at_base_rate, base_rate, note_inherited, stored_layout
+from tensorhold._model import TIED, Model, Parameter, Table
+from tensorhold._rates import LAYOUT, at_base_rate, base_rate, note_inherited, stored_layout
 from tensorhold._rows import Keys, RowPush, Values, pull_rows, row_messages
 from tensorhold._scan import RowScan
 from tensorhold._session import SessionCore, nonce
@@ -99,37 +99,32 @@ class Successor:
     async def _forked(self, base: Version, parameters: Mapping[str, Any]) -> Model:
         request = await self._versions._fork_request(base)
         before = await self._versions.model_of(base)
+        leaving = _leaving(before, parameters)
+        parameters = {name: one for name, one in parameters.items() if one is not None}
         resized = [before.tables[name] for name in parameters if name in before.tables]
-        for name, given in parameters.items():
-            if name in before or (name in before.tables and not isinstance(given, TableSpec)):
-                raise error(
-                    "REQUEST_INVALID",
-                    f'{name} is a parameter of "{before.name}" already: allowed=new names, and a '
-                    f"TableSpec for a table",
-                )
+        new = [name for name in parameters if name not in before]  # all but reshaped tensors
         present = await Catalog(self._cluster).edition(self._versions.model.name, before.id)
-        _warn_of_inherited(present, parameter_specs(parameters))
+        _warn_of_inherited(present, parameter_specs({name: parameters[name] for name in new}))
         if (rate := base_rate(present)) != present.hyper.get("lr", 0.0):
             kind = present.spec.optimizer.kind
             parameters = {
                 name: at_base_rate(one, kind, rate) if isinstance(one, Tensor | TableSpec) else one
                 for name, one in parameters.items()
             }
-        kept = [one for one in request.spec.parameters if one.name not in parameters]
+        kept = [one for one in request.spec.parameters if one.name not in leaving]
         names = {one.name for one in kept}  # among them the texts of a table's keys
         specs = [one for one in parameter_specs(parameters) if one.name not in names]
         _default_accumulators(present, specs)
-        if resized:  # a fork shares every parameter of its base that it has the name of
+        _keep_optimizers(request.spec, specs)
+        if leaving & parameters.keys():  # a fork shares all of its base that it has the names of
             request = await self._without(request, kept)
         # Programs take tables in their order, so one that is replaced keeps its place.
         places = {one.name: place for place, one in enumerate(before.spec.parameters)}
         ordered = sorted([*kept, *specs], key=lambda one: places.get(one.name, len(places)))
         _set_parameters(request, ordered)
-        note_inherited(request.spec.metadata, parameters)
-        added = [one.name for one in specs if not one.HasField("table")]
-        if added:
-            former = json.loads(request.spec.metadata.get(ADDED, "[]"))
-            request.spec.metadata[ADDED] = json.dumps([*former, *added])
+        note_inherited(request.spec.metadata, {name: parameters[name] for name in new})
+        added = [one.name for one in specs if not one.HasField("table") and one.name in new]
+        _note_tensors(request.spec.metadata, added, leaving - parameters.keys())
         fork = await self._create(request)
         values = {name: one for name, one in parameters.items() if isinstance(one, np.ndarray)}
         if values:
@@ -187,6 +182,52 @@ class Successor:
         for model in reversed(self._unseen):
             with contextlib.suppress(TensorholdError):
                 await Catalog(self._cluster).delete_model(model.name, False, flatten=True)
+
+
+def _leaving(model: Model, parameters: Mapping[str, Any]) -> set[str]:
+    """The names of a model's parameters that are removed or replaced."""
+    ties = [*model.aliases.items(), *json.loads(model.metadata.get(TIED, "{}")).items()]
+    leaving = set()
+    for name, given in parameters.items():
+        if name in model.tables:
+            allowed = given is None or isinstance(given, TableSpec)
+            if given is None and (texts := model.tables[name].texts) is not None:
+                leaving.add(texts.name)
+        elif name in model or given is None:
+            shape = model[name].shape  # raises for an unknown one
+            reshaped = isinstance(given, np.ndarray) and given.shape != shape
+            allowed = (given is None or reshaped) and not any(name in pair for pair in ties)
+        else:
+            continue
+        if not allowed:
+            raise error(
+                "REQUEST_INVALID",
+                f'{name} is a parameter of "{model.name}" already: allowed=new names, a TableSpec '
+                f"or None for a table, an array of another shape or None for an untied tensor",
+            )
+        leaving.add(name)
+    return leaving
+
+
+def _keep_optimizers(former: types_pb2.ModelSpec, specs: list[types_pb2.ParameterSpec]) -> None:
+    """Gives reshaped tensors the options that they had: they stay in their parameter groups."""
+    had = {one.name: one.optimizer for one in former.parameters if one.HasField("optimizer")}
+    for one in specs:
+        if one.name in had and not one.HasField("table"):
+            one.optimizer.CopyFrom(had[one.name])
+
+
+def _note_tensors(metadata: MutableMapping[str, str], added: list[str], removed: set[str]) -> None:
+    """Updates the lists of tensors that an optimizer of PyTorch makes its groups of."""
+
+    def staying(names: list[str]) -> list[str]:
+        return [name for name in names if name not in removed]
+
+    if added or ADDED in metadata:
+        metadata[ADDED] = json.dumps(staying(json.loads(metadata.get(ADDED, "[]"))) + added)
+    if LAYOUT in metadata:
+        groups = json.loads(metadata[LAYOUT])
+        metadata[LAYOUT] = json.dumps([one | {"params": staying(one["params"])} for one in groups])
 
 
 def _require_storable(table: Table, keys: Keys, rows: Values) -> None:

@@ -279,7 +279,8 @@ class Client(Closing):
         Args:
             parameters: new tensors and tables, as `create_model` takes them. A table that the model
                 has is replaced: its rows are copied, cut to the new dim or filled by the new
-                initializer, and their optimizer state begins anew.
+                initializer, and their optimizer state begins anew. A tensor is replaced by an
+                array of another shape. None removes a tensor or table.
         """
         return self._loop.run(self.core.change_model(model, version, aside, parameters))
 

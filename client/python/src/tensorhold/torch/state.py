@@ -20,6 +20,7 @@ from numpy.typing import NDArray
 from tensorhold._arrays import checked, push_parts
 from tensorhold._existing import warn_of_tensors
 from tensorhold._layout import whole
+from tensorhold._model import TIED as TIED
 from tensorhold._push_check import check_blocks
 from tensorhold._rates import at_base_rate
 from tensorhold._specs import parameter_specs, with_codecs
@@ -36,7 +37,6 @@ from tensorhold.torch._sources import remember
 from tensorhold.versions import Version
 
 Array = NDArray[Any]
-TIED = "tied"
 _LAZY = (torch.nn.UninitializedParameter, torch.nn.UninitializedBuffer)
 """Tensors of lazy layers, which have no shape until their first forward pass or load."""
 
