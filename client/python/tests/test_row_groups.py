@@ -61,12 +61,61 @@ def test_rows_step_with_the_options_of_their_group(client, name, consistency, sc
     torch.testing.assert_close(net.weight, plain.weight)
 
 
-def test_tables_with_other_options_in_one_group_are_told(client, name):
-    tables = {"a": TableSpec(1), "b": TableSpec(1, optimizer=Optimizer("sgd", {"lr": 2}))}
-    model = client.create_model(name, tables, optimizer=Optimizer("sgd", {"lr": 1}))
-    both = torch.nn.ModuleList(RemoteEmbedding(client, model.table(one)) for one in tables)
-    with client.join(name, 0) as worker, pytest.warns(UserWarning, match="is not for the rows"):
-        RemoteOptimizer([{"params": both.parameters(), "lr": 0.01}], worker)
+@pytest.mark.parametrize("scheduled", [0, 1])
+@pytest.mark.parametrize("given", [{}, {"lr": 0.03}, {"weight_decay": 0}])
+def test_unequal_tables_of_a_group_keep_their_options(client, name, given, scheduled):
+    options = {
+        "a": (torch.optim.SGD, {"lr": 0.02, "weight_decay": 0.5}),
+        "b": (torch.optim.SGD, {"lr": 0.05, "momentum": 0.9, "nesterov": True}),
+        "c": (torch.optim.Adagrad, {"lr": 0.04}),
+    }
+    tables = {"frozen": TableSpec(1, optimizer=Optimizer("none"))} | {
+        key: TableSpec(1, "constant", {"value": 1}, optimizer=Optimizer(kind.__name__.lower(), own))
+        for key, (kind, own) in options.items()
+    }
+    net = torch.nn.Linear(1, 1)
+    model = create_from_module(
+        client, name, net, tables=tables, optimizer="adam", consistency="bsp", workers=1
+    )
+    local = {key: torch.ones(1, requires_grad=True) for key in options}
+    theirs = [kind([local[key]], **own | given) for key, (kind, own) in options.items()]
+    with client.join(name, 0, 1) as worker:
+        rows = {key: RemoteEmbedding(client, model.table(key), worker=worker) for key in tables}
+        group = {"params": torch.nn.ModuleDict(rows).parameters(), **given}
+        ours = [RemoteOptimizer(net, worker), RemoteOptimizer([group], worker)]
+        falling = [ours[scheduled], *theirs * scheduled]
+        schedules = [lr_scheduler.ExponentialLR(one, 0.5) for one in falling]
+        for _ in range(3):
+            ours[1].load_state_dict(ours[1].state_dict())
+            for one in theirs:
+                one.zero_grad()
+            sum(rows[key]([0]) + local[key] for key in options).backward()
+            for one in (*ours, *theirs, *schedules):
+                one.step()
+        for key in options:
+            torch.testing.assert_close(rows[key]([0])[0], local[key])
+
+
+def test_an_optimizer_of_rows_finds_a_part_of_the_model_around_them(client, name):
+    whole = torch.nn.ModuleDict({"used": torch.nn.Linear(1, 1), "former": torch.nn.Linear(2, 1)})
+    model = create_from_module(client, name, whole, tables={"t": TableSpec(1)}, optimizer="sgd")
+    words = RemoteEmbedding(client, model.table("t"))
+    part = torch.nn.ModuleDict({"used": torch.nn.Linear(1, 1), "words": words})
+    with client.join(name, 0) as worker:
+        RemoteOptimizer(words.parameters(), worker)
+        assert part.used.weight.equal(whole.used.weight)
+    part["local"] = torch.nn.Linear(3, 1)
+    with client.join(name, 0) as worker, pytest.warns(UserWarning, match="them the stored values"):
+        RemoteOptimizer(words.parameters(), worker)
+
+
+def test_embeddings_of_a_group_step_with_the_next_worker(client, name):
+    tables, sgd = {"t": TableSpec(1)}, Optimizer("sgd", {"lr": 1})
+    model = client.create_model(name, tables, optimizer=sgd, consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, model.table("t"), worker=worker)
+    with client.join(name, 0, 1) as worker:
+        assert rate_of_rows(words, RemoteOptimizer([{"params": words.parameters()}], worker)) == 1
 
 
 @pytest.fixture(params=["asp", "bsp"])

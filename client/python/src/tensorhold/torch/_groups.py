@@ -34,6 +34,9 @@ Rates = Mapping[torch.Tensor, float]
 
 TABLES = "table_names"
 """Key of a group whose options are for the rows of some tables."""
+UNEQUAL = "table_defaults"
+"""Key of such a group whose tables have unequal options: those that it began with and was not
+given. A table keeps its own value of each until the group has another, and its rate's ratio."""
 
 _NAMES = {"initial_accumulator": "initial_accumulator_value"}
 """PyTorch's names where they differ from the servers'."""
@@ -185,8 +188,26 @@ def step_hyper(
         if table.name in found and "lr" in table.hyper:
             found[table.name] = changed({"lr": base_rate_of_rows(table) * schedule}, table.hyper)
     for name, group in of_rows.items():
-        found[name] = changed(group, _group_hyper(model.table(name), len(group[TABLES])))
+        if model.table(name).optimizer:
+            found[name] = _changed_for_rows(group, model.table(name))
     return {name: values for name, values in found.items() if values != rest} | {"": rest}
+
+
+def _changed_for_rows(group: Group, table: Table) -> dict[str, float]:
+    """As `changed`, of a table that the group names."""
+    begun, hyper = group.get(UNEQUAL, {}), _group_hyper(table, len(group[TABLES]))
+    other = {key: one for key, one in changed(group, hyper).items() if one != begun.get(key)}
+    if begun.get("lr") and "lr" in hyper:
+        other["lr"] = _rate(float(group["lr"])) * (_base_of_rows(table) / begun["lr"])
+    drop_idle_nesterov(whole := {**hyper, **other})
+    return {key: one for key, one in whole.items() if one != hyper[key]}
+
+
+def _base_of_rows(table: Table) -> float:
+    """The rate that a schedule of a table begins with; 0 if it has none."""
+    if "lr" not in table.hyper:
+        return 0.0
+    return base_rate(table.model) if table.hyper is table.model.hyper else base_rate_of_rows(table)
 
 
 def _group_hyper(table: Table, tables: int) -> Mapping[str, float]:
@@ -385,8 +406,9 @@ def aligned(saved: Sequence[Group], groups: Sequence[Group]) -> list[Group]:
     if len(saved) != sum(bool(one["params"]) for one in groups):
         named = {  # a table may have another dim, and so another `row`, since they were saved
             place: {key: one[key] for key in (TABLES, "row") if key in one}
-            for place, one in enumerate(groups)
-            if TABLES in one
+            for place, (one, then) in enumerate(zip(groups, saved, strict=False))
+            # A saved group that names no tables has the model's options, not those of unequal ones.
+            if TABLES in one and (TABLES in then or UNEQUAL not in one)
         }
         return [{**one, **named.get(place, {})} for place, one in enumerate(saved)]
     filled = iter(saved)
@@ -395,8 +417,7 @@ def aligned(saved: Sequence[Group], groups: Sequence[Group]) -> list[Group]:
 
 def _begun(table: Table, group: Group) -> Group:
     """The base rate of a table that was created while a schedule was under way, as in `split`."""
-    model = table.model
-    base = base_rate(model) if table.hyper is model.hyper else base_rate_of_rows(table)
+    base = _base_of_rows(table)
     return {"initial_lr": group.get("initial_lr", base)} if base != table.hyper["lr"] else {}
 
 
@@ -419,28 +440,35 @@ def _warn_of_lacking(table: Table, group: Group) -> None:
 def with_tables(group: Any, model: Model) -> Any:
     """A group of the `parameters()` of embeddings, of which they have none, as that of their rows.
 
-    It names their tables, and has the options of these where it gives none. Others are unchanged.
+    It names their tables, and has the options of these where it gives none; where they differ,
+    those of the table with the highest rate. Other groups are unchanged.
     """
     module = module_of(group.get("params")) if isinstance(group, dict) else None
     if not isinstance(module, torch.nn.Module) or next(module.parameters(), None) is not None:
         return group
     tables = [one.table for one in module.modules() if isinstance(one, _Rows)]
-    own = [model.tables[one.name] for one in tables if one.model.id == model.id]
-    options = [_group_hyper(one, len(own)) for one in own]
-    if own and len(own) == len(tables) and all(one == options[0] for one in options):
-        # The generator stays unstarted, so the next optimizer finds its module, too.
-        rows: Group = {"params": [], TABLES: [one.name for one in own]}
-        if "lr" in options[0] and "lr" not in group:
-            rows |= _begun(own[0], group)
-        for table in own:
-            _warn_of_lacking(table, group)
-        return _own_options("", options[0], model) | group | rows
     for table in tables:
-        if other := changed(group, table.hyper):
+        if table.model.id != model.id and (other := changed(group, table.hyper)):
             warnings.warn(
                 f"a group of the parameters() of an embedding over {table.name} is empty, and its "
-                f"{other} is not for the rows: its tables must be of the worker's model and have "
-                f"the same options; give each a group of its own",
+                f"{other} is not for the rows: its tables must be of the worker's model",
                 stacklevel=3,
             )
-    return group
+    own = [model.tables[one.name] for one in tables if one.model.id == model.id]
+    if not own:
+        return group
+    # The generator stays unstarted, so the next optimizer finds its module, too.
+    rows: Group = {"params": [], TABLES: [one.name for one in own]}
+    own.sort(key=lambda one: ("lr" in one.hyper, _base_of_rows(one)))
+    options = [_group_hyper(one, len(own)) for one in own]
+    shown = {key: value for one in options for key, value in one.items()}
+    if len(own) < len(tables) or any(one != shown for one in options):
+        given = changed(group, dict.fromkeys(shown, math.nan))
+        rows[UNEQUAL] = {key: value for key, value in shown.items() if key not in given}
+        if "lr" in rows[UNEQUAL]:
+            rows[UNEQUAL]["lr"] = _base_of_rows(own[-1])
+    if "lr" in shown and "lr" not in group:
+        rows |= _begun(own[-1], group)
+    for table in own:
+        _warn_of_lacking(table, group)
+    return _own_options("", shown, model) | group | rows

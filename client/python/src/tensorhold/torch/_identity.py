@@ -6,6 +6,7 @@ values say nothing of two layers that are alike.
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import inspect
 import types
@@ -19,7 +20,7 @@ from typing import Any
 
 import torch
 
-from tensorhold.errors import error
+from tensorhold.errors import UnknownNameError, error
 from tensorhold.model import Model
 from tensorhold.torch._creation import parameters_of, params_of
 from tensorhold.torch._loading import state_of
@@ -247,15 +248,30 @@ def _warn_of_buffers(model: Model) -> None:
 
 def module_around(
     parts: Sequence[Any], model: Model, names: Mapping[str, str]
-) -> torch.nn.Module | None:
-    """The module that a model was made of, if it has one of these layers without parameters."""
+) -> tuple[torch.nn.Module | None, Mapping[str, str]]:
+    """As `whole_module`, of the module that has one of these layers without parameters."""
     wanted, stored = {id(one) for one in parts}, set(model)
-    for module, _ in _live_modules(reassembled(model), source_of(model)) if stored else ():
+    outermost, most = None, 0
+    for module, known in _live_modules(reassembled(model), source_of(model)) if stored else ():
         if wanted.isdisjoint(map(id, module.modules())):
             continue
         if stored <= {names.get(key, key) for key in state_of(module)}:
-            return module
-    return None
+            return module, names
+        if len(known) > most:
+            outermost, most = module, len(known)
+    if outermost is None:
+        return None, names
+    with contextlib.suppress(UnknownNameError):
+        found = whole_module(outermost, list(outermost.parameters()), model, names)
+        if found[0] is not None:
+            return found
+    warnings.warn(
+        f"the tensors of the {type(outermost).__name__} around the embeddings don't fit model "
+        f'"{model.name}", so this optimizer of rows alone does not give them the stored values: '
+        f"give it module=, and names= where they differ",
+        stacklevel=3,
+    )
+    return None, names
 
 
 def _places(

@@ -31,9 +31,21 @@ def unwrapped(module: torch.nn.Module, model: Model, names: Mapping[str, str]) -
     while not _is_whole(inner, model, names):
         children = list(inner.children())
         if len(children) != 1:
-            return module
+            return _part_inside(module, model, names)
         inner = children[0]
     return inner
+
+
+def _part_inside(
+    module: torch.nn.Module, model: Model, names: Mapping[str, str]
+) -> torch.nn.Module:
+    """A part of the model without PyTorch's own wrappers, unless the model has their names."""
+    if not any(names.get(key, key) in model for key in state_of(module)):
+        for name, child in module.named_children():
+            wraps = isinstance(module, torch.nn.parallel.DistributedDataParallel)
+            if wraps or name == "_orig_mod":  # of torch.compile
+                return _part_inside(child, model, names)
+    return module
 
 
 def _is_whole(

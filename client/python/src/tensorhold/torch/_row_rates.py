@@ -51,6 +51,7 @@ class RowRates:
         rates = [float(one["lr"]) for one in dense]
         begun = (first.get(one["params"][0]) for one in dense)
         factors = [now / then for now, then in zip(rates, begun, strict=True) if then]
+        rates = rates or [float(one["lr"]) for one in groups if "lr" in one]
         apart = any(max(one, schedule) > _APART * abs(min(one, schedule)) for one in factors)
         for name, table in model.tables.items():
             if uses[name] > 1:

@@ -164,7 +164,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if module is None:
             module, own = whole_module(given, members, worker.model, own)
             if rows and not tensors:
-                module = module_around(parts, worker.model, own)
+                module, own = module_around(parts, worker.model, own)
             if module is None and isinstance(given, torch.nn.Module):
                 module = given  # an error names what the model lacks
         else:
@@ -227,7 +227,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         register(worker, self, parts)
         self._given_modules = [one for one in (module, *parts) if isinstance(one, torch.nn.Module)]
         offer(worker, self)
-        hand_over(module, worker)
+        hand_over(torch.nn.ModuleList(self._given_modules), worker)
 
     def _take_turn(self) -> Buffers:
         """Begins at the model's values, in place of other optimizers of its tensors."""
@@ -245,6 +245,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         model = self.worker.model
         first = self._first_defaults
         options = {key: one for key, one in self.defaults.items() if first.get(key, one) != one}
+        part = module_of(param_group.get("params"))
         param_group = with_tables(param_group, model)
         options |= {key: value for key, value in param_group.items() if key != "params"}
         self._follow_groups()
@@ -264,6 +265,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
                     warn_of_new_schedule(model, self.param_groups, self._common, self._first_rates)
                 self._plain = group["params"][:1]
         self._train(members)
+        if isinstance(part, torch.nn.Module):
+            hand_over(part, self.worker)
 
     @property
     def _common(self) -> int | None:
