@@ -118,11 +118,6 @@ final class HostNames {
     if (address || !name.contains(".") || known.contains(name)) {
       return true;
     }
-    for (int dot = name.indexOf('.'); dot >= 0; dot = name.indexOf('.', dot + 1)) {
-      if (known.contains(name.substring(dot))) {
-        return true;
-      }
-    }
-    return false;
+    return known.stream().anyMatch(domain -> domain.startsWith(".") && name.endsWith(domain));
   }
 }

@@ -26,6 +26,9 @@ final class FrameMarshaller<H extends Message> implements HeaderMarshaller<Frame
   static final int HEADER_FIELD = 1;
   static final int PAYLOAD_FIELD = 15;
 
+  /** A message has two. Millions of empty ones would take seconds to read. */
+  private static final int MAX_FIELDS = 1024;
+
   private final Parser<H> parser;
   private final H empty;
 
@@ -83,7 +86,12 @@ final class FrameMarshaller<H extends Message> implements HeaderMarshaller<Frame
     }
 
     Frame<H> frame() throws IOException {
+      int fields = 0;
       for (int first = in.read(); first >= 0; first = in.read()) {
+        if (++fields > MAX_FIELDS) {
+          throw new InvalidProtocolBufferException(
+              "its fields: value=%d or more, limit=%d".formatted(fields, MAX_FIELDS));
+        }
         int tag = (int) varint(first);
         if (tag == tag(HEADER_FIELD)) {
           readHeader();

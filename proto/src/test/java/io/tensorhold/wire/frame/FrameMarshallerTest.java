@@ -141,6 +141,16 @@ class FrameMarshallerTest {
   }
 
   @Test
+  void thousandsOfEmptyFieldsAreRefused() {
+    byte[] headers = new byte[4000];
+    for (int i = 0; i < headers.length; i += 2) {
+      headers[i] = (1 << 3) | 2;
+    }
+    assertThatThrownBy(() -> MARSHALLER.parse(new ByteArrayInputStream(headers)))
+        .hasMessageContaining("limit=1024");
+  }
+
+  @Test
   void releaseRunsOnce() throws IOException {
     AtomicInteger released = new AtomicInteger();
     Frame<PushHeader> frame =

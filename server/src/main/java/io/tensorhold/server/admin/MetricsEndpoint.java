@@ -74,7 +74,12 @@ public final class MetricsEndpoint implements AutoCloseable {
       try {
         Socket client = listening.accept();
         if (begin(client)) {
-          Thread.ofVirtual().name("metrics").start(() -> serve(client));
+          // Virtual threads are not preempted: a probe would wait behind all pushes.
+          Thread.Builder thread =
+              open.size() <= 2 * ADDRESS_CONNECTIONS
+                  ? Thread.ofPlatform().daemon()
+                  : Thread.ofVirtual();
+          thread.name("metrics").start(() -> serve(client));
         } else {
           client.close();
         }

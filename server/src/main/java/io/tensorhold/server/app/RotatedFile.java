@@ -8,6 +8,8 @@ import java.io.FileOutputStream;
 import java.io.IOException;
 import java.io.OutputStream;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.attribute.BasicFileAttributes;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -27,6 +29,8 @@ final class RotatedFile extends AppenderBase<ILoggingEvent> {
   /** Not a channel, which an interrupt would close. */
   private @Nullable OutputStream out;
 
+  private @Nullable Object opened;
+
   /** Whether a failed write has left a part of its line. */
   private boolean torn;
 
@@ -40,7 +44,7 @@ final class RotatedFile extends AppenderBase<ILoggingEvent> {
   public synchronized void start() {
     try {
       var _ = file.exists() || file.getParentFile().mkdirs();
-      out = new FileOutputStream(file, true);
+      out = open();
       super.start();
     } catch (IOException e) {
       log.warn("the audit log can't be opened: {}", e.getMessage());
@@ -51,12 +55,14 @@ final class RotatedFile extends AppenderBase<ILoggingEvent> {
   protected void append(ILoggingEvent event) {
     if (file.length() >= FILE_BYTES) {
       rotate();
+    } else if (opened == null || !opened.equals(fileKey())) { // as after gzip or logrotate
+      close();
     }
     byte[] line = lines.encode(event);
     long before = file.length();
     try {
       if (out == null) {
-        out = new FileOutputStream(file, true);
+        out = open();
       }
       if (torn && before > 0) {
         out.write('\n');
@@ -85,6 +91,21 @@ final class RotatedFile extends AppenderBase<ILoggingEvent> {
 
   private File numbered(int number) {
     return number == 0 ? file : new File(file + "." + number);
+  }
+
+  private OutputStream open() throws IOException {
+    OutputStream stream = new FileOutputStream(file, true);
+    opened = fileKey();
+    return stream;
+  }
+
+  /** What tells the file that has the name now from others; null if none has. */
+  private @Nullable Object fileKey() {
+    try {
+      return Files.readAttributes(file.toPath(), BasicFileAttributes.class).fileKey();
+    } catch (IOException gone) {
+      return null;
+    }
   }
 
   private void close() {

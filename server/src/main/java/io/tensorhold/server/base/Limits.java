@@ -94,6 +94,15 @@ public final class Limits {
   /** Scans of tables in progress on a server; any number can be open. */
   public static final int SCANS = 16;
 
+  /** Bytes of all pushes that are received, and wait to be applied. */
+  public static final long PUSHES_BYTES = 256L << 20;
+
+  /** Time for which a push waits for these; then it is refused, and its client sends it again. */
+  public static final int PUSH_WAIT_SECONDS = 10;
+
+  /** Bytes of a shard's SSP pushes that come before their turn, besides one push of each rank. */
+  public static final long EARLY_SSP_BYTES = 32L << 20;
+
   /** Bytes of responses that the client of one connection has yet to read. */
   public static final long CONNECTION_RESPONSE_BYTES = 64L << 20;
 

@@ -34,6 +34,7 @@ import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.FairExecutor;
 import io.tensorhold.server.rpc.call.OpenCalls;
 import io.tensorhold.server.rpc.call.OpenStreams;
+import io.tensorhold.server.rpc.call.PushMemory;
 import io.tensorhold.server.rpc.call.ResponseMemory;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.call.SharedMemories;
@@ -53,6 +54,7 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
@@ -126,6 +128,9 @@ public final class ApiServer implements AutoCloseable {
     traffic.watchMemory("responses", Limits.RESPONSE_BYTES, responses::claimed);
     traffic.watchQueue("calls", threads::queued);
     traffic.watchQueue("pulls", responses.threads()::queued);
+    PushMemory pushes =
+        new PushMemory(Limits.PUSHES_BYTES, Duration.ofSeconds(Limits.PUSH_WAIT_SECONDS));
+    traffic.watchMemory("pushes", Limits.PUSHES_BYTES, pushes::taken);
     StoredRows storedRows = new StoredRows(node);
     ServiceContext context =
         new ServiceContext(
@@ -136,6 +141,7 @@ public final class ApiServer implements AutoCloseable {
             disk,
             storedRows,
             new SharedMemories(),
+            pushes,
             responses,
             executor);
     localPull = new LocalPull(context);
@@ -184,9 +190,12 @@ public final class ApiServer implements AutoCloseable {
    * The threads that handle each method's messages. Methods that never block run on the event loop.
    * Pushes have virtual threads: they come one by one in many streams, and waking a platform thread
    * for each takes a fifth of the time of a push of 256 KiB. Other methods read from disk, which
-   * would block a carrier thread: they run on their client's share of the platform threads.
+   * would block a carrier thread: they run on their client's share of the platform threads. So do
+   * calls with compression: a kilobyte of theirs can take as long as a megabyte of others.
    */
   private static final class CallThreads implements ServerCallExecutorSupplier {
+    private static final Metadata.Key<String> ENCODING =
+        Metadata.Key.of("grpc-encoding", Metadata.ASCII_STRING_MARSHALLER);
     private static final Set<String> QUICK =
         Set.of(
             DataMethods.PULL.getFullMethodName(),
@@ -204,10 +213,13 @@ public final class ApiServer implements AutoCloseable {
     @Override
     public <Q, A> Executor getExecutor(ServerCall<Q, A> call, Metadata headers) {
       String method = call.getMethodDescriptor().getFullMethodName();
-      if (QUICK.contains(method)) {
+      String encoding = headers.get(ENCODING);
+      boolean plain = encoding == null || encoding.equals("identity");
+      if (plain && QUICK.contains(method)) {
         return Runnable::run;
       }
-      Executor threads = PUSHES.contains(method) ? virtual : Connections.of(call).threads();
+      Executor threads =
+          plain && PUSHES.contains(method) ? virtual : Connections.of(call).threads();
       return Connections.Call.current().heap().admit(headers, threads);
     }
   }

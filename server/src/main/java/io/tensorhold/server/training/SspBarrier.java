@@ -3,6 +3,7 @@ package io.tensorhold.server.training;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.StepWait;
 import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.Leadership;
@@ -85,7 +86,8 @@ final class SspBarrier {
   }
 
   /**
-   * Applies a part of a step; completes when the worker may go on.
+   * Applies a part of a step; completes when the worker may go on. Its {@link ClientPush#done}
+   * completes as soon as it only waits for other ranks.
    *
    * @param term in which this server leads the shard
    * @param part the step as it is logged
@@ -97,11 +99,13 @@ final class SspBarrier {
     CompletableFuture<PushAck> applied;
     try {
       // It waits here only if its worker was started again, or has skipped steps.
+      requireSpaceToWait(push);
       Held before = hold(push, term, part.step() - 1);
       if (before.free.isDone()) {
         applied = append(push, term, part);
       } else {
         push.push().retain();
+        push.done().complete(new PushAck(0, term, false)); // not logged yet
         applied =
             before
                 .free
@@ -115,6 +119,7 @@ final class SspBarrier {
     return applied
         .thenCompose(
             done -> {
+              push.done().complete(done);
               Held after = hold(push, term, part.step());
               release(push.modelId());
               return after.free.thenApply(free -> done);
@@ -145,6 +150,27 @@ final class SspBarrier {
           .with("limit", push.spec().getStaleness());
     }
     steps.merge(step, 1, Integer::sum);
+  }
+
+  /** Bounds the payloads that wait for their turn. Each rank gets one in, and is seen to wait. */
+  private synchronized void requireSpaceToWait(ClientPush push) {
+    if (behind(push, push.ofStep().number() - 1).isEmpty()) {
+      return;
+    }
+    long bytes = 0;
+    boolean waits = false;
+    for (Held one : held) {
+      if (one.step < one.push.ofStep().number()) {
+        bytes += one.push.push().heldBytes();
+        waits |= one.push.session() == push.session();
+      }
+    }
+    if (waits && bytes >= Limits.EARLY_SSP_BYTES) {
+      throw new Refusal(
+          Reason.UNAVAILABLE,
+          "gradients of ranks that are too far ahead take %d bytes: limit=%d; try again"
+              .formatted(bytes, Limits.EARLY_SSP_BYTES));
+    }
   }
 
   private synchronized void leave(ClientPush push) {

@@ -87,6 +87,19 @@ class AuditFileTest {
   }
 
   @Test
+  void fileThatWasDeletedOrReplacedIsOpenedAgain() throws Exception {
+    DataFiles files = new DataFiles(folder);
+    try (AutoCloseable _ = AuditFile.open("audit.moved", files, "")) {
+      Files.delete(files.audit());
+      log("audit.moved");
+      Files.move(files.audit(), folder.resolve("former"));
+      Files.createFile(files.audit());
+      log("audit.moved");
+    }
+    assertThat(Files.readString(files.audit())).endsWith(LINE).hasLineCount(1);
+  }
+
+  @Test
   void pathIsNoPattern() throws Exception {
     Path file = folder.resolve("50%(1)/audit.log");
     try (AutoCloseable _ = AuditFile.open("audit.odd", new DataFiles(folder), file.toString())) {

@@ -81,6 +81,9 @@ public final class CallAccess<Q, A> {
   /** Whether the caller may manage that model. */
   private boolean manages;
 
+  /** Whether the audit log has the refusal that the method is going to fail with. */
+  private volatile boolean refusalAudited;
+
   /** Id of the model of the last request that was let through, by a grant or without any. */
   private volatile long served = NONE;
 
@@ -355,6 +358,7 @@ public final class CallAccess<Q, A> {
       throw why;
     }
     audit(why, name); // the stream goes on
+    refusalAudited = true;
     return withModel(request, hidden ? RefusedModel.hidden(id) : RefusedModel.readOnly(id));
   }
 
@@ -473,7 +477,7 @@ public final class CallAccess<Q, A> {
   /** Writes a failure of the call to the audit log, if its success would be there. */
   public void failed(String status) {
     AccessTable table = control.table();
-    if (audited && table.initialized()) {
+    if (audited && !refusalAudited && table.initialized()) {
       control.audit().refused(name(table), caller.from(), method, model, status);
     }
   }

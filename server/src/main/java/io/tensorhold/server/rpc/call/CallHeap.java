@@ -1,9 +1,12 @@
 package io.tensorhold.server.rpc.call;
 
+import com.google.protobuf.Message;
 import io.grpc.InternalMetadata;
 import io.grpc.Metadata;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.wire.ParsedSize;
+import io.tensorhold.wire.frame.Frame;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
@@ -22,6 +25,12 @@ public final class CallHeap {
 
   /** Overhead of a header's name or value. */
   private static final int ARRAY_BYTES = 32;
+
+  /** Estimated heap of a parked virtual thread. */
+  private static final int STACK_BYTES = 6 << 10;
+
+  /** Smaller requests and headers take nothing of the heap for large ones. */
+  public static final int SMALL_BYTES = 16 << 10;
 
   private final @Nullable OpenCalls open;
   private final Supplier<String> client;
@@ -87,6 +96,15 @@ public final class CallHeap {
   /** The same for the heap of a request, until {@link #release} or the end of the call's work. */
   public synchronized void keep(long bytes) {
     count(OpenCalls.worth(bytes));
+  }
+
+  /** Heap of a push that waits: its thread, and a small header, which is otherwise not measured. */
+  public static long ofWaiting(Frame<?> push) {
+    Message header = push.header();
+    return header.getSerializedSize() >= SMALL_BYTES
+        ? STACK_BYTES
+        : STACK_BYTES
+            + ParsedSize.withContainers(header.getDescriptorForType()).of(header.toByteArray());
   }
 
   /** A request that was kept is answered. */

@@ -18,6 +18,7 @@ import java.util.concurrent.Executor;
  * @param disk says whether writes are refused
  * @param storedRows whose owners may store only so much
  * @param memory that clients on this host share with the server
+ * @param pushes memory of those that are not applied yet
  * @param responses memory of responses that clients have yet to read, and threads that make them
  * @param executor for work that may wait
  */
@@ -29,6 +30,7 @@ public record ServiceContext(
     FullDisk disk,
     StoredRows storedRows,
     SharedMemories memory,
+    PushMemory pushes,
     ResponseMemory responses,
     Executor executor) {
 

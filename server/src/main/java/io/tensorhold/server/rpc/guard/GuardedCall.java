@@ -1,6 +1,5 @@
 package io.tensorhold.server.rpc.guard;
 
-import com.google.protobuf.Message;
 import com.google.rpc.ErrorInfo;
 import io.grpc.ForwardingServerCall.SimpleForwardingServerCall;
 import io.grpc.Metadata;
@@ -13,7 +12,6 @@ import io.tensorhold.server.rpc.access.CallAccess;
 import io.tensorhold.server.rpc.call.CallHeap;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
-import io.tensorhold.wire.ParsedSize;
 import io.tensorhold.wire.VisibleText;
 import io.tensorhold.wire.frame.Frame;
 import java.util.Objects;
@@ -28,9 +26,6 @@ import org.jspecify.annotations.Nullable;
 final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
   /** Longest description: it is sent in headers, and too many end the client's connection. */
   private static final int DESCRIPTION_BYTES = 1024;
-
-  /** Estimated heap of a parked virtual thread. */
-  private static final int STACK_BYTES = 6 << 10;
 
   private final MethodDescriptor<Q, A> method;
   private final Errors errors;
@@ -164,7 +159,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
     private void handle(ReceivedRequest<Q> request) {
       Q message = Objects.requireNonNull(request.message());
       boolean waits = access.isAheadOfCatalog(message);
-      long header = waits ? uncountedHeap(message) : 0;
+      long header = waits && message instanceof Frame<?> push ? CallHeap.ofWaiting(push) : 0;
       try {
         heap.keep(header);
         message = access.check(message);
@@ -181,18 +176,6 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
       }
       pass(message, request);
       heap.release(header);
-    }
-
-    /** Of a push that waits: its thread, and a small header, which is otherwise not measured. */
-    private static long uncountedHeap(Object request) {
-      if (!(request instanceof Frame<?> frame)) {
-        return 0;
-      }
-      Message header = frame.header();
-      return header.getSerializedSize() >= RequestMarshaller.SMALL_BYTES
-          ? STACK_BYTES
-          : STACK_BYTES
-              + ParsedSize.withContainers(header.getDescriptorForType()).of(header.toByteArray());
     }
 
     private void refuseAll(Refusal why) {

@@ -10,6 +10,7 @@ import io.grpc.StatusRuntimeException;
 import io.grpc.reflection.v1.ServerReflectionGrpc;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.rpc.call.CallHeap;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.wire.ParsedSize;
 import io.tensorhold.wire.WireLimits;
@@ -19,7 +20,11 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.io.PushbackInputStream;
 import java.io.UncheckedIOException;
+import java.util.List;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 
 /**
  * Reads and parses requests after it has reserved heap for their bytes and objects. A request or
@@ -35,12 +40,19 @@ import java.util.function.Supplier;
  * refusals.
  */
 final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<ReceivedRequest<Q>> {
-  static final int SMALL_BYTES = 16 << 10;
+  static final int SMALL_BYTES = CallHeap.SMALL_BYTES;
 
   /** Largest request that an event loop parses, which takes a few milliseconds. */
   private static final int QUICK_BYTES = 1 << 20;
 
   private static final int QUICK_HEAP_BYTES = 4 << 20;
+
+  /**
+   * By the hash of an identity. Its compressed requests take turns, and so one processor at most:
+   * they cost their sender next to nothing. No event loop reads them.
+   */
+  private static final List<Lock> INFLATING =
+      Stream.<Lock>generate(() -> new ReentrantLock(true)).limit(64).toList();
 
   private final MethodDescriptor.Marshaller<Q> marshaller;
   private final ParsedSize size;
@@ -81,6 +93,22 @@ final class RequestMarshaller<Q> implements MethodDescriptor.Marshaller<Received
 
   @Override
   public ReceivedRequest<Q> parse(InputStream in) {
+    if (in instanceof KnownLength || onlySmall) {
+      return read(in);
+    }
+    Lock turn =
+        INFLATING.get(Math.floorMod(Call.current().caller().name().hashCode(), INFLATING.size()));
+    turn.lock();
+    try {
+      ReceivedRequest<Q> request = read(in);
+      Supplier<ReceivedRequest<Q>> unread = request.unread();
+      return unread == null ? request : unread.get();
+    } finally {
+      turn.unlock();
+    }
+  }
+
+  private ReceivedRequest<Q> read(InputStream in) {
     try {
       if (in instanceof KnownLength && in.available() < SMALL_BYTES) {
         return small(in);

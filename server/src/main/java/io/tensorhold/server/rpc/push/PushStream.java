@@ -8,7 +8,9 @@ import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.rpc.call.CallHeap;
 import io.tensorhold.server.rpc.call.Connections.Call;
+import io.tensorhold.server.rpc.call.PushMemory;
 import io.tensorhold.server.rpc.call.SendWindow;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.check.RequestChecks;
@@ -30,7 +32,8 @@ import org.jspecify.annotations.Nullable;
  * ranks, and {@value #IN_FLIGHT_PUSHES} pushes: only while fewer are unacknowledged, and the client
  * reads acknowledgements, does it ask for the next push. Past that, HTTP/2's flow control stops the
  * client. The window grows to the number of messages of a BSP step: none may be answered before the
- * last one is read, if another rank sends in the opposite order.
+ * last one is read, if another rank sends in the opposite order. All streams share the {@link
+ * PushMemory}.
  *
  * @param <H> headers of the pushes
  */
@@ -38,6 +41,15 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   private static final long IN_FLIGHT_BYTES = 4 << 20;
   private static final int IN_FLIGHT_PUSHES = WireLimits.STREAM_PUSHES;
 
+  /** Estimated heap of the objects of a push, and of each of its blocks. */
+  private static final long PUSH_HEAP = 2 << 10;
+
+  private static final long BLOCK_HEAP = 256;
+
+  /** A byte of heap counts as so many of payload, since there is less of it. */
+  private static final int HEAP_WEIGHT = 8;
+
+  private final String identity = Call.current().caller().name();
   private final ServiceContext server;
   private final RequestChecks<H> checks;
   private final DurationHistogram durations;
@@ -135,8 +147,9 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     window().addInFlight(bytes);
     ClientPush checked = null;
     CompletableFuture<PushAck> done;
+    PushMemory.Claim memory = claim(push, frame, payload);
     try (frame) {
-      checked = check(push, frame);
+      checked = check(push, frame, memory);
       done = apply(push, checked);
     } catch (RuntimeException e) {
       done = CompletableFuture.failedFuture(e);
@@ -144,6 +157,9 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     boolean waits = checked != null && checked.waitsForRanks();
     if (waits) {
       allowStepOf(push.getParts());
+      memory.release();
+    } else if (checked != null) {
+      var _ = checked.done().thenRun(memory::release);
     }
     // Only the barrier may keep the content of a waiting push: it counts that, and can drop it.
     ClientPush applied = waits ? checked.withoutContent() : checked;
@@ -161,6 +177,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     var _ =
         done.whenComplete(
             (ack, failure) -> {
+              memory.release();
               durations.recordSince(begun);
               if (outside != null && outside.isDone()) {
                 count(bytes);
@@ -216,8 +233,29 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     bytesInFlight += bytes;
   }
 
-  private ClientPush check(PushHeader push, Frame<H> frame) {
+  /** Asks for the memory of a push, which it has until it is applied or waits for other ranks. */
+  private PushMemory.Claim claim(PushHeader push, Frame<H> frame, long payload) {
+    long heap = PUSH_HEAP + BLOCK_HEAP * push.getBlocksCount() + frame.header().getSerializedSize();
+    long bytes = Math.min(payload, WireLimits.MESSAGE_BYTES) + HEAP_WEIGHT * heap;
+    return server.pushes().claim(identity, push.getShard(), bytes);
+  }
+
+  private static void await(PushMemory.Claim memory, Frame<?> frame) {
+    if (!memory.isGranted()) {
+      CallHeap heap = Call.current().heap();
+      long bytes = CallHeap.ofWaiting(frame);
+      heap.keep(bytes);
+      try {
+        memory.await();
+      } finally {
+        heap.release(bytes);
+      }
+    }
+  }
+
+  private ClientPush check(PushHeader push, Frame<H> frame, PushMemory.Claim memory) {
     order.require(push.getSession(), push.getShard(), push.getSeq(), push.getAckedBelow());
+    await(memory, frame);
     server.requireDiskSpace(push);
     try (Frame<H> received =
         server.memory().received(frame, push.hasRoom() ? push.getRoom() : null)) {

@@ -107,8 +107,9 @@ class RequestMarshallerTest {
   void pullsThatWaitForAThreadAreBounded() {
     var pulls = marshaller(DataMethods.PULL, true);
     List<ReceivedRequest<?>> waiting = new ArrayList<>();
-    ReceivedRequest<?> next = pulls.parse(message(LARGE_BYTES));
-    for (; next.refusal() == null; next = pulls.parse(message(LARGE_BYTES))) {
+    byte[] large = message(LARGE_BYTES).readAllBytes();
+    ReceivedRequest<?> next = pulls.parse(new Known(large));
+    for (; next.refusal() == null; next = pulls.parse(new Known(large))) {
       waiting.add(next);
       assertThat((long) waiting.size() * LARGE_BYTES).isLessThanOrEqualTo(heap.limit);
     }
@@ -116,6 +117,14 @@ class RequestMarshallerTest {
     assertThat(pulls.parse(message(100)).message()).isNotNull();
 
     waiting.forEach(one -> requireNonNull(one.unread()).get().release());
+    assertThat(heap.taken()).isZero();
+  }
+
+  @Test
+  void aCompressedPullIsParsedInItsTurn() {
+    ReceivedRequest<?> pull = marshaller(DataMethods.PULL, true).parse(message(LARGE_BYTES));
+    assertThat(pull.message()).isNotNull();
+    pull.release();
     assertThat(heap.taken()).isZero();
   }
 
