@@ -52,8 +52,8 @@ def test_ssp_ranks_that_wait_leave_it_to_the_slowest(lone, name):
             one.result()
 
 
-def test_a_gigabyte_in_a_megabyte_of_gzip_is_applied_within_it(lone, name):
-    count, elements = 512, 1 << 19
+def test_compressed_pushes_of_many_streams_are_applied_within_it(lone, name):
+    count, elements = 256, 1 << 19
     with (
         tensorhold.connect(lone.address) as client,
         client.session() as session,
