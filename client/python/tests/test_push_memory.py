@@ -59,7 +59,9 @@ def test_compressed_pushes_of_many_streams_are_applied_within_it(lone, name):
         client.session() as session,
         grpc.insecure_channel(lone.address, compression=grpc.Compression.Gzip) as channel,
     ):
-        model = client.create_model(name, {"w": tensorhold.Tensor((elements,), block_elements=elements)})
+        model = client.create_model(
+            name, {"w": tensorhold.Tensor((elements,), block_elements=elements)}
+        )
         w, payload = model["w"], np.ones(elements, np.float32).tobytes()
         block = data_pb2.BlockHeader(parameter_id=w.id, codec=w.codec, payload_bytes=len(payload))
         push = channel.stream_stream(

@@ -237,7 +237,7 @@ def test_a_wider_table_gets_a_wider_layer_under_the_same_name(client, name):
     client.versions(name).seal("v1")
     with pytest.raises(tensorhold.UnknownNameError):
         client.change_model(name, "v1", f"{name}-before", {"haed.weight": None})
-    wider = {"t": TableSpec(2), "body.weight": np.ones((1, 2), np.float32)}
+    wider = {"t": TableSpec(2), "body.weight": np.ones((1, 2))}
     removed = dict.fromkeys(["head.weight", "unused"])
     model = client.change_model(name, "v1", f"{name}-before", wider | removed)
     assert [one.name for one in model.spec.parameters] == ["t", "body.weight", "body.bias"]
@@ -253,6 +253,17 @@ def test_a_wider_table_gets_a_wider_layer_under_the_same_name(client, name):
     client.change_model(name, "v2", f"{name}-with-bias", {"body.bias": None})
     client.change_model(name, "v2", f"{name}-without", {"body.bias": tensorhold.Tensor((1,))})
     assert client.pull(name)["body.bias"].tolist() == [0]
+
+
+def test_a_change_keeps_codecs_and_tells_who_serves(client, name, caplog):
+    client.create_model(name, {"w": tensorhold.Tensor((32,), "bf16", "q8_0")})
+    client.versions(name).seal("v")
+    client.versions(name).tag("v", "production")
+    w = client.change_model(name, "v", f"{name}-1", {"w": np.ones(64, np.float32)})["w"]
+    assert (w.dtype, w.codec.label, w.shape) == ("BF16", "q8_0", (64,))
+    assert "@production get the model with w removed or replaced" in caplog.text
+    swapped = client.change_model(name, "v", f"{name}-2", {"w": None, "t": TableSpec(1)})
+    assert [*swapped, *swapped.tables] == ["t"]
 
 
 @pytest.mark.parametrize("weighted", [False, True])

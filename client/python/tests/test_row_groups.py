@@ -11,7 +11,13 @@ import torch
 from torch.optim import lr_scheduler
 
 from tensorhold import InvalidError, Optimizer, TableSpec
-from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteEmbedding,
+    RemoteOptimizer,
+    create_from_module,
+    resume_schedule,
+)
 
 SCHEDULES = {
     "own": lambda one: lr_scheduler.LambdaLR(one, [lambda i: 0.5**i, lambda i: 1 + i]),
@@ -139,6 +145,36 @@ def rate_of_rows(words, *optimizers):
     for one in optimizers:
         one.step()
     return (before - words([0])).item()
+
+
+def test_states_of_former_tables_give_new_ones_no_rate(client, name):
+    def begin(worker):
+        rows = [RemoteEmbedding(client, one) for one in worker.model.tables.values()]
+        optimizer = RemoteOptimizer(torch.nn.ModuleList(rows), worker)
+        return rows, optimizer, lr_scheduler.ExponentialLR(optimizer, 0.5)
+
+    client.create_model(name, {"old": TableSpec(1)}, optimizer=Optimizer("sgd", {"lr": 1}))
+    with client.join(name, 0) as worker:
+        _, optimizer, schedule = begin(worker)
+        resume_schedule(schedule, 1)
+        states = optimizer.state_dict(), schedule.state_dict()
+    new = TableSpec(1, optimizer=Optimizer("sgd", {"lr": 4}))
+    client.change_model(name, client.versions(name).seal("v"), f"{name}-before", {"new": new})
+    with client.join(name, 0) as worker:
+        rows, optimizer, schedule = begin(worker)
+        with pytest.warns(UserWarning, match="is for other tables"):
+            optimizer.load_state_dict(states[0])
+        assert [rate_of_rows(one, optimizer) for one in rows] == [0.5, 2]
+        with pytest.warns(UserWarning, match=r"began at the rates \[1.0\]"):
+            resume_schedule(schedule, states[1])
+
+
+def test_a_state_without_the_group_of_rows_is_told(job):
+    net, words, worker = job
+    state = RemoteOptimizer([{"params": net.parameters(), "lr": 0.25}], worker).state_dict()
+    optimizer = RemoteOptimizer([{"params": one.parameters()} for one in (net, words)], worker)
+    with pytest.warns(UserWarning, match="no group for the rows of t"):
+        optimizer.load_state_dict(state)
 
 
 def test_groups_count_in_any_iterable_and_more_than_once(job):

@@ -11,7 +11,7 @@ import json
 import logging
 import secrets
 import warnings
-from collections.abc import Mapping, MutableMapping
+from collections.abc import Iterable, Mapping, MutableMapping
 from contextlib import aclosing
 from typing import Any
 
@@ -90,6 +90,7 @@ class Successor:
             _warn_of_new_options(before, present)
             for table in parameters.keys() & present.tables.keys() & fork.tables.keys():
                 _log_replaced(present.table(table), fork.table(table), tags)
+            _log_served(present, fork, parameters, tags)
             if not present.eviction_paused:
                 await self._pause_eviction(fork, False)
             return await catalog.rename_model(fork.id, name, self._aside, before.id)
@@ -115,8 +116,9 @@ class Successor:
         names = {one.name for one in kept}  # among them the texts of a table's keys
         specs = [one for one in parameter_specs(parameters) if one.name not in names]
         _default_accumulators(present, specs)
-        _keep_optimizers(request.spec, specs)
-        if leaving & parameters.keys():  # a fork shares all of its base that it has the names of
+        _keep_options(request.spec, specs)
+        # A fork shares all of its base that it has the names of, and needs something of it.
+        if leaving & parameters.keys() or (leaving and not kept):
             request = await self._without(request, kept)
         # Programs take tables in their order, so one that is replaced keeps its place.
         places = {one.name: place for place, one in enumerate(before.spec.parameters)}
@@ -127,6 +129,9 @@ class Successor:
         _note_tensors(request.spec.metadata, added, leaving - parameters.keys())
         fork = await self._create(request)
         values = {name: one for name, one in parameters.items() if isinstance(one, np.ndarray)}
+        for name, one in values.items():
+            if fork[name].computable and one.dtype == np.float64:  # a reshaped one
+                values[name] = one.astype(np.float32)
         if values:
             await self._session.push(fork, "assign", self._session.parts(fork, values, {}, None))
         for table in resized:
@@ -209,12 +214,24 @@ def _leaving(model: Model, parameters: Mapping[str, Any]) -> set[str]:
     return leaving
 
 
-def _keep_optimizers(former: types_pb2.ModelSpec, specs: list[types_pb2.ParameterSpec]) -> None:
-    """Gives reshaped tensors the options that they had: they stay in their parameter groups."""
-    had = {one.name: one.optimizer for one in former.parameters if one.HasField("optimizer")}
+def _keep_options(former: types_pb2.ModelSpec, specs: list[types_pb2.ParameterSpec]) -> None:
+    """Gives reshaped tensors the dtypes, codecs and optimizers that they had."""
+    tensors = {one.name: one for one in former.parameters if not one.HasField("table")}
     for one in specs:
-        if one.name in had and not one.HasField("table"):
-            one.optimizer.CopyFrom(had[one.name])
+        if (had := tensors.get(one.name)) is not None:
+            one.dtype, one.codec = had.dtype, had.codec
+            if had.HasField("optimizer"):
+                one.optimizer.CopyFrom(had.optimizer)
+
+
+def _log_served(before: Model, after: Model, parameters: Iterable[str], tags: list[str]) -> None:
+    """Tells of parameters that those who follow a tag lose, or get untrained."""
+    lost = [one for one in parameters if one in before or one in {*before.tables} - {*after.tables}]
+    if tags and lost:
+        logger.warning(
+            "copies that serve %s@%s get the model with %s removed or replaced",
+            before.name, ", @".join(tags), ", ".join(lost),
+        )  # fmt: skip
 
 
 def _note_tensors(metadata: MutableMapping[str, str], added: list[str], removed: set[str]) -> None:

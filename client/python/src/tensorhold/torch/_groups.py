@@ -198,7 +198,7 @@ def _changed_for_rows(group: Group, table: Table) -> dict[str, float]:
     begun, hyper = group.get(UNEQUAL, {}), _group_hyper(table, len(group[TABLES]))
     other = {key: one for key, one in changed(group, hyper).items() if one != begun.get(key)}
     if begun.get("lr") and "lr" in hyper:
-        other["lr"] = _rate(float(group["lr"])) * (_base_of_rows(table) / begun["lr"])
+        other["lr"] = _base_of_rows(table) * (_rate(float(group["lr"])) / begun["lr"])
     drop_idle_nesterov(whole := {**hyper, **other})
     return {key: one for key, one in whole.items() if one != hyper[key]}
 
@@ -399,20 +399,6 @@ def _with_present_rates(model: Model, place: int, group: Group) -> Group:
     if all(base_rate(model, one, place) == group.get("initial_lr") for one in tensors):
         return group
     return {key: one for key, one in group.items() if key != "initial_lr"}
-
-
-def aligned(saved: Sequence[Group], groups: Sequence[Group]) -> list[Group]:
-    """Saved groups in the places of an optimizer's, if they only lack the empty ones."""
-    if len(saved) != sum(bool(one["params"]) for one in groups):
-        named = {  # a table may have another dim, and so another `row`, since they were saved
-            place: {key: one[key] for key in (TABLES, "row") if key in one}
-            for place, (one, then) in enumerate(zip(groups, saved, strict=False))
-            # A saved group that names no tables has the model's options, not those of unequal ones.
-            if TABLES in one and (TABLES in then or UNEQUAL not in one)
-        }
-        return [{**one, **named.get(place, {})} for place, one in enumerate(saved)]
-    filled = iter(saved)
-    return [next(filled) if one["params"] else {**one, "params": []} for one in groups]
 
 
 def _begun(table: Table, group: Group) -> Group:

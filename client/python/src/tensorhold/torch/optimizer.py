@@ -19,7 +19,6 @@ from tensorhold.torch._creation import LOCAL
 from tensorhold.torch._exchange import Exchange
 from tensorhold.torch._groups import (
     TABLES,
-    aligned,
     defaults_of,
     laid_out,
     rates_of,
@@ -48,6 +47,7 @@ from tensorhold.torch._overlap import Overlap
 from tensorhold.torch._parts import as_said, require_place, unwrapped
 from tensorhold.torch._refused import Attempt
 from tensorhold.torch._row_rates import RowRates
+from tensorhold.torch._saved_groups import aligned
 from tensorhold.torch._scaling import (
     has_waiting_ranks,
     leaves_step_to,

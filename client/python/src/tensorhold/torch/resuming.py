@@ -62,11 +62,31 @@ def _load(schedule: lr_scheduler.LRScheduler, state: Mapping[str, Any]) -> None:
             f"rates in the schedule's state: value={len(rates)} allowed={len(groups)}, one for "
             f"each group of its optimizer: give what the former schedule's state_dict() returned",
         )
+    _warn_of_other_bases(schedule, state)
     schedule.load_state_dict(dict(state))
     _cycle_momenta(schedule)
     for group, rate in zip(groups, rates, strict=True):
         # A rate that is a tensor is changed in place by later steps.
         group["lr"] = rate.clone() if hasattr(rate, "clone") else rate
+
+
+def _warn_of_other_bases(schedule: lr_scheduler.LRScheduler, state: Mapping[str, Any]) -> None:
+    """Rates of rows are relative to those that the optimizer began with; a state's are not."""
+
+    def bases(of: Mapping[str, Any]) -> list[float]:
+        inner = of.get("_schedulers")
+        return bases(inner[0]) if inner else [*map(float, of.get("base_lrs", ()))]
+
+    worker = getattr(schedule.optimizer, "worker", None)
+    if worker is not None and any(one.optimizer for one in worker.model.tables.values()):
+        then, now = bases(state), bases(schedule.state_dict())
+        if then != now:
+            warnings.warn(
+                f"the state is of a schedule that began at the rates {then}, and this one at "
+                f"{now}, so rows of tables may step at rates that they never had: after "
+                f"change_model or set_optimizer, give the number of steps",
+                stacklevel=4,
+            )
 
 
 def _cycle_momenta(schedule: lr_scheduler.LRScheduler) -> None:
