@@ -40,19 +40,20 @@ import java.util.function.Function;
  * covers whatever keeps it: an incomplete frame or request, a request that gRPC keeps until its
  * half-close, or a single byte of a large buffer.
  *
- * <p>When five eighths of the memory are in use, reads from connections that send much are paused
- * for milliseconds, in which the server consumes what it has received. More than three quarters are
- * in use only if requests stay incomplete. Then such connections are paused for longer. If that
- * lasts, or seven eighths are in use, connections are closed, also if they send no more: those of
- * the address that holds most, and of these the ones that have held most for longest. Small
- * requests of other clients are not delayed.
+ * <p>Large requests are completed in turns ({@link TurnTaking}) long before the memory is full.
+ * When five eighths of the memory are in use, reads from connections that send much are paused for
+ * milliseconds, in which the server consumes what it has received. More than three quarters are in
+ * use only if requests stay incomplete. Then such connections are paused for longer. If that lasts,
+ * or seven eighths are in use, connections are closed, also if they send no more: those of the
+ * address that holds most, and of these the ones that have held most for longest. Small requests of
+ * other clients are not delayed.
  *
  * <p>Each read and each frame also takes heap, however few its bytes. That is counted with the
  * buffer, and above an eighth of the heap connections are closed in the same way.
  */
 final class InboundMemory extends ChannelInboundHandlerAdapter {
   private static final InternalLogger log = InternalLoggerFactory.getInstance(InboundMemory.class);
-  private static final long MOST = PlatformDependent.estimateMaxDirectMemory();
+  static final long MOST = PlatformDependent.estimateMaxDirectMemory();
   private static final BufferPoolMXBean DIRECT =
       ManagementFactory.getPlatformMXBeans(BufferPoolMXBean.class).stream()
           .filter(pool -> pool.getName().equals("direct"))
@@ -107,8 +108,12 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
   private final Http2ConnectionHandler http2;
   private final ChannelHandlerContext context;
   private final Object address;
+  private final TurnTaking turns;
   private int portion = PORTION_BYTES;
   private boolean paused;
+
+  /** Whether it is paused, or waits for its turn. */
+  private boolean stopped;
 
   /** Bytes of the buffers that are not released. Guarded by this. */
   private long held;
@@ -129,6 +134,7 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
     this.http2 = http2;
     this.context = context;
     this.address = ConnectionLimit.addressOf(context.channel());
+    this.turns = new TurnTaking(address, context.executor(), this::updateReading);
   }
 
   /** Attaches to a connection that has received nothing yet. */
@@ -136,6 +142,8 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
     InboundMemory memory = new InboundMemory(http2, context);
     context.pipeline().addBefore(context.name(), null, memory).addFirst(memory.new Gate());
     http2.decoder().frameListener(memory.new FrameCount());
+    http2.connection().addListener(memory.turns);
+    context.channel().closeFuture().addListener(closed -> memory.turns.close());
     OPEN.add(memory);
     context.channel().closeFuture().addListener(closed -> OPEN.remove(memory));
   }
@@ -158,7 +166,12 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
       return new DelegatingHandle(super.newHandle()) {
         @Override
         public ByteBuf allocate(ByteBufAllocator allocator) {
-          return isCritical() ? allocator.ioBuffer(SMALL_BYTES) : super.allocate(allocator);
+          if (isCritical()) {
+            return allocator.ioBuffer(SMALL_BYTES);
+          }
+          return guess() > TurnTaking.FREE_BYTES && TurnTaking.isContended()
+              ? allocator.ioBuffer(TurnTaking.FREE_BYTES)
+              : super.allocate(allocator);
         }
 
         @Override
@@ -169,6 +182,14 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
     }
   }
 
+  static long heldByAll() {
+    return HELD.sum();
+  }
+
+  static boolean isExhausted() {
+    return DIRECT.getMemoryUsed() > EXHAUSTED_BYTES;
+  }
+
   private static boolean isCritical() {
     return DIRECT.getMemoryUsed() > CRITICAL_BYTES;
   }
@@ -177,7 +198,7 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
   private final class Gate extends ChannelOutboundHandlerAdapter {
     @Override
     public void read(ChannelHandlerContext next) {
-      if (!paused) {
+      if (!stopped) {
         next.read();
       }
     }
@@ -197,6 +218,7 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
         return padding;
       }
       frames++;
+      turns.onData(stream, data);
       return super.onDataRead(at, stream, data, padding, last);
     }
   }
@@ -240,7 +262,7 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
     }
   }
 
-  private static long millis() {
+  static long millis() {
     return TimeUnit.NANOSECONDS.toMillis(System.nanoTime());
   }
 
@@ -255,10 +277,13 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
     if (ending) {
       ReferenceCountUtil.release(message);
     } else if (message instanceof ByteBuf read && read.isDirect()) {
-      received(read.readableBytes());
+      int bytes = read.readableBytes();
+      received(bytes);
       Held view = new Held(read);
       frames = 0;
       next.fireChannelRead(view);
+      turns.afterRead(bytes);
+      updateReading();
       view.countHeap(READ_HEAP + frames * FRAME_HEAP);
       if (HEAP.sum() > MOST_HEAP) {
         free(HEAP.sum() - MOST_HEAP / 4 * 3, InboundMemory::holdingHeap);
@@ -281,7 +306,6 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
       portion = PORTION_BYTES;
       if (!paused && used > SCARCE_BYTES) {
         paused = true;
-        context.channel().config().setAutoRead(false); // ends the present round of reads
         readOnAfter(PAUSE_MILLIS, 0);
       }
     }
@@ -292,11 +316,19 @@ final class InboundMemory extends ChannelInboundHandlerAdapter {
   }
 
   private void readOn(int looks) {
-    if (DIRECT.getMemoryUsed() > EXHAUSTED_BYTES && looks < LOOKS) {
+    if (isExhausted() && looks < LOOKS) {
       readOnAfter(LOOK_MILLIS, looks + 1);
     } else {
       paused = false;
-      context.channel().config().setAutoRead(true);
+      updateReading();
+    }
+  }
+
+  private void updateReading() {
+    boolean stop = paused || turns.isWaiting();
+    if (stop != stopped) {
+      stopped = stop;
+      context.channel().config().setAutoRead(!stop); // also ends the present round of reads
     }
   }
 
