@@ -18,6 +18,7 @@ import pytest
 from conftest import Server, until, watching
 
 import tensorhold
+from tensorhold.v1 import catalog_pb2, types_pb2
 
 pytestmark = pytest.mark.long
 
@@ -69,6 +70,29 @@ def test_client_with_a_token_works_and_another_is_told_why(
                 if os.lstat(os.path.join(folder, one)).st_mode & 0o077:
                     open_to_others.add(one)
     assert open_to_others == {"api.sock"}
+
+
+def test_an_edition_of_a_deep_fork_shares_no_hidden_ancestor(closed: tuple[Server, str]) -> None:
+    server, operator = closed
+    token = server.command("access", "token", "create", "heir", "--manage=heir/*")
+
+    def parents(client: tensorhold.Client, name: str) -> int:
+        model = client.versions("heir/14").fork("v", name)
+        base = types_pb2.Base(model_id=model.id, version=client.versions(model).seal("v").id)
+        request = catalog_pb2.CreateModelRequest(
+            spec=model.spec, loading=True, edition_of=model.id, base=base
+        )
+        made = client.core.cluster.catalog("Catalog/CreateModel", request, types_pb2.Model)
+        return len(client._loop.run(made).spec.parameters[0].parents)
+
+    with tensorhold.connect(server.address, token=operator) as owner:
+        model = owner.create_model("ancestor", {"w": np.ones(4, np.float32)})
+        for i in range(15):
+            model = owner.versions(model).fork(owner.versions(model).seal("v"), f"heir/{i}")
+        owner.versions(model).seal("v")
+        assert parents(owner, "heir/of-owner") == 1
+    with tensorhold.connect(server.address, token=token) as heir:
+        assert parents(heir, "heir/own") == 0
 
 
 def test_watch_goes_on_with_the_next_token(closed: tuple[Server, str], tmp_path: Path) -> None:

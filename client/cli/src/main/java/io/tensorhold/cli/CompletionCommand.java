@@ -66,7 +66,7 @@ final class CompletionCommand implements Callable<Integer> {
         fi
         while IFS= read -r line; do
           line=${line%%  *} # the first column
-          if [[ "$line" == "$word"* ]]; then
+          if [[ "$line" == "$word"* && "$line" != -* ]]; then # or it would be an option
             printf -v quoted %q "$line"
             # Quoting could end quotes that are open: the shell would expand the rest of the name.
             if [ -z "$open" ] || [ "$quoted" = "$line" ]; then COMPREPLY+=("$given$quoted"); fi

@@ -1,10 +1,10 @@
 package io.tensorhold.http;
 
-import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonStreamContext;
 import com.fasterxml.jackson.core.JsonToken;
 import com.fasterxml.jackson.core.StreamReadConstraints;
 import com.fasterxml.jackson.dataformat.yaml.YAMLFactory;
+import com.fasterxml.jackson.dataformat.yaml.YAMLParser;
 import io.tensorhold.http.Revisions.Revision;
 import java.io.IOException;
 import java.nio.ByteBuffer;
@@ -48,11 +48,12 @@ record ModelCard(Map<String, List<String>> fields) {
   static ModelCard parse(byte[] head) {
     Matcher top = TOP.matcher(new String(head, StandardCharsets.UTF_8));
     Map<String, List<String>> fields = new HashMap<>();
-    try (JsonParser yaml = YAML.createParser(top.lookingAt() ? top.group(1) : "")) {
+    try (YAMLParser yaml = YAML.createParser(top.lookingAt() ? top.group(1) : "")) {
       while (yaml.nextToken() != null) { // texts alone: numbers such as .nan can't be converted
         JsonStreamContext at = yaml.getParsingContext();
         JsonStreamContext field = at.inArray() ? at.getParent() : at;
         if (yaml.currentToken() == JsonToken.VALUE_STRING
+            && !yaml.isCurrentAlias()
             && field.inObject()
             && field.getParent().inRoot()) {
           fields

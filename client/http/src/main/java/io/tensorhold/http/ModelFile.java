@@ -107,7 +107,9 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     for (Map.Entry<String, Parameter> file : model.attachments().entrySet()) {
       Part content = new Part(file.getKey(), file.getValue(), Codec.RAW, 0);
       if (file.getKey().equals(GGUF_ENTRIES)) {
-        files.put(GGUF, gguf(model, ggufEntries, content, tensors));
+        ModelFile gguf = gguf(model, ggufEntries, content, tensors);
+        gguf.own.forEach(own -> heap.accept(own.bytes.limit())); // with up to 1 MiB of padding
+        files.put(GGUF, gguf);
       } else if (isSafePath(file.getKey())) { // earlier releases took any name
         files.put(
             file.getKey(),
@@ -177,6 +179,7 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
     }
     if (!divided.one()) {
       Own index = new Own(0, ByteBuffer.wrap(divided.index(Map.of())));
+      heap.accept(index.end());
       files.put(
           divided.indexName(),
           new ModelFile(divided.indexName(), List.of(index), List.of(), index.end()));

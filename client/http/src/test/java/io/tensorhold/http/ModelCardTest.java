@@ -19,6 +19,12 @@ class ModelCardTest {
   }
 
   @Test
+  void nameOfAnAliasIsNoValue() {
+    byte[] card = "---\nx: &l [p]\ntags: *l\n---\n".getBytes(StandardCharsets.UTF_8);
+    assertThat(ModelCard.parse(card).values("tags")).isEmpty();
+  }
+
+  @Test
   void emptyFieldHasNoValue() {
     byte[] card = "---\ntags:\nlicense: mit\n---\n".getBytes(StandardCharsets.UTF_8);
     assertThat(ModelCard.parse(card).fields()).containsOnlyKeys("license");

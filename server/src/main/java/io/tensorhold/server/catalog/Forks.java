@@ -15,6 +15,8 @@ import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.stream.Collectors;
 
 /**
  * Copy-on-write forks: models that start as a version of another one.
@@ -98,7 +100,7 @@ final class Forks {
     if (!base.getWeightsOnly()) {
       requireSameOptimizer(parameter, parent);
     }
-    if (edition && parent.getParentsCount() >= editionDepth()) {
+    if (edition && parent.getParentsCount() >= editionDepth(fork)) {
       // Its loader assigns all of it. What has never changed, as a frozen layer, stays shared.
       parameter.setPlacedAs(parent.getPlacedAs());
       parameter.addParents(parent.getParentsList().getLast().toBuilder().setWeightsOnly(true));
@@ -123,8 +125,21 @@ final class Forks {
     }
   }
 
-  private int editionDepth() {
-    return Math.clamp(Limits.EDITION_PARENTS / fork.getParametersCount(), 2, Limits.EDITION_DEPTH);
+  /** The versions that an edition may begin with in place of its base; see {@link #inherit}. */
+  static Set<Long> shortcuts(ModelSpec edition, ModelSpec base) {
+    return base.getParametersList().stream()
+        .filter(parameter -> parameter.getParentsCount() >= editionDepth(edition))
+        .flatMap(
+            parameter -> parameter.getParentsList().stream()) // a flatten can make any the last
+        .map(Parent::getVersion)
+        .collect(Collectors.toSet());
+  }
+
+  private static int editionDepth(ModelSpec edition) {
+    return Math.clamp(
+        Limits.EDITION_PARENTS / Math.max(1, edition.getParametersCount()),
+        2,
+        Limits.EDITION_DEPTH);
   }
 
   /** Refuses a model that shares no parameter with its base; call it after {@link #inherit}. */

@@ -397,6 +397,11 @@ public final class ModelVersions {
     return after(modelId, 0).toList();
   }
 
+  /** The id of a version's model; 0 if there is no such version. */
+  public long modelOf(long version) {
+    return versions.getOrDefault(version, Version.getDefaultInstance()).getModelId();
+  }
+
   /** Sealed versions with larger numbers; consume it before the lock is released. */
   public Stream<Version> after(long modelId, long number) {
     ModelEntry model = entry(modelId);

@@ -21,6 +21,7 @@ import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 
 /**
  * A model in the catalog, with its specification as encoded bytes, which take a fifth of the memory
@@ -239,6 +240,11 @@ public final class StoredModel {
   /** The model as in a snapshot. */
   CatalogModel stored() {
     return model;
+  }
+
+  /** Versions of its ancestors whose values an edition that is based on it may begin with. */
+  public Set<Long> shortcuts(ModelSpec edition) {
+    return parents().isEmpty() ? Set.of() : Forks.shortcuts(edition, spec());
   }
 
   /** Unique in the cluster, and never reused. */

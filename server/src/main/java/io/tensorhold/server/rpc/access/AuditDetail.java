@@ -16,14 +16,15 @@ final class AuditDetail {
   /** Empty if the method and the model say all. */
   static String of(Object request) {
     return switch (request) {
-      case CreateModelRequest creation when creation.getEditionOf() != 0 -> "next commit";
-      case CreateModelRequest fork when fork.hasBase() ->
-          "shares version %d of model %d"
-              .formatted(fork.getBase().getVersion(), fork.getBase().getModelId());
+      case CreateModelRequest creation when creation.getEditionOf() != 0 ->
+          "next commit" + (creation.hasBase() ? ", " + base(creation) : "");
+      case CreateModelRequest fork when fork.hasBase() -> base(fork);
       case DeleteModelRequest deletion when deletion.getNextEdition() ->
           "only an unfinished commit";
+      case DeleteModelRequest deletion when deletion.getFlatten() -> "flatten";
       case SealVersionRequest seal -> "version " + quoted(seal.getName());
-      case DeleteVersionRequest deletion -> "version " + quoted(deletion.getName());
+      case DeleteVersionRequest deletion ->
+          "version " + quoted(deletion.getName()) + (deletion.getFlatten() ? ", flatten" : "");
       case TagVersionRequest tag ->
           "tag "
               + quoted(tag.getTag())
@@ -36,6 +37,11 @@ final class AuditDetail {
       case PauseEvictionRequest pause when !pause.getPaused() -> "undone";
       default -> "";
     };
+  }
+
+  private static String base(CreateModelRequest fork) {
+    return "shares version %d of model %d"
+        .formatted(fork.getBase().getVersion(), fork.getBase().getModelId());
   }
 
   private static String quoted(String name) {

@@ -161,8 +161,13 @@ final class MethodRules {
   private static CreateModelRequest withReadableBase(
       CreateModelRequest request, Principal caller, ModelLookup models) {
     long base = request.getBase().getModelId();
-    if (!request.hasBase() || models.may(caller, READ, base)) {
+    if (!request.hasBase()) {
       return request;
+    }
+    if (models.may(caller, READ, base)) {
+      return request.getEditionOf() == 0 || models.mayReadShortcuts(caller, request)
+          ? request
+          : request.toBuilder().clearBase().build(); // an edition shares only what it can
     }
     CreateModelRequest.Builder hidden = request.toBuilder();
     hidden.getBaseBuilder().setModelId(RefusedModel.hidden(base));

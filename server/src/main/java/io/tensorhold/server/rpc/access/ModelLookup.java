@@ -1,5 +1,6 @@
 package io.tensorhold.server.rpc.access;
 
+import io.tensorhold.proto.v1.CreateModelRequest;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.catalog.CatalogState;
@@ -20,6 +21,15 @@ record ModelLookup(CatalogState catalog) {
   boolean may(Principal caller, Permission permission, long id) {
     String name = name(id);
     return name != null && caller.may(permission, name);
+  }
+
+  /** Whether a caller may read the ancestors of its base that an edition may begin with. */
+  boolean mayReadShortcuts(Principal caller, CreateModelRequest edition) {
+    StoredModel base = catalog.byId(edition.getBase().getModelId());
+    return base != null
+        && base.shortcuts(edition.getSpec()).stream()
+            .map(id -> catalog.versions(all -> all.modelOf(id)))
+            .allMatch(model -> may(caller, Permission.READ, model));
   }
 
   /** Whether a session is that of a live or lost worker whose model the caller may not push to. */
