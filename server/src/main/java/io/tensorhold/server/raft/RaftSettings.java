@@ -31,7 +31,7 @@ import org.apache.ratis.util.TimeDuration;
  *     is further behind gets the whole database
  * @param compareInterval time between comparisons of a shard's replicas, each of which reads all
  *     that a replica has on disk; zero to disable them
- * @param fsync when the log is fsynced
+ * @param fsync when the logs of shards are fsynced; the catalog's always is
  * @param fsyncInterval longest time from an acknowledgement to the fsync, under {@link
  *     FsyncPolicy#INTERVAL}
  * @param externalPayloads whether large entries are written to the external payload log; those in
@@ -151,7 +151,7 @@ public record RaftSettings(
     // would then not wait for the payload at all.
     RaftServerConfigKeys.Log.StateMachineData.setSync(p, fsync != FsyncPolicy.ALWAYS);
     RaftServerConfigKeys.Log.StateMachineData.setReadTimeout(p, READ_TIMEOUT);
-    // Acknowledges before its own fsync, which then runs in the background.
+    // Acknowledges before its own fsync, which then runs in the background. But see SafeFlush.
     RaftServerConfigKeys.Log.setUnsafeFlushEnabled(p, fsync != FsyncPolicy.ALWAYS);
     RaftServerConfigKeys.Log.setWriteBufferSize(p, SizeInBytes.valueOf(entry.getSize() + 64));
     // A cached segment of short entries takes a MiB of the heap, in each group.

@@ -5,6 +5,7 @@ import io.tensorhold.server.FreePort;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.FormatLevel;
+import io.tensorhold.server.raft.log.FsyncPolicy;
 import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.raft.snapshot.NoPeers;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -37,6 +38,16 @@ public final class SingleServerNode implements AutoCloseable {
 
   /** With a cluster that earlier releases can read, if it is reversible. */
   SingleServerNode(Path directory, int shards, boolean reversible) throws IOException {
+    this(directory, shards, reversible, RaftSettings.DEFAULT);
+  }
+
+  /** With one shard, whose log is fsynced under a policy. */
+  SingleServerNode(Path directory, FsyncPolicy fsync) throws IOException {
+    this(directory, 1, false, settings(fsync));
+  }
+
+  private SingleServerNode(Path directory, int shards, boolean reversible, RaftSettings settings)
+      throws IOException {
     this.files = new DataFiles(directory);
     int port = FreePort.find();
     me = Server.newBuilder().setId("me").setRaftAddress("127.0.0.1:" + port).build();
@@ -50,7 +61,7 @@ public final class SingleServerNode implements AutoCloseable {
             64 << 20,
             64 << 20,
             rocks,
-            RaftSettings.DEFAULT,
+            settings,
             new NoPeers(),
             diskFull::get,
             () -> Long.MAX_VALUE,
@@ -58,6 +69,20 @@ public final class SingleServerNode implements AutoCloseable {
     node.start();
     node.createCluster(1, secret(reversible));
     node.awaitLeadingAlone();
+  }
+
+  private static RaftSettings settings(FsyncPolicy fsync) {
+    RaftSettings usual = RaftSettings.DEFAULT;
+    return new RaftSettings(
+        usual.electionTimeoutMin(),
+        usual.electionTimeoutMax(),
+        usual.flushLogBytes(),
+        usual.keepEntries(),
+        usual.keepLogBytes(),
+        usual.compareInterval(),
+        fsync,
+        usual.fsyncInterval(),
+        usual.externalPayloads());
   }
 
   static ClusterSecret secret(boolean reversible) {

@@ -1,11 +1,8 @@
 package io.tensorhold.server.raft.log;
 
 import io.tensorhold.server.base.OffHeap;
-import java.lang.reflect.Field;
 import java.nio.ByteBuffer;
-import java.util.function.Supplier;
 import org.apache.ratis.server.RaftServer;
-import org.apache.ratis.server.raftlog.RaftLog;
 import org.apache.ratis.thirdparty.io.netty.util.internal.PlatformDependent;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -31,13 +28,13 @@ public final class WriteBuffer {
   public static void replace(RaftServer.Division member) {
     synchronized (WriteBuffer.class) {
       try {
-        Variable own = of(member);
+        RatisField own = of(member);
         ByteBuffer allocated = (ByteBuffer) own.value();
         ByteBuffer lazy = OffHeap.lazyBuffer(allocated.capacity());
         own.set(lazy);
-        Object segment = field(own.of(), "out").value();
+        Object segment = RatisField.named(own.of(), "out").value();
         if (segment != null) {
-          field(field(segment, "out").value(), "writeBuffer").set(lazy);
+          RatisField.named(RatisField.named(segment, "out").value(), "writeBuffer").set(lazy);
         }
         PlatformDependent.freeDirectBuffer(allocated);
       } catch (ReflectiveOperationException e) {
@@ -70,26 +67,7 @@ public final class WriteBuffer {
     }
   }
 
-  private static Variable of(RaftServer.Division member) throws ReflectiveOperationException {
-    Object state = field(member, "state").value();
-    RaftLog log = (RaftLog) ((Supplier<?>) field(state, "log").value()).get();
-    return field(field(log, "fileLogWorker").value(), "writeBuffer");
-  }
-
-  /** A private field of an object of Ratis, which has no method for it. */
-  private record Variable(Object of, Field field) {
-    Object value() throws IllegalAccessException {
-      return field.get(of);
-    }
-
-    void set(Object value) throws IllegalAccessException {
-      field.set(of, value);
-    }
-  }
-
-  private static Variable field(Object of, String name) throws ReflectiveOperationException {
-    Field field = of.getClass().getDeclaredField(name);
-    field.setAccessible(true);
-    return new Variable(of, field);
+  private static RatisField of(RaftServer.Division member) throws ReflectiveOperationException {
+    return RatisField.ofLogWorker(member, "writeBuffer");
   }
 }

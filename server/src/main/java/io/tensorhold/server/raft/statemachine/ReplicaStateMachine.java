@@ -3,6 +3,7 @@ package io.tensorhold.server.raft.statemachine;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.raft.log.MembershipFile;
+import io.tensorhold.server.raft.log.SafeFlush;
 import io.tensorhold.server.raft.log.WriteBuffer;
 import io.tensorhold.server.raft.snapshot.ApiAddress;
 import io.tensorhold.server.raft.snapshot.LeasedSnapshots;
@@ -111,6 +112,10 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
       requireMembers(own, new DataFiles.GroupLog(log));
       start(server, group, log);
       WriteBuffer.replace(own);
+      if (shard == ReplicaSnapshot.CATALOG) {
+        // The ids of a lost entry would be given out again, with what shards hold under them.
+        SafeFlush.enable(own);
+      }
     } catch (IOException | RuntimeException e) {
       storage.close();
       throw e;
