@@ -210,6 +210,7 @@ public record DataFiles(Path directory) {
    * current/raft-meta               the member's term, and its vote in that term
    * current/raft-meta.conf          the group's members as of the last such entry applied
    * EMPTIED                         empty; there if the log may lack all its segments
+   * SYNCED                          how much of the open segment is known to be fsynced
    * payloads/payload-EPOCH          a segment of payloads
    * payloads/spare-EPOCH            a file that the next segments reuse
    * payloads/SYNCED                 the last payload that is known to be fsynced
@@ -243,6 +244,10 @@ public record DataFiles(Path directory) {
 
     public Path openSegment(long first) {
       return segments().resolve("log_inprogress_" + first);
+    }
+
+    public Path segmentMark() {
+      return directory.resolve("SYNCED");
     }
 
     public Path vote() {

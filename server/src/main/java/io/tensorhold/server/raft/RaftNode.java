@@ -11,6 +11,7 @@ import io.tensorhold.server.raft.ratis.LogPurger;
 import io.tensorhold.server.raft.ratis.LogTruncation;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor.Misaddressed;
+import io.tensorhold.server.raft.ratis.SegmentMarking;
 import io.tensorhold.server.raft.ratis.TermRecovery;
 import io.tensorhold.server.raft.ratis.VoteSync;
 import io.tensorhold.wire.channel.TlsIdentity;
@@ -101,6 +102,7 @@ final class RaftNode implements AutoCloseable {
     AtomicFiles.correct();
     LogTruncation.correct();
     LogFormatting.correct();
+    SegmentMarking.correct();
     recipients = new RecipientInterceptor(self, () -> server, ofCluster);
     detector = new LeaderFailureDetector(self, () -> server);
     List<GrpcServices.Customizer> parts =

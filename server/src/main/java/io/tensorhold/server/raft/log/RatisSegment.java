@@ -135,7 +135,8 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
    * from damage is that nothing but zeros follows, from before its own end on; or, as a disk may
    * write the pages since the last fsync in any order, that one of its pages is missing. A record
    * that has all of its pages and does not match its checksum may have been acknowledged: a voter
-   * that forgot it could lose it for the cluster.
+   * that forgot it could lose it for the cluster. So may any record that the {@link SegmentMark}
+   * covers, whatever is left of it.
    *
    * @throws IOException if a record is damaged, with what to do about it
    */
@@ -143,6 +144,9 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
     ByteBuffer bytes = read();
     List<Span> whole = spans(bytes);
     int torn = whole.isEmpty() ? HEADER_BYTES : whole.getLast().end;
+    if (torn < SegmentMark.of(file).read()) {
+      throw damaged(torn);
+    }
     int written = written(bytes);
     if (torn >= written) {
       return;
@@ -152,16 +156,20 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
     if ((!unwritten && (end - torn > MAX_RECORD_BYTES || (end >= 0 && end <= written)))
         || isWholeButForItsLength(bytes, torn)
         || coversLaterRecord(bytes, torn, Math.min(end, written), first + whole.size())) {
-      throw new IOException(
-          ("the log file %s is damaged at byte %d: restore it from a backup, or remove this"
-                  + " server from the cluster and let it join again with an empty data directory")
-              .formatted(file, torn));
+      throw damaged(torn);
     }
     if (unwritten
         || (end >= 0 && end <= bytes.limit())) { // Ratis itself truncates what ends with the file.
       log.warn("{}: truncated at byte {}, where a record was half-written", file, torn);
       truncate(torn);
     }
+  }
+
+  private IOException damaged(int offset) {
+    return new IOException(
+        ("the log file %s is damaged at byte %d: restore it from a backup, or remove this"
+                + " server from the cluster and let it join again with an empty data directory")
+            .formatted(file, offset));
   }
 
   /** Whether a record matches its checksum under the length that the fields of its entry give. */
@@ -246,6 +254,7 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
   /** Ends a log before an entry. */
   static void truncate(GroupLog group, Entry entry) throws IOException {
     RatisSegment segment = entry.segment;
+    SegmentMark.of(segment.file).clear();
     for (RatisSegment later : list(group).reversed()) {
       if (later.first > segment.first) {
         Files.delete(later.file);

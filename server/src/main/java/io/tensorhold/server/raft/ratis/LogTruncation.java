@@ -2,6 +2,7 @@ package io.tensorhold.server.raft.ratis;
 
 import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.FileUtil;
+import io.tensorhold.server.raft.log.SegmentMark;
 import java.io.File;
 import java.io.IOException;
 import java.io.InputStream;
@@ -91,6 +92,7 @@ public final class LogTruncation {
   public static void truncateFile(File segment, long bytes) {
     Path open = openName(segment);
     try {
+      SegmentMark.of(open).clear();
       FileUtil.move(segment.toPath(), open);
       try (FileChannel channel = FileChannel.open(open, StandardOpenOption.WRITE)) {
         channel.truncate(bytes);

@@ -11,6 +11,7 @@ import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
 import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.UUID;
@@ -263,5 +264,20 @@ class GroupLogsTest {
     assertThatThrownBy(() -> GroupLogs.sync(files.log(group.getUuid())))
         .isInstanceOf(NoSuchFileException.class)
         .hasMessageContaining("payloads");
+  }
+
+  @Test
+  void segmentThatWasShortenedOrCreatedAgainLosesItsMark() throws IOException {
+    Path open = current.resolve("log_inprogress_10");
+    Files.write(open, segment(0, LogRecords.record(entry(10)), LogRecords.record(entry(11))));
+    SegmentMark mark = SegmentMark.of(open);
+    mark.set(Files.size(open));
+    RatisSegment.truncate(logs.of(group), new RatisSegment(open, 10, null).entries().getLast());
+    logs.recover();
+
+    mark.set(Files.size(open));
+    Files.delete(open);
+    SegmentChannel.open(open.toFile(), StandardOpenOption.CREATE, StandardOpenOption.WRITE).close();
+    assertThat(mark.read()).isZero();
   }
 }

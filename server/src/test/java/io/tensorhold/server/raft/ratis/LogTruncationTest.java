@@ -3,13 +3,16 @@ package io.tensorhold.server.raft.ratis;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.FileUtil;
+import io.tensorhold.server.raft.log.GroupLogs;
 import java.io.IOException;
 import java.lang.reflect.Proxy;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import org.apache.ratis.conf.RaftProperties;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
@@ -47,6 +50,7 @@ class LogTruncationTest {
     AtomicFiles.correct();
     LogTruncation.correct();
     LogFormatting.correct();
+    SegmentMarking.correct();
     files = new GroupLog(directory);
     open(RaftStorage.StartupOption.FORMAT);
     for (int index = 0; index < 15; index++) {
@@ -160,6 +164,20 @@ class LogTruncationTest {
     log.close();
     open(RaftStorage.StartupOption.RECOVER);
     assertThat(log.getNextIndex()).isEqualTo(7);
+  }
+
+  @Test
+  void segmentThatWasBeingTruncatedIsNotTakenForDamaged(@TempDir Path data) throws IOException {
+    Path obstacle = Files.createFile(files.segments().resolve("log_10-11"));
+    truncate(12);
+    Files.delete(obstacle);
+    DataFiles server = new DataFiles(data);
+    Files.createDirectories(server.logs());
+    Files.createSymbolicLink(server.log(new UUID(1, 2)).directory(), directory);
+
+    new GroupLogs(server).recover();
+
+    assertThat(segments()).endsWith("log_inprogress_10");
   }
 
   /** Ratis asks for this if it has failed to list the groups, as without a free descriptor. */
