@@ -52,8 +52,11 @@ public final class FormatLevel {
    */
   public static final int MODEL_IDS = 6;
 
+  /** All servers know seals that keep only the counters of a model's steps. */
+  public static final int SEALED_COUNTERS = 7;
+
   /** The highest that this release knows. */
-  public static final int LATEST = MODEL_IDS;
+  public static final int LATEST = SEALED_COUNTERS;
 
   private FormatLevel() {}
 

@@ -75,7 +75,13 @@ public final class VersionSealer {
     boolean evicting =
         model.getSpec().getParametersList().stream()
             .anyMatch(parameter -> parameter.getTable().hasEviction());
-    return evicting || node.catalog().state().formatLevel() < FormatLevel.RELEASE_0_3
+    int level = node.catalog().state().formatLevel();
+    if (level >= FormatLevel.SEALED_COUNTERS) {
+      return evicting
+          ? VersionChange.Kind.SEAL_COUNTERS
+          : VersionChange.Kind.SEAL_COUNTERS_COMPARING;
+    }
+    return evicting || level < FormatLevel.RELEASE_0_3
         ? VersionChange.Kind.SEAL
         : VersionChange.Kind.SEAL_COMPARING;
   }

@@ -54,6 +54,26 @@ class ReversibleStepsTest {
   @Test
   @Tag("long")
   void messagesHaveTheChecksumsOfEarlierReleases(@TempDir Path folder) throws Exception {
+    ByteBuffer steps = steps(folder, true);
+    ByteBuffer both = ByteBuffer.allocate(8);
+    int one = Crc32c.of(MemorySegment.ofArray(PAYLOAD));
+    both.putInt(one).putInt(one).flip();
+    long expected = Integer.toUnsignedLong(Crc32c.of(MemorySegment.ofBuffer(both)));
+    assertThat(steps.getLong(steps.limit() - FROM_END)).isEqualTo(expected);
+  }
+
+  /** The rest grows with ranks × tensors, and would stay in the heap with each version. */
+  @Test
+  @Tag("long")
+  void withoutEarlierReleasesAVersionKeepsOnlyCounters(@TempDir Path folder) throws Exception {
+    int counter = 24;
+    int counterOfRank = counter + Integer.BYTES + 28;
+    ByteBuffer steps = steps(folder, false);
+    assertThat(steps.limit()).isEqualTo(counterOfRank + counter + Long.BYTES);
+    assertThat(steps.getLong(counterOfRank)).as("whole steps").isOne();
+  }
+
+  private static ByteBuffer steps(Path folder, boolean reversible) throws Exception {
     int port = FreePort.find();
     String[] flags = {
       "--shards=1",
@@ -61,17 +81,12 @@ class ReversibleStepsTest {
       "--data-dir=" + folder,
       "--listen=127.0.0.1:" + port,
       "--raft.listen=127.0.0.1:" + FreePort.find(),
-      "--upgrade.reversible=true"
+      "--upgrade.reversible=" + reversible
     };
     ManagedChannel channel = ChannelSettings.client("127.0.0.1", port).build();
     try (TensorholdServer server = TensorholdServer.start(ConfigSource.read(flags, Map.of()))) {
       assertThat(server.clusterId()).isNotEmpty();
-      ByteBuffer steps = ByteBuffer.wrap(steps(channel).getSteps().toByteArray());
-      ByteBuffer both = ByteBuffer.allocate(8);
-      int one = Crc32c.of(MemorySegment.ofArray(PAYLOAD));
-      both.putInt(one).putInt(one).flip();
-      long expected = Integer.toUnsignedLong(Crc32c.of(MemorySegment.ofBuffer(both)));
-      assertThat(steps.getLong(steps.limit() - FROM_END)).isEqualTo(expected);
+      return ByteBuffer.wrap(steps(channel).getSteps().toByteArray());
     } finally {
       channel.shutdownNow();
     }

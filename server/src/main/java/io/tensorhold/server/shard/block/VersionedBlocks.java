@@ -175,8 +175,8 @@ public final class VersionedBlocks {
         return Outcome.INVALID;
       }
       boolean late = metadata.versions.passed(first, change.version());
-      boolean comparing = change.kind() == VersionChange.Kind.SEAL_COMPARING;
-      SealedVersion seal = new SealedVersion(index, metadata.steps.toBytes(first), comparing);
+      SealedVersion seal =
+          new SealedVersion(index, metadata.steps.sealedBy(change), change.comparing());
       Outcome sealed = metadata.versions.seal(change, seal);
       if (late && sealed == Outcome.APPLIED) {
         preserveForLate(change);

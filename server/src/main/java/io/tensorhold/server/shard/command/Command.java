@@ -91,7 +91,11 @@ public sealed interface Command {
       /**
        * Assigning a block or row the weights that it has does not change it, until the next seal.
        */
-      SEAL_COMPARING(3);
+      SEAL_COMPARING(3),
+      /** As {@link #SEAL}, but of the model's steps the version keeps only the counters. */
+      SEAL_COUNTERS(4),
+      /** The same for {@link #SEAL_COMPARING}. */
+      SEAL_COUNTERS_COMPARING(5);
 
       final int id;
 
@@ -105,7 +109,7 @@ public sealed interface Command {
             return kind;
           }
         }
-        throw new IllegalArgumentException("version change: value=%d known=1..3".formatted(id));
+        throw new IllegalArgumentException("version change: value=%d known=1..5".formatted(id));
       }
     }
 
@@ -122,6 +126,16 @@ public sealed interface Command {
     /** Whether it makes a version. */
     public boolean seals() {
       return kind != Kind.DELETE;
+    }
+
+    /** Whether assigning the weights that a block or row has is no change after this seal. */
+    public boolean comparing() {
+      return kind == Kind.SEAL_COMPARING || kind == Kind.SEAL_COUNTERS_COMPARING;
+    }
+
+    /** Whether the version keeps only the counters of the model's steps. */
+    public boolean countersOnly() {
+      return kind == Kind.SEAL_COUNTERS || kind == Kind.SEAL_COUNTERS_COMPARING;
     }
 
     /** Whether a parameter belongs to the model. */

@@ -53,6 +53,15 @@ public final class ModelSteps {
 
     StepProgress progress = new StepProgress();
 
+    Rank counters() {
+      Rank copy = new Rank();
+      copy.session = session;
+      copy.inherited = inherited;
+      copy.base = base;
+      copy.progress = progress.counters();
+      return copy;
+    }
+
     long clock() {
       return Math.max(progress.whole(), base);
     }
@@ -334,6 +343,14 @@ public final class ModelSteps {
   /** The scale factors of a step, if it is the latest one that has any. */
   public @Nullable ScaleFactors factors(long step) {
     return step == factored ? factors : null;
+  }
+
+  /** A copy without what only serves to continue or repeat a step, and grows with the model. */
+  ModelSteps counters() {
+    ModelSteps copy = new ModelSteps();
+    copy.closed = closed.counters();
+    ranks.forEach((number, rank) -> copy.ranks.put(number, rank.counters()));
+    return copy;
   }
 
   byte[] toBytes() {

@@ -135,6 +135,14 @@ final class StepProgress {
     numbered.clear();
   }
 
+  /** A copy without the messages and the content of the latest step. */
+  StepProgress counters() {
+    StepProgress copy = new StepProgress();
+    copy.whole = whole;
+    copy.latest = latest;
+    return copy;
+  }
+
   /** Whether earlier releases could not read what it has. */
   boolean extended() {
     return !contents.isEmpty() || (latest != whole && numbered.cardinality() != crcs.size());

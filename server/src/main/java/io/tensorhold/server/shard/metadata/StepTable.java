@@ -78,6 +78,14 @@ public final class StepTable {
     return steps == null ? new byte[0] : steps.toBytes();
   }
 
+  /** Encodes what a version keeps of its model's steps; empty if the table does not contain it. */
+  public byte[] sealedBy(Command.VersionChange seal) {
+    long model = seal.first();
+    return seal.countersOnly() && contains(model)
+        ? get(model).counters().toBytes()
+        : toBytes(model);
+  }
+
   /** A copy of the steps of a model. */
   public ModelSteps copy(long model) {
     return ModelSteps.of(get(model).toBytes());
