@@ -26,10 +26,13 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Map;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** One block of the only replica of a shard is damaged on disk. */
 class LostBlockTest {
@@ -81,15 +84,18 @@ class LostBlockTest {
   }
 
   private byte[] push(Operation operation, float value, int... blocks) {
+    return EntryFormat.push(blockPush(operation, value, blocks));
+  }
+
+  private BlockPush blockPush(Operation operation, float value, int... blocks) {
     List<Part> parts =
         Arrays.stream(blocks)
             .mapToObj(block -> new Part(TENSOR.id(), block, Codec.F32, 4 * BLOCK, new int[0]))
             .toList();
     float[] values = new float[BLOCK * blocks.length];
     Arrays.fill(values, value);
-    return EntryFormat.push(
-        new BlockPush(
-            List.of(new Tag(1, ++seq, 0)), operation, parts, MemorySegment.ofArray(values)));
+    return new BlockPush(
+        List.of(new Tag(1, ++seq, 0)), operation, parts, MemorySegment.ofArray(values));
   }
 
   private Outcome apply(byte[] command) {
@@ -176,5 +182,24 @@ class LostBlockTest {
     open();
     assertThat(shard.state.parameters()).isEmpty();
     assertThat(shard.state.appliedIndex()).isEqualTo(log.size() - 1L);
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void blockOfACheckpointedModelCanBeWrittenWholeAgain(boolean markedAsLost) {
+    if (markedAsLost) {
+      apply(push(Operation.ADD, 1, DAMAGED));
+    }
+    assertThatThrownBy(() -> pushToOverlay(Operation.ADD, 1)).isInstanceOf(StoreException.class);
+    assertLost(0);
+    pushToOverlay(Operation.ASSIGN, 5);
+    pushToOverlay(Operation.ADD, 1);
+    assertThat(value(DAMAGED, 0)).isEqualTo(6);
+    assertThat(value(0, 0)).isEqualTo(6);
+  }
+
+  private void pushToOverlay(Operation operation, float value) {
+    BlockPush push = blockPush(operation, value, 0, DAMAGED);
+    shard.state.overlay().push(1, TENSOR.id(), push, null, Map.of(TENSOR.id(), TENSOR));
   }
 }

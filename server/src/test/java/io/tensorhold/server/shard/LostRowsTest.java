@@ -86,15 +86,18 @@ class LostRowsTest {
   }
 
   private Outcome push(ParameterRecord table, Operation operation, float add, long... keys) {
+    log.add(EntryFormat.step(null, rowPush(table, operation, add, keys)));
+    return replay();
+  }
+
+  private RowPush rowPush(ParameterRecord table, Operation operation, float add, long... keys) {
     float[] values = new float[DIM * keys.length];
     for (int i = 0; i < keys.length; i++) {
       Arrays.fill(values, i * DIM, (i + 1) * DIM, operation == Operation.ADD ? add : add + keys[i]);
     }
     Tag tag = new Tag(1, ++seq, seq);
     MemorySegment bytes = MemorySegment.ofArray(values);
-    log.add(
-        EntryFormat.step(null, new RowPush(tag, operation, table.id(), Codec.F32, keys, bytes)));
-    return replay();
+    return new RowPush(tag, operation, table.id(), Codec.F32, keys, bytes);
   }
 
   private Outcome replay() {
@@ -184,5 +187,27 @@ class LostRowsTest {
     replay();
     assertThat(shard.state.pressure()).isEqualTo(FlushPressure.SOON);
     close();
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void rowOfACheckpointedModelCanBeAssignedAgain(boolean markedAsLost) throws IOException {
+    damageVersion(false, DAMAGED);
+    if (markedAsLost) {
+      push(Operation.ADD, 1, DAMAGED);
+    }
+    assertThatThrownBy(() -> pushToOverlay(Operation.ADD, 1)).isInstanceOf(StoreException.class);
+    pushToOverlay(Operation.ASSIGN, 7);
+    pushToOverlay(Operation.ADD, 1);
+    for (long key : KEYS) {
+      assertThat(value(key)).isEqualTo(8f + key);
+    }
+    assertThatThrownBy(() -> value(DAMAGED + 1)).isInstanceOf(StoreException.class);
+    close();
+  }
+
+  private void pushToOverlay(Operation operation, float add) {
+    RowPush push = rowPush(TABLE, operation, add, KEYS);
+    shard.state.overlay().push(1, TABLE.id(), push, null, Map.of(TABLE.id(), TABLE));
   }
 }

@@ -8,9 +8,12 @@ import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.BlockLayout;
+import io.tensorhold.server.store.StoreException;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.Map;
 import java.util.NavigableMap;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.function.LongSupplier;
 import org.jspecify.annotations.Nullable;
@@ -55,10 +58,21 @@ public final class BlockOverlay {
       requireSpace(push, parameters);
     }
     boolean updates = push.received().isEmpty();
+    Set<BlockKey> lost = new HashSet<>();
     for (Part part : push.parts()) {
       BlockKey key = new BlockKey(part.parameter(), part.block());
       ParameterRecord parameter = parameters.get(part.parameter());
-      var _ = updates ? writable(key, parameter) : load(key, parameter);
+      try {
+        var _ = updates ? writable(key, parameter) : load(key, parameter);
+      } catch (StoreException e) {
+        if (!e.damagedForGood() || !push.replaces(part, parameter)) {
+          throw e;
+        }
+        lost.add(key);
+      }
+    }
+    for (BlockKey key : lost) { // only now: a push that fails must leave no zeros in their place
+      add(key, parameters.get(key.parameter()).zeroBlock(key.block()));
     }
     long offset = 0;
     for (int i = 0; i < push.parts().size(); i++) {
@@ -119,10 +133,14 @@ public final class BlockOverlay {
     BlockBuffer block = blocks.get(key);
     if (block == null) {
       block = logged.read(parameter, key.block());
-      bytes += block.bytes();
-      blocks.put(key, block);
+      add(key, block);
     }
     return block;
+  }
+
+  private void add(BlockKey key, BlockBuffer block) {
+    bytes += block.bytes();
+    blocks.put(key, block);
   }
 
   /** Blocks of the parameters from first to last, retained for the caller, in order. */

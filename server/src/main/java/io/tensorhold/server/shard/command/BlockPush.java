@@ -276,4 +276,11 @@ public record BlockPush(
       return Long.hashCode(parameter) * 31 + block;
     }
   }
+
+  /** Whether a part replaces its whole block, which may then have been lost. */
+  public boolean replaces(Part part, ParameterRecord parameter) {
+    return operation == Operation.RESTORE
+        ? !parameter.restoresSlots(part.block(), part.payloadBytes())
+        : operation == Operation.ASSIGN && part.runs().length == 0;
+  }
 }

@@ -6,11 +6,14 @@ import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.update.RowUpdate;
 import io.tensorhold.server.store.RowLayout;
 import io.tensorhold.server.store.RowReads;
+import io.tensorhold.server.store.StoreException;
 import java.lang.foreign.MemorySegment;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
@@ -88,7 +91,11 @@ public final class RowOverlay {
       requireSpace((long) missing.length * rows.rowBytes());
     }
     if (missing.length > 0) {
-      copy(table, missing, rows);
+      if (push.operation() == Operation.GRADIENT || push.operation() == Operation.ADD) {
+        copy(table, missing, rows);
+      } else {
+        copyForOverwriting(table, missing, rows);
+      }
       rows.find(keys, 0, keys.length, slots);
     }
     long valueBytes = push.valueBytes(table);
@@ -120,10 +127,41 @@ public final class RowOverlay {
 
           @Override
           public void absent(int i) {
-            int slot = rows.append(keys[i]);
-            RowLayout.remove(rows.page(slot), rows.offset(slot));
+            appendAbsent(rows, keys[i]);
           }
         });
+  }
+
+  /** The same for a push that overwrites the rows: those that are lost count as never written. */
+  private void copyForOverwriting(ParameterRecord table, long[] keys, RowCache rows) {
+    if (tryCopy(table, keys, rows)) {
+      return;
+    }
+    List<Long> lost = new ArrayList<>();
+    for (long key : keys) {
+      if (rows.find(key) == RowCache.ABSENT && !tryCopy(table, new long[] {key}, rows)) {
+        lost.add(key);
+      }
+    }
+    lost.forEach(key -> appendAbsent(rows, key)); // only now: a failed push must not hide the loss
+  }
+
+  /** Copies rows; false if one of them is lost, and then only some are copied. */
+  private boolean tryCopy(ParameterRecord table, long[] keys, RowCache rows) {
+    try {
+      copy(table, keys, rows);
+      return true;
+    } catch (StoreException e) {
+      if (!e.damagedForGood()) {
+        throw e;
+      }
+      return false;
+    }
+  }
+
+  private static void appendAbsent(RowCache rows, long key) {
+    int slot = rows.append(key);
+    RowLayout.remove(rows.page(slot), rows.offset(slot));
   }
 
   private void requireSpace(long more) {
