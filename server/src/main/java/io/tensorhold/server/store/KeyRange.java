@@ -20,7 +20,9 @@ import org.rocksdb.WriteOptions;
  */
 @SuppressWarnings("ArrayRecordComponent") // keys on their way to RocksDB, never compared
 record KeyRange(byte[] from, byte[] end) {
-  private static final byte[] KINDS = {StoreKeys.BLOCK, StoreKeys.ROW, StoreKeys.KEPT_ROW};
+  private static final byte[] KINDS = {
+    StoreKeys.BLOCK, StoreKeys.ROW, StoreKeys.KEPT_ROW, StoreKeys.KEPT
+  };
 
   /** Of the keys of parameters' blocks and rows, the ranges in which a database has any. */
   static List<KeyRange> stored(RocksDB rocks, IdRanges parameters) {

@@ -33,8 +33,11 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** What a shard takes of the Java heap, which is far smaller than its memory budget. */
 class ShardHeapTest {
@@ -133,6 +136,65 @@ class ShardHeapTest {
 
       assertThat(shard.state.memoryBytes()).isZero();
     }
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  @org.junit.jupiter.api.Tag("long")
+  void deletionDoesNotCopyTheIndexOfKeptBlocks(boolean ofModel) {
+    int blocks = 100;
+    int versions = 500;
+    List<byte[]> log = versions(blocks, versions);
+    log.add(EntryFormat.version(VersionChange.delete(4, 7, 7))); // these two load the classes
+    log.add(EntryFormat.drop(9, 9));
+    log.add(ofModel ? EntryFormat.drop(7, 7) : EntryFormat.version(VersionChange.delete(5, 7, 7)));
+    ThreadMXBean thread = (ThreadMXBean) ManagementFactory.getThreadMXBean();
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks)) {
+      shard.replay(log, log.size() - 2);
+      shard.flush();
+      shard.reopen();
+      long before = thread.getCurrentThreadAllocatedBytes();
+      shard.replay(log, log.size() - 1);
+      assertThat(thread.getCurrentThreadAllocatedBytes() - before)
+          .isLessThan(4L * blocks * versions);
+      shard.flush();
+      assertThat(shard.stored()).hasSize(ofModel ? 0 : 1);
+    }
+  }
+
+  @Test
+  void deletedBlocksAreFlushedByTheirNumber() {
+    List<byte[]> log = versions(17, 2);
+    log.add(EntryFormat.version(VersionChange.delete(2, 7, 7)));
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks)) {
+      shard.replay(log, log.size() - 2);
+      shard.flush();
+      shard.state.close();
+      shard.state =
+          new ShardState(0, shard.store, () -> 64 << 20, () -> 16, Kernels.best(), () -> false);
+      shard.replay(log, log.size() - 1);
+      assertThat(shard.state.pressure()).isEqualTo(FlushPressure.NOW);
+    }
+  }
+
+  /** The log of a tensor whose blocks all change after each version. */
+  private static List<byte[]> versions(int blocks, int versions) {
+    ParameterRecord tensor = new ParameterRecord(7, DType.F32, Codec.F32, 256L * blocks, 256, null);
+    List<byte[]> log = new ArrayList<>(List.of(EntryFormat.register(tensor)));
+    List<Part> parts =
+        IntStream.range(0, blocks)
+            .mapToObj(block -> new Part(7, block, Codec.F32, 1024, new int[0]))
+            .toList();
+    MemorySegment values = MemorySegment.ofArray(new float[256 * blocks]);
+    for (int version = 1; version <= versions; version++) {
+      log.add(EntryFormat.version(VersionChange.seal(version, 7, 7)));
+      log.add(
+          EntryFormat.push(
+              new BlockPush(List.of(new Tag(1, version, version)), Operation.ADD, parts, values)));
+    }
+    return log;
   }
 
   private static BlockPush add(long seq, int block) {

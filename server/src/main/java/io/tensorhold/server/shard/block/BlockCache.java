@@ -302,16 +302,16 @@ public final class BlockCache {
     return dirtyBytes + flushingBytes;
   }
 
-  /** How urgently the dirty blocks should be flushed. */
+  /** How urgently the dirty and deleted blocks should be flushed. */
   public FlushPressure pressure() {
     long allowed = budget.getAsLong();
     long most = mostBlocks.getAsLong();
     if (dirtyBytes > allowed / 2
         || unflushedBytes() > allowed - allowed / 4
-        || size() - clean.size() > most) {
+        || size() - clean.size() + deletions.size() > most) {
       return FlushPressure.NOW;
     }
-    return dirtyBytes > allowed / 4 || dirty.size() > most / 2
+    return dirtyBytes > allowed / 4 || dirty.size() + deletions.size() > most / 2
         ? FlushPressure.SOON
         : FlushPressure.NONE;
   }

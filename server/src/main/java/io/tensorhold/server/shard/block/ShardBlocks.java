@@ -109,11 +109,7 @@ public final class ShardBlocks {
     if (push.operation() == Operation.ASSIGN && assignsSame(index, push, i, offset)) {
       return true;
     }
-    boolean replaces =
-        push.operation() == Operation.RESTORE
-            ? !parameter.restoresSlots(part.block(), part.payloadBytes())
-            : push.operation() == Operation.ASSIGN && part.runs().length == 0;
-    BlockBuffer block = writable(index, key, parameter, replaces);
+    BlockBuffer block = writable(index, key, parameter, push.replaces(part, parameter));
     if (block != null && block.lost()) {
       return false;
     }
@@ -358,7 +354,8 @@ public final class ShardBlocks {
    * ever written.
    */
   public NavigableMap<BlockKey, Boolean> inMemory(ParameterRecord parameter) {
-    TreeMap<BlockKey, Boolean> all = new TreeMap<>(versions.of(parameter.id(), parameter.id()));
+    TreeMap<BlockKey, Boolean> all = new TreeMap<>();
+    versions.forEach(parameter, all::put);
     BlocksInMemory inMemory = new BlocksInMemory(parameter);
     while (inMemory.step(cache)) {}
     for (int i = 0; i < inMemory.count(); i++) {

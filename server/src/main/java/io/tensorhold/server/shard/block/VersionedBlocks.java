@@ -8,14 +8,12 @@ import io.tensorhold.server.shard.metadata.SealedVersion;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.ShardStore;
-import java.util.Collection;
+import java.util.ArrayList;
 import java.util.List;
-import java.util.Map;
 import java.util.NavigableMap;
-import java.util.NavigableSet;
 import java.util.Objects;
 import java.util.TreeMap;
-import java.util.stream.IntStream;
+import java.util.function.BiConsumer;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -25,16 +23,11 @@ import org.jspecify.annotations.Nullable;
  * serves that version and all earlier ones down to the one that it was last preserved for, and a
  * version reads the oldest block preserved for it or a later version, else the live block. A block
  * that had never been written is recorded without bytes.
- *
- * <p>The index of preserved blocks is in memory and takes some 100 bytes for each block of a
- * megabyte.
  */
 public final class VersionedBlocks {
   private final ShardMetadata metadata;
   private final BlockCache cache;
-
-  /** Whether each preserved block had been written. */
-  private final TreeMap<BlockKey, Boolean> blocks = new TreeMap<>();
+  private final KeptIndex kept;
 
   /** Changes since the last flush, and those of the current one; null is a removal. */
   private TreeMap<BlockKey, @Nullable Boolean> changed = new TreeMap<>();
@@ -44,75 +37,52 @@ public final class VersionedBlocks {
   VersionedBlocks(ShardStore store, ShardMetadata metadata, BlockCache cache) {
     this.metadata = metadata;
     this.cache = cache;
-    store.forEachKept(blocks::put);
+    this.kept = new KeptIndex(store::forEachKept);
+    metadata.dropped.forEach(kept::drop); // the disk may have refused to delete them
   }
 
   /** The key that a version reads a block under; null if it reads the live one. */
   @Nullable BlockKey serving(BlockKey live, long version) {
-    BlockKey key = blocks.floorKey(live.at(version));
-    return key != null && key.sameBlock(live) && key.version() != 0 ? key : null;
+    return kept.serving(live, version);
   }
 
   /** Whether a preserved block had been written. */
   boolean written(BlockKey key) {
-    return blocks.getOrDefault(key, false);
+    return kept.written(key);
   }
 
   /** Those preserved blocks in a range of a parameter's blocks that had never been written. */
   List<BlockKey> unwritten(long parameter, int from, int to) {
-    return of(parameter, parameter).entrySet().stream()
-        .filter(block -> !block.getValue())
-        .map(Map.Entry::getKey)
-        .filter(key -> from <= key.block() && key.block() < to)
-        .toList();
+    List<BlockKey> unwritten = new ArrayList<>();
+    kept.forEach(
+        parameter,
+        from,
+        to,
+        (key, written) -> {
+          if (!written) {
+            unwritten.add(key);
+          }
+        });
+    return unwritten;
   }
 
   void add(BlockKey key, boolean written) {
-    blocks.put(key, written);
+    kept.put(key, written);
     changed.put(key, written);
   }
 
-  /** Keys of the live blocks of which the parameters from first to last have preserved ones. */
-  List<BlockKey> blocks(long first, long last) {
-    return of(first, last).keySet().stream().map(key -> key.at(0)).distinct().toList();
+  /** Calls back with the preserved blocks of a parameter, and whether they had been written. */
+  void forEach(ParameterRecord parameter, BiConsumer<BlockKey, Boolean> visitor) {
+    kept.forEach(parameter.id(), 0, parameter.blocks(), visitor);
   }
 
-  /** Preserved blocks of the parameters from first to last, in order. */
-  NavigableMap<BlockKey, Boolean> of(long first, long last) {
-    BlockKey end = new BlockKey(last, -1, 1); // the last key on disk of any block
-    return blocks.subMap(new BlockKey(first, 0), true, end, true);
-  }
-
-  /** Removes and returns the blocks that none of the versions reads. */
-  List<BlockKey> removeUnread(long first, long last, NavigableSet<Long> versions) {
-    List<BlockKey> all = List.copyOf(of(first, last).keySet());
-    return remove(
-        IntStream.range(0, all.size())
-            .filter(i -> !isRead(all.get(i), i + 1 < all.size() ? all.get(i + 1) : null, versions))
-            .mapToObj(all::get)
-            .toList());
-  }
-
-  /** Whether a version reads a block; {@code older} is the next one in the order of keys. */
-  private static boolean isRead(
-      BlockKey key, @Nullable BlockKey older, NavigableSet<Long> versions) {
-    Long latest = versions.floor(key.version());
-    long from = older != null && older.sameBlock(key) ? older.version() : 0;
-    return latest != null && latest > from;
-  }
-
-  /** Deletes the blocks of the parameters from first to last. */
+  /**
+   * Forgets the blocks of the parameters from first to last. On disk they go as ranges after the
+   * next flush: see {@link ShardStore#free}.
+   */
   void drop(long first, long last) {
-    cache.delete(remove(of(first, last).keySet()));
-  }
-
-  private List<BlockKey> remove(Collection<BlockKey> keys) {
-    List<BlockKey> removed = List.copyOf(keys);
-    for (BlockKey key : removed) {
-      blocks.remove(key);
-      changed.put(key, null);
-    }
-    return removed;
+    kept.drop(first, last);
+    KeptIndex.range(changed, first, last).clear();
   }
 
   /**
@@ -184,7 +154,10 @@ public final class VersionedBlocks {
       return sealed;
     }
     metadata.versions.delete(change);
-    cache.delete(removeUnread(first, change.last(), metadata.versions.numbers(first)));
+    List<BlockKey> unread =
+        kept.removeUnread(first, change.last(), metadata.versions.numbers(first));
+    unread.forEach(key -> changed.put(key, null));
+    cache.delete(unread);
     return Outcome.APPLIED;
   }
 
@@ -199,7 +172,7 @@ public final class VersionedBlocks {
   private void preserveForLate(VersionChange sealed) {
     long version = sealed.version();
     Long lower = metadata.versions.numbers(sealed.first()).lower(version);
-    for (BlockKey live : blocks(sealed.first(), sealed.last())) {
+    for (BlockKey live : kept.blocks(sealed.first(), sealed.last())) {
       BlockKey higher = serving(live, version);
       ParameterRecord parameter = metadata.parameters.get(live.parameter());
       if (higher == null || parameter == null) {
