@@ -70,8 +70,12 @@ public record FlushBatch(
     for (var parameter : parameters.entrySet()) {
       put(writer, StoreKeys.parameter(parameter.getKey()), parameter.getValue());
     }
-    if (rows != null) {
+    if (rows != null && rows.next()) {
+      writer.delete(StoreKeys.PADDING_BEFORE_ROWS);
       put(writer, rows);
+      if (!kept.isEmpty()) {
+        writer.delete(StoreKeys.PADDING_AFTER_ROWS);
+      }
     }
     for (var one : kept.entrySet()) {
       Boolean written = one.getValue();
@@ -89,9 +93,10 @@ public record FlushBatch(
     }
   }
 
+  /** Writes the current row and all that follow. */
   private static void put(SstFileWriter writer, Rows rows) throws RocksDBException {
     ByteBuffer key = ByteBuffer.allocateDirect(StoreKeys.KEPT_ROW_BYTES);
-    while (rows.next()) {
+    do {
       if (RowLayout.absent(rows.row(), 0)) {
         writer.delete(StoreKeys.row(rows.table(), rows.key()));
         continue;
@@ -102,6 +107,6 @@ public record FlushBatch(
         StoreKeys.putKeptRow(key.clear(), rows.table(), rows.key(), rows.seal());
       }
       writer.put(key.flip(), RowLayout.seal(rows.row()).asByteBuffer());
-    }
+    } while (rows.next());
   }
 }

@@ -48,8 +48,9 @@ final class Ingestion {
         }
       }
       try (SstFileWriter writer = stage(env, files)) {
-        if (!apart) {
+        if (!apart && !writes.blocks().isEmpty()) {
           writes.blocksTo(writer);
+          writer.delete(StoreKeys.PADDING_AFTER_BLOCKS);
         }
         writes.restTo(writer);
         writer.finish();

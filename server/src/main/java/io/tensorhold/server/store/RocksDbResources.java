@@ -27,6 +27,7 @@ import org.rocksdb.WriteBufferManager;
  */
 public final class RocksDbResources implements AutoCloseable {
   private static final long WRITE_BUFFER_BYTES = 4L << 20;
+  static final int DATA_BLOCK_BYTES = 4 << 10;
   static final long TARGET_FILE_BYTES = 256L << 20;
   private static final long LEVEL_BASE_BYTES = 1L << 30;
 
@@ -76,7 +77,7 @@ public final class RocksDbResources implements AutoCloseable {
     BlockBasedTableConfig table =
         new BlockBasedTableConfig()
             .setBlockCache(cache)
-            .setBlockSize(4 << 10)
+            .setBlockSize(DATA_BLOCK_BYTES)
             .setDataBlockIndexType(DataBlockIndexType.kDataBlockBinaryAndHash)
             .setFilterPolicy(bloom)
             .setIndexType(IndexType.kTwoLevelIndexSearch)

@@ -21,6 +21,7 @@ import java.util.Arrays;
  * 'V'  u64 parameter  u32 block  u64 version   says that a block is kept for a version, so that nobody
  *                                              reads blocks to know which are: u8 1, or 0 if it had never
  *                                              been written and there is none
+ * 'L', 'Q', 'T'  zeros                         padding: only ever deleted
  * </pre>
  *
  * Numbers are big-endian.
@@ -40,7 +41,22 @@ final class StoreKeys {
   static final byte[] KEPT_FROM = {KEPT};
   static final byte[] KEPT_TO = {KEPT + 1};
 
+  static final byte[] PADDING_AFTER_BLOCKS = padding('L');
+  static final byte[] PADDING_BEFORE_ROWS = padding('Q');
+  static final byte[] PADDING_AFTER_ROWS = padding('T');
+
   private StoreKeys() {}
+
+  /**
+   * An unused key whose tombstone fills a data block of RocksDB, and so ends it.
+   *
+   * <p>A shard that opens reads its own records in every file, and the key that follows them. If
+   * they shared a checksum with blocks or rows, damage of those would lose the whole shard. Files
+   * of their own would multiply the compactions.
+   */
+  private static byte[] padding(char kind) {
+    return Arrays.copyOf(new byte[] {(byte) kind}, RocksDbResources.DATA_BLOCK_BYTES);
+  }
 
   static byte[] block(BlockKey key) {
     return block(BLOCK, key);
