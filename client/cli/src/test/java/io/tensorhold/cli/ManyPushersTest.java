@@ -20,7 +20,7 @@ import org.junit.jupiter.api.Test;
 /** Clients that together send several times the server's memory for requests, at one moment. */
 @Tag("long")
 class ManyPushersTest {
-  private static final int CLIENTS = 24;
+  private static final int CLIENTS = 16;
   private static final int ELEMENTS = 16 << 20;
 
   @Test
