@@ -12,6 +12,7 @@ import io.tensorhold.proto.v1.CatalogGrpc;
 import io.tensorhold.proto.v1.ClusterGrpc;
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.GetClusterMapRequest;
+import io.tensorhold.proto.v1.HeartbeatRequest;
 import io.tensorhold.proto.v1.PullHeader;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.PullRowsHeader;
@@ -372,11 +373,18 @@ final class ClusterConnection implements AutoCloseable {
     return catalogLeader(TrainingGrpc::newBlockingStub, ATTEMPT, deadline, call);
   }
 
-  /** The same, with attempts that take no longer than this, or than others do. */
-  <T> T training(
-      long deadline, Duration attempt, Function<TrainingGrpc.TrainingBlockingStub, T> call) {
+  /** Sends a heartbeat, in attempts that take no longer than this, or than others do. */
+  void heartbeat(HeartbeatRequest request, Duration attempt) {
     Duration most = attempt.compareTo(ATTEMPT) < 0 ? attempt : ATTEMPT;
-    return catalogLeader(TrainingGrpc::newBlockingStub, most, deadline, call);
+    long deadline = deadlineNanos();
+    var _ =
+        leader(
+            "the catalog",
+            ClusterMap::getCatalogLeader,
+            deadline,
+            ServerConnection::heartbeatChannel,
+            channel ->
+                within(TrainingGrpc.newBlockingStub(channel), most, deadline).heartbeat(request));
   }
 
   /** As {@link #catalog}, for the Versions service; sealing a version may take a while. */
@@ -417,7 +425,7 @@ final class ClusterConnection implements AutoCloseable {
       long deadline,
       Function<S, T> call) {
     // A server that still leads after an attempt ran out of time is slow, and would never answer
-    // within that time: it gets twice as much. Shorter attempts are for calls that can't be late.
+    // within that time: it gets twice as much.
     Map<Channel, Duration> longer = new HashMap<>();
     try {
       return leader(
@@ -429,8 +437,7 @@ final class ClusterConnection implements AutoCloseable {
             try {
               return call.apply(within(service.apply(channel), time, deadline));
             } catch (StatusRuntimeException e) {
-              if (e.getStatus().getCode() == Status.Code.DEADLINE_EXCEEDED
-                  && attempt.compareTo(ATTEMPT) >= 0) {
+              if (e.getStatus().getCode() == Status.Code.DEADLINE_EXCEEDED) {
                 longer.put(channel, time.multipliedBy(time.toNanos() < deadlineNanos ? 2 : 1));
               }
               throw e;
@@ -448,6 +455,15 @@ final class ClusterConnection implements AutoCloseable {
       Function<ClusterMap, String> leaderId,
       long deadline,
       Function<ManagedChannel, T> call) {
+    return leader(what, leaderId, deadline, ServerConnection::channel, call);
+  }
+
+  private <T> T leader(
+      String what,
+      Function<ClusterMap, String> leaderId,
+      long deadline,
+      Function<ServerConnection, ManagedChannel> channel,
+      Function<ManagedChannel, T> call) {
     ClusterMap known = map();
     String next = CachedMap.address(known, leaderId.apply(known));
     boolean hinted = false;
@@ -456,7 +472,7 @@ final class ClusterConnection implements AutoCloseable {
           new TensorholdException("UNAVAILABLE", what + " has no leader now");
       if (next != null) {
         try {
-          return call.apply(server(next).channel());
+          return call.apply(channel.apply(server(next)));
         } catch (RuntimeException e) {
           failure = TensorholdException.of(e);
         }

@@ -55,7 +55,7 @@ final class Heartbeat {
         if (!stopped) {
           HeartbeatRequest request = request();
           // A leader that hangs may have a successor, which begins the lease anew.
-          cluster.training(cluster.deadlineNanos(), pause, stub -> stub.heartbeat(request));
+          cluster.heartbeat(request, pause);
         }
       } catch (TensorholdException e) {
         if (e.reason().startsWith("SESSION_")) {

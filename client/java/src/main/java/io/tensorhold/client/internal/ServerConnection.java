@@ -39,6 +39,7 @@ public final class ServerConnection implements AutoCloseable {
   private final boolean secured;
   private final Sockets sockets = new Sockets();
   private final ManagedChannel tcp;
+  private final ManagedChannel heartbeats;
   private final List<Recall> recalls = new ArrayList<>();
   private volatile @Nullable Local local;
   private boolean closed;
@@ -58,11 +59,12 @@ public final class ServerConnection implements AutoCloseable {
     this.address = address;
     this.token = new TokenHeader(token);
     this.secured = tls != null || !token.text().isEmpty();
-    this.tcp =
+    var builder =
         ChannelSettings.client(host, port, tls, sockets)
             .intercept(this.token, AnswerGate.INTERCEPTOR)
-            .disableRetry() // gRPC would buffer messages, whose memory may change before a retry
-            .build();
+            .disableRetry(); // gRPC would buffer messages, whose memory may change before a retry
+    this.tcp = builder.build();
+    this.heartbeats = builder.build();
   }
 
   /** The server's {@code host:port}. */
@@ -81,10 +83,23 @@ public final class ServerConnection implements AutoCloseable {
    * two minutes, in which a restarted server would go on seeming dead.
    */
   public ManagedChannel tcpChannel() {
-    if (tcp.getState(false) == ConnectivityState.TRANSIENT_FAILURE) {
-      tcp.resetConnectBackoff();
+    return withoutBackoff(tcp);
+  }
+
+  /**
+   * The channel for heartbeats. Over TCP it is one of their own: a busy server may not read a
+   * connection with large pushes for longer than a lease.
+   */
+  public ManagedChannel heartbeatChannel() {
+    Local near = local;
+    return near != null ? near.channel : withoutBackoff(heartbeats);
+  }
+
+  private static ManagedChannel withoutBackoff(ManagedChannel channel) {
+    if (channel.getState(false) == ConnectivityState.TRANSIENT_FAILURE) {
+      channel.resetConnectBackoff();
     }
-    return tcp;
+    return channel;
   }
 
   /** As {@link SharedSlots#take}; null if no memory is shared with the server. */
@@ -200,6 +215,7 @@ public final class ServerConnection implements AutoCloseable {
       near.channel.shutdownNow();
     }
     tcp.shutdownNow();
+    heartbeats.shutdownNow();
     sweep(0);
   }
 }
