@@ -11,6 +11,7 @@ import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import software.amazon.awssdk.awscore.exception.AwsErrorDetails;
+import software.amazon.awssdk.core.exception.SdkException;
 import software.amazon.awssdk.services.s3.S3Client;
 import software.amazon.awssdk.services.s3.model.S3Exception;
 
@@ -23,6 +24,7 @@ final class S3Clients implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(S3Clients.class);
 
   private static final long PATIENCE_NANOS = TimeUnit.MINUTES.toNanos(15);
+  private static final long RESTART_NANOS = TimeUnit.MINUTES.toNanos(1);
   private static final long FIRST_PAUSE_MILLIS = 1000;
   private static final long LONGEST_PAUSE_MILLIS = 30_000;
 
@@ -45,6 +47,9 @@ final class S3Clients implements AutoCloseable {
   private final Pause pause;
   private final S3Client byPath;
   private volatile boolean refusesPaths;
+
+  /** Until the store has answered, a failed connection more likely means a wrong address. */
+  private volatile boolean answered;
 
   /**
    * Sends requests through a client.
@@ -80,16 +85,21 @@ final class S3Clients implements AutoCloseable {
     for (int attempt = 0; ; attempt++) {
       boolean refused = refusesPaths;
       try {
-        return request.apply(present());
-      } catch (S3Exception e) {
-        if (byHost != null && !refused && WANTS_HOST.contains(code(e))) {
+        T answer = request.apply(present());
+        answered = true;
+        return answer;
+      } catch (SdkException e) {
+        if (byHost != null
+            && !refused
+            && e instanceof S3Exception why
+            && WANTS_HOST.contains(code(why))) {
           refusesPaths = true;
           continue;
         }
         long millis = Math.min(FIRST_PAUSE_MILLIS << Math.min(attempt, 10), LONGEST_PAUSE_MILLIS);
         millis = ThreadLocalRandom.current().nextLong(millis / 2, millis);
         waited += TimeUnit.MILLISECONDS.toNanos(millis);
-        if (!BUSY.contains(e.statusCode()) || waited > PATIENCE_NANOS) {
+        if (waited > patienceNanos(e)) {
           throw e;
         }
         if (attempt == 0) {
@@ -98,6 +108,16 @@ final class S3Clients implements AutoCloseable {
         sleep(millis);
       }
     }
+  }
+
+  /** How long a failure is waited out. Timeouts have taken their time already. */
+  private long patienceNanos(SdkException failure) {
+    if (failure instanceof S3Exception refusal) {
+      return BUSY.contains(refusal.statusCode()) ? PATIENCE_NANOS : 0;
+    }
+    Throwable cause = failure.getCause();
+    boolean dropped = cause instanceof IOException && !(cause instanceof InterruptedIOException);
+    return answered && dropped ? RESTART_NANOS : 0;
   }
 
   /** Empty for an answer without a body, as that to a HEAD. */
