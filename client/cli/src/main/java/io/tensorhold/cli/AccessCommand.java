@@ -235,7 +235,8 @@ final class AccessCommand implements Callable<Integer> {
       show(
           globals,
           name,
-          "Keep it: it is not shown again.",
+          "Keep it: it is not shown again. It has all grants of %s, also earlier and later ones."
+              .formatted(name),
           access -> access.createToken(name, expires, grants));
       return 0;
     }

@@ -3,6 +3,7 @@ package io.tensorhold.http;
 import io.tensorhold.client.internal.AnswerGate;
 import java.io.IOException;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 
 /**
  * Bounds the heap of commits: those that read or build large descriptions, lists of versions or
@@ -25,6 +26,11 @@ final class CommitGate extends AnswerGate {
     T run() throws IOException;
   }
 
+  /** A condition that throws unless it holds. */
+  interface Check {
+    void run() throws IOException;
+  }
+
   private final Semaphore turn;
   private long counted;
   private boolean held;
@@ -39,8 +45,10 @@ final class CommitGate extends AnswerGate {
    * Runs an attempt, at most twice. It must only read before its first change of the cluster.
    *
    * @param turn the one permit that all large commits share
+   * @param awaited throws if the commit is to wait no longer
    */
-  static <T> T run(Semaphore turn, Attempt<T> attempt) throws IOException, InterruptedException {
+  static <T> T run(Semaphore turn, Check awaited, Attempt<T> attempt)
+      throws IOException, InterruptedException {
     CommitGate gate = new CommitGate(turn);
     ScopedValue.Carrier gated = ScopedValue.where(PRESENT, gate);
     try {
@@ -51,7 +59,9 @@ final class CommitGate extends AnswerGate {
           throw e;
         }
       }
-      turn.acquire();
+      while (!turn.tryAcquire(1, TimeUnit.SECONDS)) {
+        awaited.run();
+      }
       gate.admitAll();
       return gated.call(attempt::run);
     } finally {

@@ -23,8 +23,10 @@ import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.VisibleText;
 import java.io.CharConversionException;
+import java.io.FilterOutputStream;
 import java.io.IOException;
 import java.io.InputStream;
+import java.io.OutputStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
@@ -80,6 +82,7 @@ final class CommitPlan {
   private final Map<ByteString, Spool.File> copiesByHash = new HashMap<>();
 
   private final Map<String, AliasSpec> formerAliases = new HashMap<>();
+  private final Map<String, ByteString> hashed = new HashMap<>();
   private final ModelSpec.Builder spec;
   private final Map<String, Source> sources = new HashMap<>();
 
@@ -250,13 +253,32 @@ final class CommitPlan {
       if (file.bytes() > FileHashes.GIT_BYTES
           && known.mayHave(file.bytes())
           && before.hashes(file).getSha256().isEmpty()
-          && FileHashes.of(file.bytes(), out -> before.writeTo(file, out))
-              .getSha256()
-              .equals(known.sha256())) {
+          && sha256(file).equals(known.sha256())) {
         return file;
       }
     }
     return null;
+  }
+
+  private ByteString sha256(ModelFile file) throws IOException {
+    ByteString hash = hashed.get(file.name());
+    if (hash == null) {
+      hash =
+          FileHashes.of(file.bytes(), out -> before.writeTo(file, whileAwaited(out))).getSha256();
+      hashed.put(file.name(), hash);
+    }
+    return hash;
+  }
+
+  /** A stream that fails once the client has gone: other commits may wait for this one. */
+  private OutputStream whileAwaited(OutputStream target) {
+    return new FilterOutputStream(target) {
+      @Override
+      public void write(byte[] bytes, int offset, int length) throws IOException {
+        request.requireAwaited();
+        out.write(bytes, offset, length);
+      }
+    };
   }
 
   /**

@@ -93,7 +93,8 @@ final class Committer {
       long end = System.nanoTime() + PATIENCE.toNanos();
       while (true) {
         try {
-          return CommitGate.run(large, () -> attempt(client, model(client, name), request));
+          return CommitGate.run(
+              large, request::requireAwaited, () -> attempt(client, model(client, name), request));
         } catch (TensorholdException e) {
           boolean overtaken = e.is(Reason.MODEL_EXISTS) || e.is(Reason.VERSION_EXISTS);
           if (!overtaken || System.nanoTime() - end > 0) {

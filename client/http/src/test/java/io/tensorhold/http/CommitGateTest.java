@@ -1,8 +1,10 @@
 package io.tensorhold.http;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.internal.AnswerGate;
+import java.io.IOException;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
@@ -19,6 +21,7 @@ class CommitGateTest {
     int free =
         CommitGate.run(
             turn,
+            () -> {},
             () -> {
               try {
                 for (int i = 0; i <= CommitGate.SUM_BYTES / Lookup.FREE_BYTES; i++) {
@@ -42,6 +45,7 @@ class CommitGateTest {
     boolean admitted =
         CommitGate.run(
             turn,
+            () -> {},
             () -> {
               AnswerGate gate = AnswerGate.PRESENT.get();
               return gate.admitsAnswer(Lookup.FREE_BYTES)
@@ -49,6 +53,21 @@ class CommitGateTest {
                   && gate.admitsAnswer(Lookup.FULL_BYTES);
             });
     assertThat(admitted).isTrue();
+    assertThat(turn.availablePermits()).isZero();
+  }
+
+  @Test
+  void commitStopsWaitingWhenItsClientHasGone() {
+    CommitGate.Check gone =
+        () -> {
+          throw new IOException("gone");
+        };
+    CommitGate.Attempt<Boolean> large =
+        () -> {
+          Lookup.count(Lookup.FULL_BYTES);
+          return true;
+        };
+    assertThatThrownBy(() -> CommitGate.run(turn, gone, large)).hasMessage("gone");
     assertThat(turn.availablePermits()).isZero();
   }
 }

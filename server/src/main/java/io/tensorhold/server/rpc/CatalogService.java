@@ -79,6 +79,14 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
         });
   }
 
+  /** Shards forget sessions of the group with the most. An identity can fill only 8 of the 256. */
+  private int sessionGroup() {
+    int connection = Call.current().connection().number;
+    return catalog.state().access().enforced()
+        ? (Call.current().caller().name().hashCode() << 3) | (connection & 7)
+        : connection;
+  }
+
   /** The identity whose limits a new model counts for. */
   private String owner() {
     AccessTable access = catalog.state().access();
@@ -137,7 +145,7 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
         reply,
         () -> {
           checkLabel(request.getLabel());
-          NewSession session = catalog.state().newSession(Call.current().connection().number);
+          NewSession session = catalog.state().newSession(sessionGroup());
           return append(command().setOpenSession(request).setNewSession(session))
               .thenApply(done -> OpenSessionResponse.newBuilder().setSession(done.getId()).build());
         });
