@@ -177,6 +177,34 @@ def test_a_state_without_the_group_of_rows_is_told(job):
         optimizer.load_state_dict(state)
 
 
+def test_what_a_group_of_unequal_tables_has_changed_stays_for_all(client, name):
+    tables = {
+        key: TableSpec(1, "constant", {"value": 1}, optimizer=Optimizer("sgd", own))
+        for key, own in {"a": {"lr": 0.5}, "b": {"lr": 1, "weight_decay": 1}}.items()
+    }
+    model = client.create_model(name, tables)
+    rows = torch.nn.ModuleList(RemoteEmbedding(client, model.table(one)) for one in tables)
+    with client.join(name, 0) as worker:
+        optimizer = RemoteOptimizer(rows, worker)
+        for decay, moved in (0, 0.5), (1, 0.75):
+            optimizer.param_groups[0]["weight_decay"] = decay
+            assert rate_of_rows(rows[0], optimizer) == moved
+        optimizer.param_groups[0]["weight_decay"] = 0
+        lr_scheduler.OneCycleLR(optimizer, 1, 9, div_factor=4, cycle_momentum=False)
+        assert [rate_of_rows(one, optimizer) for one in rows] == [0.25, 0.25]
+
+
+def test_a_warm_up_from_zero_makes_no_other_group_that_of_the_model(client, name):
+    net = torch.nn.Linear(1, 1)
+    local = torch.optim.SGD([{"params": [net.weight]}, {"params": [net.bias], "lr": 1}], 0.25)
+    lr_scheduler.LambdaLR(local, lambda step: min(1, step))
+    model = create_from_module(client, name, net, optimizer=local, tables={"t": TableSpec(1)})
+    with client.join(name, 0) as worker:
+        ours = RemoteOptimizer([net.bias], worker)
+        resume_schedule(lr_scheduler.LambdaLR(ours, lambda step: min(1, step)), 1)
+        assert rate_of_rows(RemoteEmbedding(client, model.table("t")), ours) == 0.25
+
+
 def test_groups_count_in_any_iterable_and_more_than_once(job):
     net, words, worker = job
     groups = [{"params": net.parameters()}, {"params": words.parameters(), "lr": 0.25}]

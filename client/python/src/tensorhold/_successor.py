@@ -79,11 +79,14 @@ class Successor:
             fork = await self._forked(base, parameters)
             own = AsyncVersions(self._cluster, fork)
             await own.seal(base.name)
-            tags = [
-                tag
-                for tag, tagged in (await self._versions.tags()).items()
-                if tagged.id >= base.id and tag != _UNFINISHED_LOAD
-            ]
+            tagged = await self._versions.tags()
+            named = sorted(tagged.keys() - {_UNFINISHED_LOAD})
+            tags = [tag for tag in named if tagged[tag].id >= base.id]
+            if earlier := [tag for tag in named if tag not in tags]:
+                logger.warning(
+                    'the tags %s of earlier versions stay with "%s": tag a version of "%s" anew',
+                    ", ".join(earlier), self._aside, name,
+                )  # fmt: skip
             for tag in tags:
                 await own.tag(base.name, tag)
             present = await catalog.model(name, False)
@@ -346,9 +349,9 @@ def _warn_of_inherited(model: Model, specs: list[types_pb2.ParameterSpec]) -> No
     for option in sorted(set(model.hyper).union(*(one.hyper for one in alike)) - {"row"}):
         value = model.hyper.get(option, 0.0)
         names = [one.name for one in specs if _inherits(model, one, option)]
-        others = [one for one in alike if one.hyper.get(option, 0.0) != value]
+        used, what = (base_rate(model), "rate") if option == "lr" else (value, "value")
+        others = [one for one in alike if one.hyper.get(option, 0.0) not in (value, used)]
         if names and others and 2 * len(others) >= len(alike):
-            used, what = (base_rate(model), "rate") if option == "lr" else (value, "value")
             warnings.warn(
                 f"{', '.join(names)} will step with {option}={used:g}, and {len(others)} of "
                 f'{len(alike)} parameters of "{model.name}" have another {what}, such as '

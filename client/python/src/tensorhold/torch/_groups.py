@@ -27,6 +27,7 @@ from tensorhold.model import Model, Parameter
 from tensorhold.tables import Table, TableSpec
 from tensorhold.torch._creation import KINDS, LOCAL, drop_idle_nesterov, parameters_of
 from tensorhold.torch._identity import Group, module_of
+from tensorhold.torch._row_gradients import logger
 from tensorhold.torch.embedding import _Rows
 
 Rates = Mapping[torch.Tensor, float]
@@ -80,8 +81,8 @@ def _own_options(kind: str, hyper: Mapping[str, float], model: Model) -> Group:
 def changed(group: Group, hyper: Mapping[str, float]) -> dict[str, float]:
     """Those of `hyper` that a group has other values for, with these."""
     now = {name: group.get(_NAMES.get(name, name)) for name in hyper}
-    if "beta1" in hyper and "betas" in group:
-        now["beta1"], now["beta2"] = group["betas"]
+    if "betas" in group:
+        now |= {key: group["betas"][i] for i, key in enumerate(("beta1", "beta2")) if key in hyper}
     values = {name: float(value) for name, value in now.items() if value is not None}
     if "lr" in values:
         values["lr"] = _rate(values["lr"])
@@ -193,10 +194,22 @@ def step_hyper(
     return {name: values for name, values in found.items() if values != rest} | {"": rest}
 
 
+def note_shared(group: Group) -> None:
+    """Makes the options that a group of unequal tables has changed those of all, for good.
+
+    The rate is one of them if a schedule has brought its own, as OneCycleLR and CyclicLR do.
+    """
+    if begun := group.get(UNEQUAL):
+        shared = changed(group, begun).keys() - {"lr"}
+        if "max_lr" in group or group.get("initial_lr") not in (None, begun.get("lr")):
+            shared.add("lr")
+        group[UNEQUAL] = {key: one for key, one in begun.items() if key not in shared}
+
+
 def _changed_for_rows(group: Group, table: Table) -> dict[str, float]:
     """As `changed`, of a table that the group names."""
     begun, hyper = group.get(UNEQUAL, {}), _group_hyper(table, len(group[TABLES]))
-    other = {key: one for key, one in changed(group, hyper).items() if one != begun.get(key)}
+    other = {key: one for key, one in changed(group, hyper).items() if key not in begun}
     if begun.get("lr") and "lr" in hyper:
         other["lr"] = _base_of_rows(table) * (_rate(float(group["lr"])) / begun["lr"])
     drop_idle_nesterov(whole := {**hyper, **other})
@@ -423,11 +436,21 @@ def _warn_of_lacking(table: Table, group: Group) -> None:
         )
 
 
+def _log_ratios(tables: Sequence[Table]) -> None:
+    rates = {one.name: _base_of_rows(one) for one in tables if "lr" in one.hyper}
+    if len({*rates.values()}) > 1:
+        logger.warning(
+            "one parameter group has tables with the rates %s: it shows the highest, and the "
+            "others follow in proportion, also below a floor; give each a group to set them apart",
+            rates,
+        )
+
+
 def with_tables(group: Any, model: Model) -> Any:
     """A group of the `parameters()` of embeddings, of which they have none, as that of their rows.
 
     It names their tables, and has the options of these where it gives none; where they differ,
-    those of the table with the highest rate. Other groups are unchanged.
+    the highest, so that setting one to 0 is a change. Other groups are unchanged.
     """
     module = module_of(group.get("params")) if isinstance(group, dict) else None
     if not isinstance(module, torch.nn.Module) or next(module.parameters(), None) is not None:
@@ -447,12 +470,14 @@ def with_tables(group: Any, model: Model) -> Any:
     rows: Group = {"params": [], TABLES: [one.name for one in own]}
     own.sort(key=lambda one: ("lr" in one.hyper, _base_of_rows(one)))
     options = [_group_hyper(one, len(own)) for one in own]
-    shown = {key: value for one in options for key, value in one.items()}
+    shown = dict(sorted(pair for one in options for pair in one.items()))
+    shown |= {"lr": options[-1]["lr"]} if "lr" in shown else {}  # of the highest base rate
     if len(own) < len(tables) or any(one != shown for one in options):
         given = changed(group, dict.fromkeys(shown, math.nan))
         rows[UNEQUAL] = {key: value for key, value in shown.items() if key not in given}
         if "lr" in rows[UNEQUAL]:
             rows[UNEQUAL]["lr"] = _base_of_rows(own[-1])
+            _log_ratios(own)
     if "lr" in shown and "lr" not in group:
         rows |= _begun(own[-1], group)
     for table in own:

@@ -10,6 +10,7 @@ from typing import Any
 
 import torch
 
+from tensorhold._rates import base_rate
 from tensorhold._steps import StepCore
 from tensorhold.errors import error
 from tensorhold.torch._allocator import keep_freed_memory
@@ -21,6 +22,7 @@ from tensorhold.torch._groups import (
     TABLES,
     defaults_of,
     laid_out,
+    note_shared,
     rates_of,
     schedule_of,
     split,
@@ -260,7 +262,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
             super().add_param_group(group)
             if "lr" in param_group:
                 self._given_rates.add(len(self.param_groups) - 1)
-            if not self._plain and TABLES not in group and group | shared == group:
+            # At the start of a warm-up all rates are 0, so the base rates tell groups apart.
+            alike = group | shared == group and group.get("initial_lr") in (None, base_rate(model))
+            if not self._plain and TABLES not in group and alike:
                 if self._made and self._stored:
                     warn_of_new_schedule(model, self.param_groups, self._common, self._first_rates)
                 self._plain = group["params"][:1]
@@ -344,6 +348,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
             for group in optimizer.param_groups
             for name in group.get(TABLES, ())
         }
+        for group in of_rows.values():
+            note_shared(group)
         hyper = step_hyper(model, groups, self._stored, self._common, self._first_rates, of_rows)
         if model.tables:
             schedule = schedule_of(model, groups, self._common, self._first_rates)
