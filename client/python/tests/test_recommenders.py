@@ -172,6 +172,43 @@ def test_prefetched_rows_of_an_asp_model_lack_one_step_at_most(client, name):
     rows.close()
 
 
+@pytest.mark.parametrize("exact", [False, True])
+def test_rows_of_a_second_loader_are_pulled_again(client, name, exact):
+    table = client.create_model(name, {"t": TableSpec(1)}, optimizer=SGD).table("t")
+    rows, other = RemoteEmbedding(client, table), RemoteEmbedding(client, table)
+    second = prefetched([[7]] * 2, lambda ids: {rows: ids}, exact=exact)
+    next(second)
+    concurrent.futures.wait(rows._fetched.values())
+    for _ in range(3):
+        other([7]).backward()
+    assert [rows([7]).item(), rows(next(second)).item()] == [-3, -3]
+
+
+def test_a_loader_that_tells_its_end_is_not_read_ahead():
+    class Prepared:
+        end_of_dataloader = False
+
+        def __iter__(self):
+            yield 0
+            self.end_of_dataloader = True
+            yield 1
+
+    loader = Prepared()
+    assert [loader.end_of_dataloader for _ in prefetched(loader, lambda _: {})] == [False, True]
+
+
+@pytest.mark.long
+def test_threads_of_one_embedding_store_all_admitted_texts(client, name):
+    spec = TableSpec(1, texts=True, admit_count=2)
+    rows = RemoteEmbedding(client, client.create_model(name, {"t": spec}, optimizer=SGD).table("t"))
+    batches = [[f"{i} {j}" for j in range(2000)] for i in range(24)]
+    with concurrent.futures.ThreadPoolExecutor(4) as threads:
+        list(threads.map(lambda ids: rows(ids).sum().backward(), batches * 2))
+    rows.flush()
+    for ids in batches:
+        assert client.pull_texts(rows.table, [*map(rows.table.key, ids)]) == ids
+
+
 def test_a_refused_push_ends_prefetched_batches(client, name):
     model = client.create_model(name, {"rows": TableSpec(1, dtype="f16")}, optimizer=SGD)
     rows = RemoteEmbedding(client, model.table("rows"))

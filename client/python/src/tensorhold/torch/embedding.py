@@ -237,14 +237,20 @@ class _Rows(torch.nn.Module):
 
     def _keep_admitted(self) -> None:
         """Stores the texts of ids that admission has given a row, and forgets the others."""
-        made = self._steps()
-        asked = [one for one, step in self._noted.items() if self._worker is None or step < made]
+        made, noted = self._steps(), self._noted.copy()  # other threads add and take some
+        asked = {one: step for one, step in noted.items() if self._worker is None or step < made}
+        if not asked:
+            return
         for one in asked:
-            del self._noted[one]
-        if asked:
-            _, written = self.client.pull_written_rows(self.table, asked)
+            self._noted.pop(one, None)
+        try:
+            _, written = self.client.pull_written_rows(self.table, [*asked])
             admitted = [one for one, there in zip(asked, written, strict=True) if there]
             self._own_session()._keep_texts(self.table, admitted).result()
+        except BaseException:
+            for one, step in asked.items():
+                self._noted.setdefault(one, step)
+            raise
 
     def close(self) -> None:
         """Waits as `flush` does, and ends its session."""
@@ -301,6 +307,8 @@ class _Rows(torch.nn.Module):
         if texts and not self.table._admits:
             self._note_push(self._own_session()._keep_texts(self.table, texts), {self})
         fetched = self._fetched.pop(self._name_of(keys), None)
+        if fetched is not None and Pending.of(self.client, self.table).is_outdated(fetched):
+            fetched = None
         if fetched is not None and (self._noted or any(map(failure_of, self._pushes))):
             self.flush()  # as a pull of its own would
         values = self._latest(keys) if fetched is None else torch.from_numpy(fetched.result())
@@ -382,6 +390,7 @@ class _Rows(torch.nn.Module):
 
     def _send(self, keys: Keys, gradients: Values, embeddings: set[_Rows]) -> None:
         """Sends the gradients of a backward pass, for all embeddings over the table."""
+        Pending.of(self.client, self.table).passes += 1
         for one in embeddings:  # prefetched rows lack one pass at most
             one._outdated = one._fetched = {} if one._fetched is one._outdated else one._fetched
         if self.scaler is None or not self.scaler.is_enabled():
@@ -445,6 +454,12 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
             continue
         own = worker.model.tables.get(one.table.name)
         if own is None or not _related(own, one.table):
+            if one.table.optimizer and not one._frozen:
+                logger.warning(
+                    'rows of %s are in "%s", and follow no group or schedule of an optimizer of '
+                    '"%s": give them a RemoteOptimizer with a worker of their own model',
+                    one.table.name, one.table.model.name, worker.model.name,
+                )  # fmt: skip
             continue
         if own.model.checkpointed and own.model.consistency == "asp" and not one._frozen:
             logger.warning(

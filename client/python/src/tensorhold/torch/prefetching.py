@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
+from tensorhold.torch._row_gradients import Pending
+
 Batch = TypeVar("Batch")
 
 
@@ -19,6 +21,7 @@ def prefetched(
 
     Args:
         batches: such as a DataLoader. It is read one ahead, so it must not reuse their memory.
+            One of Accelerate tells its last batch when that is read, so it gets `exact`.
         ids: of a batch, by the RemoteEmbedding or RemoteEmbeddingBag that they will be given to.
         exact: rows lack no step of an earlier batch, and the loader is not read ahead. The pulls of
             all tables begin together when their batch is taken, not one in each `forward`.
@@ -27,6 +30,7 @@ def prefetched(
         for users, items, clicks in prefetched(loader, lambda b: {of_users: b[0], of_items: b[1]}):
             ...
     """
+    exact = exact or hasattr(batches, "end_of_dataloader")
     ahead: list[tuple[Batch, dict[Any, Any]]] = []
 
     def take() -> Iterator[Batch]:
@@ -50,7 +54,7 @@ def prefetched(
             failure = raised
 
     for batch in loaded():
-        ahead.append((batch, {one: _pull(one, some) for one, some in ids(batch).items()}))
+        ahead.append((batch, {one: _pull(one, some, exact) for one, some in ids(batch).items()}))
         if exact or len(ahead) > 1:
             yield from take()
     while ahead:
@@ -59,10 +63,18 @@ def prefetched(
         raise failure
 
 
-def _pull(embedding: Any, ids: Any) -> dict[bytes, Any]:
+def _pull(embedding: Any, ids: Any, exact: bool) -> dict[bytes, Any]:
     """Begins to pull rows after the pushes so far, as `forward` does for rows that it lacks.
 
     Nothing else in the loop waits for them, reports one that failed, or stores admitted texts.
     """
     keys, _ = embedding._distinct(ids)
-    return {embedding._name_of(keys): embedding._begin_latest(keys)}
+    pending, worker = Pending.of(embedding.client, embedding.table), embedding._worker
+
+    def progress() -> int:
+        return pending.passes + int(worker.last_step if exact and worker is not None else 0)
+
+    last = progress() + (not exact)  # other loaders may train the table meanwhile
+    pull = embedding._begin_latest(keys)
+    pending.outdated[pull] = lambda: progress() > last
+    return {embedding._name_of(keys): pull}
