@@ -211,12 +211,12 @@ def _changed_for_rows(group: Group, table: Table) -> dict[str, float]:
     begun, hyper = group.get(UNEQUAL, {}), _group_hyper(table, len(group[TABLES]))
     other = {key: one for key, one in changed(group, hyper).items() if key not in begun}
     if begun.get("lr") and "lr" in hyper:
-        other["lr"] = _base_of_rows(table) * (_rate(float(group["lr"])) / begun["lr"])
+        other["lr"] = base_of_rows(table) * (_rate(float(group["lr"])) / begun["lr"])
     drop_idle_nesterov(whole := {**hyper, **other})
     return {key: one for key, one in whole.items() if one != hyper[key]}
 
 
-def _base_of_rows(table: Table) -> float:
+def base_of_rows(table: Table) -> float:
     """The rate that a schedule of a table begins with; 0 if it has none."""
     if "lr" not in table.hyper:
         return 0.0
@@ -416,7 +416,7 @@ def _with_present_rates(model: Model, place: int, group: Group) -> Group:
 
 def _begun(table: Table, group: Group) -> Group:
     """The base rate of a table that was created while a schedule was under way, as in `split`."""
-    base = _base_of_rows(table)
+    base = base_of_rows(table)
     return {"initial_lr": group.get("initial_lr", base)} if base != table.hyper["lr"] else {}
 
 
@@ -437,7 +437,7 @@ def _warn_of_lacking(table: Table, group: Group) -> None:
 
 
 def _log_ratios(tables: Sequence[Table]) -> None:
-    rates = {one.name: _base_of_rows(one) for one in tables if "lr" in one.hyper}
+    rates = {one.name: base_of_rows(one) for one in tables if "lr" in one.hyper}
     if len({*rates.values()}) > 1:
         logger.warning(
             "one parameter group has tables with the rates %s: it shows the highest, and the "
@@ -468,7 +468,7 @@ def with_tables(group: Any, model: Model) -> Any:
         return group
     # The generator stays unstarted, so the next optimizer finds its module, too.
     rows: Group = {"params": [], TABLES: [one.name for one in own]}
-    own.sort(key=lambda one: ("lr" in one.hyper, _base_of_rows(one)))
+    own.sort(key=lambda one: ("lr" in one.hyper, base_of_rows(one)))
     options = [_group_hyper(one, len(own)) for one in own]
     shown = dict(sorted(pair for one in options for pair in one.items()))
     shown |= {"lr": options[-1]["lr"]} if "lr" in shown else {}  # of the highest base rate
@@ -476,7 +476,7 @@ def with_tables(group: Any, model: Model) -> Any:
         given = changed(group, dict.fromkeys(shown, math.nan))
         rows[UNEQUAL] = {key: value for key, value in shown.items() if key not in given}
         if "lr" in rows[UNEQUAL]:
-            rows[UNEQUAL]["lr"] = _base_of_rows(own[-1])
+            rows[UNEQUAL]["lr"] = base_of_rows(own[-1])
             _log_ratios(own)
     if "lr" in shown and "lr" not in group:
         rows |= _begun(own[-1], group)

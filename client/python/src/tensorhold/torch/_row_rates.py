@@ -6,9 +6,8 @@ import warnings
 from collections import Counter
 from collections.abc import Container, Mapping, Sequence
 
-from tensorhold._rates import base_rate, base_rate_of_rows
 from tensorhold.model import Model
-from tensorhold.torch._groups import TABLES, Rates
+from tensorhold.torch._groups import TABLES, Rates, base_of_rows
 from tensorhold.torch._identity import Group
 
 _APART = 2
@@ -62,7 +61,7 @@ class RowRates:
                 self._tell(name, "go on without their group: requires_grad_(False) freezes them")
             elif "lr" in table.hyper and rates:
                 rate = step.get(name, step[""]).get("lr", table.hyper["lr"])
-                own = base_rate(model) if table.hyper is model.hyper else base_rate_of_rows(table)
+                own = base_of_rows(table)
                 if apart and len(rates) > 1:
                     why = "as the groups' rates have changed by unlike factors"
                     self._tell(name, f"step at lr={rate:g}, a guess, {why}: {_OWN_GROUP}")
