@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(scope="module")
 def lone() -> Iterator[Server]:
-    one = Server()
+    one = Server("--local-socket", "false", lasting=True)
     try:
         yield one.start()
     finally:
@@ -89,3 +89,18 @@ def test_compressed_pushes_of_many_streams_are_applied_within_it(lone, name):
         assert 0 < most <= 128 << 20
         assert (client.pull(name)["w"] == 1 + sum(one.result() for one in sent)).all()
         assert taken(lone) == 0
+
+
+def test_dozens_of_clients_push_large_tensors_at_one_moment(lone, name):
+    clients, ones = 32, {"w": np.ones(16 << 20, np.float32)}
+
+    def push(_: int) -> None:
+        with tensorhold.connect(lone.address, deadline=120) as own:
+            own.push(name, ones, "add")
+
+    with tensorhold.connect(lone.address) as client, ThreadPoolExecutor(clients) as threads:
+        client.create_model(name, {"w": ones["w"].shape}, durability="checkpointed")
+        before = (lone.folder / "log").read_text().count("not whole")
+        list(threads.map(push, range(clients)))
+        assert (client.pull(name)["w"] == clients).all()
+    assert (lone.folder / "log").read_text().count("not whole") == before
