@@ -177,6 +177,14 @@ public final class Overlay {
     return sessions.values().stream().anyMatch(ofModel -> ofModel.contains(session));
   }
 
+  /** Those of its own tables, and those of the log's that have no later pushes here. */
+  List<Long> abandonedSessions() {
+    List<Long> abandoned = new ArrayList<>(logged.sessions.abandoned());
+    abandoned.removeIf(this::contains);
+    sessions.values().forEach(ofModel -> abandoned.addAll(ofModel.abandoned()));
+    return abandoned.stream().distinct().toList();
+  }
+
   /** Removes sessions that the log has expired. */
   void remove(SessionRange expired) {
     sessions.values().forEach(ofModel -> ofModel.remove(expired));

@@ -257,6 +257,12 @@ public final class ShardState implements ShardLock, AutoCloseable {
     return known.isEmpty() ? null : EntryFormat.forget(known);
   }
 
+  /** Sessions that take space which others may need, and have been idle since the last call. */
+  public synchronized List<Long> abandonedSessions() {
+    requireOpen();
+    return overlay.abandonedSessions();
+  }
+
   /** The recorded sessions of workers, if there are at least so many sessions; otherwise none. */
   public synchronized List<Long> workerSessions(int many) {
     requireOpen();

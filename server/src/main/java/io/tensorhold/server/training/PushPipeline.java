@@ -35,6 +35,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongSupplier;
@@ -45,6 +46,8 @@ import org.jspecify.annotations.Nullable;
  * CHECKPOINTED models, and the barriers in front of both.
  */
 final class PushPipeline {
+  private static final long IDLE_NANOS = TimeUnit.MINUTES.toNanos(1);
+
   private final ShardLog log;
   final PushQueue queue;
 
@@ -63,6 +66,7 @@ final class PushPipeline {
   private final BooleanSupplier numbered;
   private final LongAdder bspWaits = new LongAdder();
   private CompletableFuture<?> forgetting = CompletableFuture.completedFuture(null);
+  private long idleChecked;
 
   /**
    * The pipeline of a shard.
@@ -83,6 +87,7 @@ final class PushPipeline {
     this.overlay = new OverlayWriter(log, queue, nanos, checkpointAll);
     this.roster = roster;
     this.nanos = nanos;
+    this.idleChecked = nanos.getAsLong();
     this.numbered = numbered;
     this.loggedSteps = new BspBarrier(buffer, Kernels.best(), queue, roster, nanos, numbered);
     this.overlaySteps = new BspBarrier(buffer, Kernels.best(), overlay, roster, nanos, numbered);
@@ -256,12 +261,17 @@ final class PushPipeline {
 
   /**
    * Removes the sessions of workers that have left or died, once the shard remembers many: a job
-   * whose workers join again and again would evict the sessions of others.
+   * whose workers join again and again would evict the sessions of others. Nobody knows whether
+   * other sessions are alive, so of those it takes the idle ones.
    */
   private void forgetEnded() {
     if (forgetting.isDone()) {
       List<Long> workers = log.state().workerSessions(Limits.SESSIONS / 2);
       forgetting = forget(workers.stream().filter(roster::ended).toList());
+    }
+    if (forgetting.isDone() && nanos.getAsLong() - idleChecked >= IDLE_NANOS) {
+      idleChecked = nanos.getAsLong();
+      forgetting = forget(log.state().abandonedSessions());
     }
   }
 

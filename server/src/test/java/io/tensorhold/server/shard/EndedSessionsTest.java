@@ -97,6 +97,38 @@ class EndedSessionsTest {
     assertThat(objection(successor, session(1), 1)).isNull();
   }
 
+  private void pushAndCheckpoint(long first, long last, int clients) {
+    Overlay pushes = leader.state.overlay();
+    pushes.enter(1);
+    for (long count = first; count <= last; count++) {
+      long session = SessionNumber.untagged(count, false, 3 + (int) (count % clients));
+      pushes.applied(MODEL, empty(push(session, 1)), null);
+    }
+    pushes.checkpoint(MODEL).forEach(this::log);
+  }
+
+  @Test
+  void sessionsOfKilledProgramsMakeWayForAClientWithMany() {
+    pushAndCheckpoint(1, Limits.SESSIONS, SessionNumber.CLIENTS);
+    assertThat(leader.state.abandonedSessions()).as("not idle yet").isEmpty();
+    assertThat(successor.state.abandonedSessions()).isEmpty();
+    assertThat(successor.state.abandonedSessions()).hasSize(Limits.SESSIONS / 8);
+
+    log(Objects.requireNonNull(leader.state.end(leader.state.abandonedSessions())));
+    pushAndCheckpoint(5001, 5500, 1);
+
+    assertThat(objection(successor, session(5001), 2)).isNull();
+  }
+
+  @Test
+  void clientWithVeryManySessionsEndsNoIdleOneOfAnother() {
+    pushAndCheckpoint(1, 10, SessionNumber.CLIENTS);
+    pushAndCheckpoint(11, Limits.SESSIONS, 1);
+
+    assertThat(leader.state.abandonedSessions()).isEmpty();
+    assertThat(leader.state.abandonedSessions()).isEmpty();
+  }
+
   @Test
   void plainSessionsDoNotExpireWhenTheyEnd() {
     Overlay pushes = leader.state.overlay();

@@ -125,6 +125,9 @@ public final class SessionTable {
   /** Applied pushes of all groups, except plain sessions: {@link Limits} alone bounds those. */
   private int pushes;
 
+  /** The latest push when {@link #abandoned} was last called. Not replicated. */
+  private long checked;
+
   /** The outcome of a push that must not be applied; null if it is new. */
   public @Nullable Outcome rejection(long session, long seq) {
     Session known = sessions.get(SessionNumber.place(session));
@@ -238,6 +241,30 @@ public final class SessionTable {
     return sessions.values().stream()
         .map(session -> session.id)
         .filter(SessionNumber::worker)
+        .toList();
+  }
+
+  /**
+   * The eldest sessions without a push since the last call, as far as they leave less than an
+   * eighth of the table free. Killed programs never end theirs, and a table full of those would
+   * leave each client 16.
+   *
+   * <p>None while a client has more than that eighth: it loses its own.
+   */
+  public List<Long> abandoned() {
+    long idleSince = checked;
+    checked = sessions.values().stream().mapToLong(one -> one.lastPush).max().orElse(0);
+    int free = Limits.SESSIONS / 8;
+    int excess = sessions.size() - (Limits.SESSIONS - free);
+    if (excess <= 0 || Arrays.stream(sessionsOfGroup).anyMatch(size -> size > free)) {
+      return List.of();
+    }
+    return sessions.values().stream()
+        .filter(one -> !SessionNumber.plain(one.id) && !SessionNumber.worker(one.id))
+        .filter(one -> one.lastPush <= idleSince)
+        .sorted(Comparator.comparingLong(one -> one.lastPush))
+        .limit(excess)
+        .map(one -> one.id)
         .toList();
   }
 
