@@ -129,7 +129,7 @@ def test_prefetched_rows_lack_one_step_at_most_and_lose_none(client, name):
         rows = RemoteEmbedding(client, model.table("rows"), worker=worker)
         for step, ids in enumerate(prefetched(batches, lambda ids: {rows: ids})):
             assert ids is batches[step]
-            (pull,) = rows._fetched.values()
+            pull = rows._fetched.pull
             values = rows(ids)
             assert values.tolist() == pull.result().tolist()
             assert values[0].item() in (-step, 1 - step)
@@ -178,7 +178,7 @@ def test_rows_of_a_second_loader_are_pulled_again(client, name, exact):
     rows, other = RemoteEmbedding(client, table), RemoteEmbedding(client, table)
     second = prefetched([[7]] * 2, lambda ids: {rows: ids}, exact=exact)
     next(second)
-    concurrent.futures.wait(rows._fetched.values())
+    rows._fetched.pull.result()
     for _ in range(3):
         other([7]).backward()
     assert [rows([7]).item(), rows(next(second)).item()] == [-3, -3]
@@ -245,6 +245,7 @@ def test_a_collection_of_bags_keeps_no_rows_of_a_refused_batch(client, name):
     with pytest.raises(AssertionError, match="weights"):
         bags(KeyedJaggedTensor(["users"], ids, None, lengths))
     assert not bags.embedding_bags[0]._fetched
+    assert all(bags.embedding_bags[one.table.name] is one for one in bags.embedding_bags)
     empty = bags(KeyedJaggedTensor(["users"], ids[:0], torch.ones(0), lengths * 0)).values()
     empty.sum().backward()
     assert empty.tolist() == [[0], [0]]

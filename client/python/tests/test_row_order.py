@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import pickle
 import threading
+import tracemalloc
 
 import numpy as np
 import pytest
@@ -34,14 +36,14 @@ def test_arguments_of_a_push_can_be_reused_at_once(client, name, keys):
 def test_calls_of_the_client_come_after_its_backward_passes(client, name, monkeypatch, tmp_path):
     table = client.create_model(name, {"t": TableSpec(1)}, optimizer=SGD).table("t")
     words = RemoteEmbedding(client, table)
-    session = words._own_session().core
-    send = session.send
+    session = client._embedding_session().core
+    send = session._send
 
     async def send_late(*args):
         await asyncio.sleep(0.1)
         return await send(*args)
 
-    monkeypatch.setattr(session, "send", send_late)
+    monkeypatch.setattr(session, "_send", send_late)
     words([1]).sum().backward()
     assert client.export_rows(table, tmp_path / "t.safetensors") == 1
     words([1]).sum().backward()
@@ -107,12 +109,51 @@ def test_an_embedding_replaces_a_session_that_shards_have_forgotten(client, tabl
         async with SessionCore(session.cluster, session.id, 1 << 20) as same:
             same.numbers = session.numbers  # its end is told to the same shards
 
-    client._loop.run(end(words._own_session().core))
+    client._loop.run(end(client._embedding_session().core))
     words([1]).sum().backward()
     with pytest.raises(tensorhold.SessionExpiredError):
         words.flush()
     words([1]).sum().backward()
     assert (words([1]) == -2).all()
+
+
+def test_more_embeddings_take_no_more_connections(client, name):
+    model = client.create_model(name, {f"t{i}": TableSpec(1) for i in range(30)}, optimizer=SGD)
+    embeddings, descriptors = [RemoteEmbedding(client, one) for one in model.tables.values()], []
+    for one in embeddings:
+        one(range(100)).sum().backward()
+        assert (one(range(100)) == -1).all()
+        descriptors.append(len(os.listdir("/dev/fd")))
+    assert descriptors[-1] < descriptors[0] + 10
+
+
+def test_a_deleted_model_costs_the_embeddings_of_others_nothing(client, name, table):
+    other = client.create_model(name + "-old", {"t": TableSpec(64)}, optimizer=SGD)
+    gone, words = RemoteEmbedding(client, other.table("t")), RemoteEmbedding(client, table)
+    loss = (words(range(100)) + gone(range(100))).sum()
+    client.delete_model(other.name)
+    loss.backward()
+    with pytest.raises(tensorhold.UnknownError):
+        gone.close()
+    assert (words(range(100)) == -1).all()
+
+
+def test_rows_that_a_copy_has_prefetched_age_with_their_table(client, table):
+    words, copy = RemoteEmbedding(client, table), RemoteEmbedding(client, table).eval()
+    copy.prefetch([1])
+    for _ in range(3):
+        words([1]).sum().backward()
+    assert (copy([1]) == -3).all()
+
+
+def test_one_long_text_does_not_widen_the_others(table):
+    texts = ["a"] * 999 + ["b" * 10_000]
+    tracemalloc.start()
+    try:
+        assert table.checked_keys(texts)[-1] == table.key(texts[-1])
+        assert tracemalloc.get_traced_memory()[1] < 4 << 20
+    finally:
+        tracemalloc.stop()
 
 
 def test_a_pickled_embedding_has_no_ids(client, table):

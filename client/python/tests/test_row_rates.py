@@ -20,16 +20,34 @@ def job(client, name):
         yield net, RemoteEmbedding(client, model.table("t"), worker=worker), worker
 
 
-def test_a_group_that_stands_still_beside_a_scheduled_one_is_told(job):
-    net, _, worker = job
+def test_a_group_that_stands_still_beside_a_scheduled_one_is_not_followed(job):
+    net, rows, worker = job
     groups = [{"params": [net.weight], "lr": 0}, {"params": [net.bias], "lr": 0.2}]
     optimizer = RemoteOptimizer(groups, worker)
     schedule = StepLR(optimizer, 1, 0.1)
     optimizer.step()
     schedule.step()
-    with pytest.warns(UserWarning, match="rows of t step at lr=0.1, a guess"):
+    rows([1]).backward()
+    optimizer.step()
+    assert rows([1]).item() == pytest.approx(-0.01)
+
+
+def test_a_schedule_of_groups_that_all_stand_still_is_told(job):
+    net, _, worker = job
+    optimizer = RemoteOptimizer([{"params": net.parameters(), "lr": 0}], worker)
+    StepLR(optimizer, 1, 0.1)
+    with pytest.warns(UserWarning, match="rows of t can't follow"):
         optimizer.step()
     optimizer.step()  # once
+
+
+def test_a_rate_of_set_optimizer_that_the_groups_override_is_told(client, name, job):
+    net, _, worker = job
+    optimizer = RemoteOptimizer(net, worker)
+    optimizer.param_groups[0]["lr"] = 0.09
+    client.set_optimizer(name, {"t": {"lr": 0}})
+    with pytest.warns(UserWarning, match="not from the 0 of set_optimizer"):
+        optimizer.step()
 
 
 def test_rows_that_are_frozen_with_another_layer_are_told(job):

@@ -234,7 +234,8 @@ def test_max_norm_admits_no_row(client, name):
     table = client.create_model(name, tables, optimizer=SGD, workers=1).table("t")
     client.push_rows(table, [2], np.full((1, 1), 8, np.float32))
     rows = RemoteEmbedding(client, table, max_norm=1)
-    assert rows([1, 2]).flatten().tolist() == pytest.approx([1, 1])
+    with pytest.warns(UserWarning, match="longer than max_norm"):
+        assert rows([1, 2]).flatten().tolist() == pytest.approx([1, 1])
     rows.close()
     values, written = client.pull_written_rows(table, [1, 2])
     assert written.tolist() == [False, True]

@@ -386,7 +386,7 @@ def test_a_prefetched_batch_is_as_it_was_then(client, name):
     remote = RemoteEmbedding(client, rows)
     ids = torch.tensor([1, 2])
     remote.prefetch(ids)
-    next(iter(remote._fetched.values())).result()
+    remote._fetched.pull.result()
     client.push_rows(rows, [1, 2], np.ones((2, 8), np.float32))
     assert not remote(ids).any()
     assert remote(ids).all()

@@ -12,7 +12,7 @@ import numpy as np
 
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, Started
-from tensorhold._session import SessionCore
+from tensorhold._session import SessionCore, Terms
 from tensorhold.errors import TensorholdError
 from tensorhold.model import Model, codec_of
 from tensorhold.tables import Table
@@ -42,8 +42,6 @@ class Session(Closing):
         """In order, from the oldest that was pending when the latest began."""
         self._failed: list[Started[None]] = []
         """Failed pushes whose result was not retrieved."""
-        self._of_embedding = False
-        """Whether `Client.close` waits for its pushes, since the program has no futures of them."""
 
     @property
     def id(self) -> int:
@@ -121,14 +119,15 @@ class Session(Closing):
         return self._push_own_rows(table, _copied(keys), _copied(values), operation, hyper)
 
     def _push_own_rows(
-        self, table: Table, keys: Any, values: Any, operation: str, hyper: Hyper | None = None
-    ) -> concurrent.futures.Future[None]:
+        self, table: Table, keys: Any, values: Any, operation: str, hyper: Hyper | None = None,
+        terms: Terms | None = None,
+    ) -> concurrent.futures.Future[None]:  # fmt: skip
         """The same without copies: the loop's thread reads the arguments later."""
-        return self._begin(self.core.push_rows(table, keys, values, operation, hyper))
+        return self._begin(self.core._push_rows(table, keys, values, operation, hyper, terms))
 
-    def _keep_texts(self, table: Table, keys: Any) -> concurrent.futures.Future[None]:
+    def _keep_texts(self, table: Table, keys: Any, terms: Terms) -> concurrent.futures.Future[None]:
         """Begins to store the texts among keys, which `push_rows` does with the rows."""
-        return self._begin(self.core._keep_texts(table, keys))
+        return self._begin(self.core._keep_texts(table, keys, terms))
 
 
 def close_all(sessions: Iterable[Session]) -> None:

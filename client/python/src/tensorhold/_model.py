@@ -161,7 +161,8 @@ class Table:
         Unsigned ones past 2**63 - 1, as hashes are, become the negative ones of the same 64 bits.
         """
         try:
-            array = np.asarray(keys)
+            # As an array of texts, each would take the memory of the longest.
+            array = np.asarray(keys, object if _begins_with_text(keys) else None)
         except ValueError as ragged:
             raise error("KEYS_INVALID", f"keys of {self.name}: {ragged}") from None
         if array.dtype == object or (array.dtype.kind == "f" and not isinstance(keys, np.ndarray)):
@@ -194,6 +195,12 @@ class Table:
             f"<table {self.name}: rows of {self.dim} {self.dtype.lower()} as {self.codec.label}, "
             f"{self.initializer}{', ' + self.optimizer if self.optimizer else ''}{options}>"
         )
+
+
+def _begins_with_text(keys: object) -> bool:
+    while isinstance(keys, (list, tuple)) and keys:
+        keys = keys[0]
+    return isinstance(keys, str)
 
 
 def _is_key(one: object) -> bool:

@@ -39,6 +39,9 @@ END_SECONDS = 1.0
 
 OPERATIONS = {"assign": types_pb2.ASSIGN, "add": types_pb2.ADD, "gradient": types_pb2.GRADIENT}
 
+Terms = dict[tuple[int, int], int]
+"""By CHECKPOINTED model and shard: the term of the leader whose memory holds some pushes."""
+
 
 def this_process() -> str:
     """A human-readable label: host and process id."""
@@ -86,8 +89,7 @@ class SessionCore:
         """Whether it is a worker's, which has to join again after the loss of steps."""
         self.notice = WaitNotice()
         self.pushed_bytes = self.pushed_as_f32 = self.pulled_bytes = 0
-        self.terms: dict[tuple[int, int], int] = {}
-        """By CHECKPOINTED model and shard: the term of the leader whose memory holds its pushes."""
+        self.terms: Terms = {}
         self.numbers = SequenceNumbers()
         self._streams: dict[tuple[int, str], PushStream] = {}
         self._window, self._in_flight = room, 0
@@ -172,6 +174,12 @@ class SessionCore:
         Args:
             hyper: of gradients, in place of the model's.
         """
+        await self._push_rows(table, keys, values, operation, hyper, self.terms)
+
+    async def _push_rows(
+        self, table: Table, keys: Any, values: Any, operation: str, hyper: Hyper | None,
+        terms: Terms | None,
+    ) -> None:  # fmt: skip
         number, shards = operation_of(operation), self.cluster.map.shard_count
         rows = row_messages(table, keys, values, number, shards)
         if len(rows) > 1 or table.texts is not None:
@@ -181,24 +189,26 @@ class SessionCore:
         factors = None
         if operation == "gradient" and clips_alone(table.model):
             factors = own_factors(table.model, (), rows)
-        await self._send_rows(table, [RowPush(*one, factors) for one in rows], keys)
+        await self._send_rows(table, [RowPush(*one, factors) for one in rows], keys, terms)
 
     async def evict_rows(self, table: Table, keys: Any) -> None:
         """Evicts rows of a table, and waits for all acknowledgements."""
         rows = eviction_messages(table, keys, self.cluster.map.shard_count)
         await self.send(table.model, [RowPush(*one) for one in rows])
 
-    async def _keep_texts(self, table: Table, keys: Any) -> None:
+    async def _keep_texts(self, table: Table, keys: Any, terms: Terms | None = None) -> None:
         """Stores the texts among keys if the table keeps them, and may lack them."""
-        await self._send_rows(table, [], keys)
+        await self._send_rows(table, [], keys, terms)
 
-    async def _send_rows(self, table: Table, pushes: list[RowPush], keys: Any) -> None:
+    async def _send_rows(
+        self, table: Table, pushes: list[RowPush], keys: Any, terms: Terms | None
+    ) -> None:
         new = table._new_texts(keys)
         if table.texts is not None and new:
             shards = self.cluster.map.shard_count
             rows = row_messages(table.texts, new, encoded(new), types_pb2.ASSIGN, shards)
             pushes += [RowPush(*one) for one in rows]
-        await self.send(table.model, pushes)
+        await self._send(table.model, pushes, self.terms if terms is None else terms)
         table._texts_stored(new)
 
     async def send(
@@ -214,6 +224,12 @@ class SessionCore:
             TensorholdError: the first failure, when all have ended. After a DeadlineError no
                 further push is begun; the rest of a worker's step is given up after any failure.
         """
+        return await self._send(model, pushes, self.terms, again)
+
+    async def _send(
+        self, model: Model, pushes: Sequence[Push], terms: Terms, again: bool = False
+    ) -> list[data_pb2.PushResponse]:
+        """Those who share a session have `terms` of their own, and each learns of its losses."""
         under_way: set[Push] = set()
         progress = asyncio.Event()
         late = False
@@ -227,7 +243,7 @@ class SessionCore:
             if push.waits is not None and isinstance(push.answer, TensorholdError) and not refused:
                 refused = push.answer
                 asyncio.get_running_loop().call_soon(give_up_rest)
-            self._end(model, push)
+            self._end(model, push, terms)
             if not under_way:
                 progress.set()
 
@@ -244,7 +260,7 @@ class SessionCore:
             self.numbers.number(push)
             push.header.session = self.id
             if model.checkpointed:
-                push.header.expect_term = self.terms.get((model.id, push.shard), 0)
+                push.header.expect_term = terms.get((model.id, push.shard), 0)
             push.done = done
             under_way.add(push)
             self._stream(push).push(push)
@@ -283,7 +299,7 @@ class SessionCore:
                 self._idle.set()
         failures = [one.answer for one in pushes if isinstance(one.answer, TensorholdError)]
         if any(one.reason == "OVERLAY_LOST" for one in failures) and not self.of_worker:
-            await self._accept_loss(model)
+            await self._accept_loss(model, terms)
         if failures:
             raise refused or failures[0]
         answers = [one.answer for one in pushes if isinstance(one.answer, data_pb2.PushResponse)]
@@ -318,7 +334,7 @@ class SessionCore:
         self._stalled = False
         self._acknowledged.set()
 
-    def _end(self, model: Model, push: Push) -> None:
+    def _end(self, model: Model, push: Push, terms: Terms) -> None:
         """Accounts for a push that was answered."""
         shard, answer = push.shard, push.answer
         self.numbers.end(push)
@@ -326,13 +342,13 @@ class SessionCore:
         if isinstance(answer, data_pb2.PushResponse):
             if model.checkpointed:
                 # Pushes that named no term may be answered in several: the first one counts.
-                self.terms.setdefault((model.id, shard), answer.term)
+                terms.setdefault((model.id, shard), answer.term)
                 self.cluster.unsaved.acknowledged(model.id, shard, answer.term)
             self.pushed_bytes += push.nbytes
             self.pushed_as_f32 += push.f32_bytes
             self.pulled_bytes += push.pulled_bytes
         elif answer is not None and answer.reason == "OVERLAY_LOST" and not self.of_worker:
-            self.terms[model.id, shard] = int(answer.details.get("term", 0))
+            terms[model.id, shard] = int(answer.details.get("term", 0))
         elif answer is not None and answer.reason == "SESSION_EXPIRED":
             self._expired |= push.header.session == self.id
         for method in METHODS:
@@ -354,14 +370,14 @@ class SessionCore:
                 opened = await self.cluster.catalog("Catalog/OpenSession", request, answer)
                 self.id, self._expired = opened.session, False
 
-    async def _accept_loss(self, model: Model) -> None:
+    async def _accept_loss(self, model: Model, terms: Terms) -> None:
         """Accepts a lost overlay on all shards: the caller learns of it once."""
         with contextlib.suppress(TensorholdError):
             known = await self.cluster.refresh()
-            for (of, shard), term in self.terms.items():
+            for (of, shard), term in terms.items():
                 if of == model.id:
-                    self.terms[of, shard] = max(term, known.shards[shard].term)
-                    self.cluster.unsaved.lost(of, shard, self.terms[of, shard])
+                    terms[of, shard] = max(term, known.shards[shard].term)
+                    self.cluster.unsaved.lost(of, shard, terms[of, shard])
 
     def _stream(self, push: Push) -> PushStream:
         key = (push.shard, push.method)

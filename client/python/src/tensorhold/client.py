@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
@@ -71,11 +72,15 @@ class Client(Closing):
         self._inherited: list[object] = []
         """What a forked process has of its parent's, whose destruction would run its cleanup."""
         self._sessions: list[Session] = []
+        self._of_embeddings: Session | None = None
+        """`close` waits for its pushes, since the program has no futures of them."""
+        self._opening = threading.RLock()
 
     def _in_this_process(self) -> tuple[LoopThread, aio.AsyncClient]:
         if self._here[0].process != os.getpid():
             child = self._here[1]._in_child()
             self._inherited += [self._here, self._sessions]
+            self._of_embeddings, self._opening = None, threading.RLock()
             self._here, self._sessions = (LoopThread.shared(), child), []
         return self._here
 
@@ -128,7 +133,7 @@ class Client(Closing):
         if loop.loop.is_closed():  # the process exits, and has closed everything
             return
         try:
-            close_all(one for one in self._sessions if one._of_embedding)
+            close_all(one for one in self._sessions if one is self._of_embeddings)
         finally:
             loop.run(core.close())
 
@@ -494,8 +499,19 @@ class Client(Closing):
     def session(self, label: str = "") -> Session:
         """Opens a session of its own for pushes that are no steps of a worker."""
         session = Session(self._loop, self._loop.run(self.core.open_session(label)))
-        self._sessions = [one for one in self._sessions if not one.core.closed] + [session]
+        with self._opening:
+            self._sessions = [one for one in self._sessions if not one.core.closed] + [session]
         return session
+
+    def _embedding_session(self) -> Session:
+        """The session of all its embeddings: shards keep few, and each has its own connections."""
+        loop = self._loop
+        with self._opening:
+            if self._of_embeddings is None:
+                self._of_embeddings = self.session("embeddings")
+            elif self._of_embeddings.core._expired:
+                loop.run(self._of_embeddings.core._renew("embeddings"))
+            return self._of_embeddings
 
     def join(
         self,

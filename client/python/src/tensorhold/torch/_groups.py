@@ -117,7 +117,7 @@ def schedule_of(model: Model, groups: Sequence[Group], common: int | None, first
     )
     least = min(changes, key=lambda change: abs(change - 1), default=1.0)
     dense = [one for one in groups if TABLES not in one] or groups
-    return least * _factor(dense[0], _base(dense[0])) if dense else 1.0
+    return least * next((_factor(one, _base(one)) for one in dense if _base(one)), 1.0)
 
 
 def warn_of_new_schedule(

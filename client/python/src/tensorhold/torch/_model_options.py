@@ -47,15 +47,15 @@ class ModelOptions:
             for key, value in used.items():
                 if shown.get(key, value) == value or (key, value) in self._told:
                     continue
-                own = key in sent.get(name, sent[""])
-                if own and name in joined.tables and shown is not joined.hyper:  # it has no group
+                own = sent.get(name, sent[""]).get(key)
+                if own not in (None, value) and name in joined.tables:  # no group may show it
                     self._told.add((key, value))
                     warnings.warn(
                         f"{name} follows the schedule from {key}={shown[key]:g}, not from the "
                         f'{value:g} of set_optimizer: join model "{joined.name}" again by its name',
                         stacklevel=1,
                     )
-                elif not own:
+                elif own is None:
                     self._told.add((key, value))
                     warnings.warn(
                         f"{name} steps with {key}={value:g} since set_optimizer changed model "

@@ -8,7 +8,6 @@ import logging
 import threading
 import warnings
 import weakref
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -47,10 +46,6 @@ class Pending:
         self._pushes: set[concurrent.futures.Future[None]] = set()
         self.passes = 0
         """Backward passes that have had gradients for the table."""
-        self.outdated: weakref.WeakKeyDictionary[object, Callable[[], bool]] = (
-            weakref.WeakKeyDictionary()
-        )
-        """By pull of `prefetched`, whether its rows are too old by now."""
 
     @classmethod
     def of(cls, client: Client, table: Table) -> Pending:
@@ -58,10 +53,6 @@ class Pending:
         _, found = known.setdefault(pending_key(table), (table.model.id, cls(table)))
         assert isinstance(found, cls)
         return found
-
-    def is_outdated(self, pull: object) -> bool:
-        check = self.outdated.get(pull)
-        return check is not None and check()
 
     def add(self, push: concurrent.futures.Future[None]) -> None:
         self._pushes.add(push)

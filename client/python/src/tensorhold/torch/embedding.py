@@ -10,15 +10,16 @@ import concurrent.futures
 import copy
 import os
 import warnings
-from collections.abc import Sequence
-from typing import Any, TypeVar
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
 
 from tensorhold._hyper import Hyper
-from tensorhold.client import Client, Session
+from tensorhold._session import Terms
+from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
@@ -33,6 +34,19 @@ Values = NDArray[np.float32]
 Ids = NDArray[Any] | Sequence[Any]
 """Integers or texts of any shape."""
 E = TypeVar("E", bound="_Rows")
+
+
+class _Prefetch(NamedTuple):
+    """Rows that are pulled before `forward` asks for them."""
+
+    keys: Keys
+    version: int
+    pull: concurrent.futures.Future[Any]
+    is_outdated: Callable[[], bool]
+
+    def serves(self, keys: Keys, version: int) -> bool:
+        same = version == self.version and np.array_equal(keys, self.keys)
+        return same and not self.is_outdated()
 
 
 class _Rows(torch.nn.Module):
@@ -88,16 +102,14 @@ class _Rows(torch.nn.Module):
     def _start(self) -> None:
         """Begins anew, also in a forked process, for which nothing of its parent's is under way."""
         self._process = os.getpid()
-        self._session: Session | None = None
+        self._terms: Terms = {}
         self._pushes: list[concurrent.futures.Future[None]] = []
-        self._fetched: dict[bytes, concurrent.futures.Future[Any]] = {}
-        self._outdated: object = None
-        """What `_fetched` was when gradients last left."""
+        self._fetched: _Prefetch | None = None
         self._noted: dict[str, int] = {}
         """Texts that are stored if their ids get a row, and the last step before that."""
 
     def __getstate__(self) -> dict[str, Any]:
-        own = ("_process", "_session", "_pushes", "_fetched", "_outdated", "_noted")
+        own = ("_process", "_terms", "_pushes", "_fetched", "_noted")
         state = super().__getstate__()  # type: ignore[no-untyped-call]
         if self._worker is not None:
             state |= {"_worker": None, "_had_worker": True}
@@ -179,25 +191,32 @@ class _Rows(torch.nn.Module):
         """Begins to pull the rows of a batch to come, as they are now; `forward` takes them.
 
         What this or another worker pushes meanwhile is not in them. One batch is kept at a time,
-        until the second backward pass through this embedding after it.
+        until the client's second backward pass with gradients for the table after it.
         """
-        self._fetched = self._fetch(ids)
+        self._fetched = self._fetch(self._distinct(ids)[0], exact=False)
 
-    def _fetch(self, ids: torch.Tensor | Ids) -> dict[bytes, concurrent.futures.Future[Any]]:
+    def _fetch(self, keys: Keys, exact: bool) -> _Prefetch:
+        """Begins to pull rows that may come to lack one backward pass; if `exact`, nothing."""
         if self._process != os.getpid():
             self._start()
-        keys, _ = self._distinct(ids)
-        return {self._name_of(keys): self._begin(keys)}
+        pending, worker = Pending.of(self.client, self.table), self._worker
 
-    def _name_of(self, keys: Keys) -> bytes:
-        """What tells a pull from others: `pin` may be called while one is under way."""
-        return self._pinned.to_bytes(8, "little") + keys.tobytes()
+        def progress() -> int:
+            return pending.passes + (worker.last_step if exact and worker is not None else 0)
+
+        last = progress() + (not exact)
+        return _Prefetch(keys, self._pinned, self._begin(keys), lambda: progress() > last)
+
+    def _prefetched(self, keys: Keys) -> concurrent.futures.Future[Any] | None:
+        fetched = self._fetched if self._process == os.getpid() else None
+        return fetched.pull if fetched is not None and fetched.serves(keys, self._pinned) else None
 
     def _pull_soon(self, ids: torch.Tensor) -> None:
         """Begins to pull what `forward` is about to be called with, unless that is prefetched."""
         keys, _ = self._distinct(ids)
-        if self._name_of(keys) not in self._fetched or self._process != os.getpid():
-            self._fetched = {self._name_of(keys): self._begin_latest(keys)}
+        if self._prefetched(keys) is None:
+            self._await_pushes()
+            self._fetched = self._fetch(keys, exact=True)
 
     @not_compiled
     def flush(self) -> None:
@@ -228,9 +247,8 @@ class _Rows(torch.nn.Module):
             if getattr(failure_of(push), "reason", "") == "OVERLAY_LOST":
                 push.exception()  # counts as reported
                 self._pushes.remove(push)
-        if self._session is not None:
-            own = self._session.core.terms
-            own.update({key: max(term, terms.get(key[1], 0)) for key, term in own.items()})
+        own = self._terms
+        own.update({key: max(term, terms.get(key[1], 0)) for key, term in own.items()})
 
     def _steps(self) -> int:
         return 0 if self._worker is None else self._worker.last_step
@@ -246,20 +264,15 @@ class _Rows(torch.nn.Module):
         try:
             _, written = self.client.pull_written_rows(self.table, [*asked])
             admitted = [one for one, there in zip(asked, written, strict=True) if there]
-            self._own_session()._keep_texts(self.table, admitted).result()
+            self._keep_texts(admitted).result()
         except BaseException:
             for one, step in asked.items():
                 self._noted.setdefault(one, step)
             raise
 
     def close(self) -> None:
-        """Waits as `flush` does, and ends its session."""
-        try:
-            self.flush()
-        finally:
-            if self._session is not None:
-                self._session.close()
-                self._session = None
+        """Waits as `flush` does. The session of all embeddings ends with their client."""
+        self.flush()
 
     def _begin(self, keys: Keys) -> concurrent.futures.Future[Any]:
         return self.client._loop.start(self.client.core._rows_at(self.table, keys, self._pinned))
@@ -305,13 +318,14 @@ class _Rows(torch.nn.Module):
             )
         texts = self.table._new_texts(ids) if trained and not isinstance(ids, torch.Tensor) else []
         if texts and not self.table._admits:
-            self._note_push(self._own_session()._keep_texts(self.table, texts), {self})
-        fetched = self._fetched.pop(self._name_of(keys), None)
-        if fetched is not None and Pending.of(self.client, self.table).is_outdated(fetched):
-            fetched = None
-        if fetched is not None and (self._noted or any(map(failure_of, self._pushes))):
-            self.flush()  # as a pull of its own would
-        values = self._latest(keys) if fetched is None else torch.from_numpy(fetched.result())
+            self._note_push(self._keep_texts(texts), {self})
+        if (fetched := self._prefetched(keys)) is None:
+            values = self._latest(keys)
+        else:
+            self._fetched = None
+            if self._noted or any(map(failure_of, self._pushes)):
+                self.flush()  # as a pull of its own would
+            values = torch.from_numpy(fetched.result())
         if self.max_norm is not None:
             values = self._renormalized(keys, values, fetched is not None)
         values = values.to(places.device)
@@ -333,13 +347,14 @@ class _Rows(torch.nn.Module):
             stacklevel=4,
         )
 
-    def _begin_latest(self, keys: Keys) -> concurrent.futures.Future[Any]:
-        self.flush()  # what this process has pushed is in what it pulls
+    def _await_pushes(self) -> None:
+        """Has the next pull include what this client has pushed."""
+        self.flush()
         Pending.of(self.client, self.table).wait()
-        return self._begin(keys)
 
     def _latest(self, keys: Keys) -> torch.Tensor:
-        return torch.from_numpy(self._begin_latest(keys).result())
+        self._await_pushes()
+        return torch.from_numpy(self._begin(keys).result())
 
     def _renormalized(self, keys: Keys, values: torch.Tensor, old: bool) -> torch.Tensor:
         """Scales rows down to `max_norm`; in training also those of the store."""
@@ -364,7 +379,14 @@ class _Rows(torch.nn.Module):
                     stacklevel=1,
                 )
             if self.table._admits:  # an assignment would create the rows of all ids
-                long &= torch.from_numpy(self.client.pull_written_rows(self.table, keys)[1])
+                written = torch.from_numpy(self.client.pull_written_rows(self.table, keys)[1])
+                if (long & ~written).any():
+                    warnings.warn(
+                        f"initial rows of {self.table.name} are longer than max_norm, and admitted "
+                        f"ones are stored so until their next lookup: take a smaller initializer",
+                        stacklevel=1,
+                    )
+                long &= written
             self._push(keys[long.numpy()], values[long].numpy(), "assign").result()
         return values
 
@@ -391,8 +413,6 @@ class _Rows(torch.nn.Module):
     def _send(self, keys: Keys, gradients: Values, embeddings: set[_Rows]) -> None:
         """Sends the gradients of a backward pass, for all embeddings over the table."""
         Pending.of(self.client, self.table).passes += 1
-        for one in embeddings:  # prefetched rows lack one pass at most
-            one._outdated = one._fetched = {} if one._fetched is one._outdated else one._fetched
         if self.scaler is None or not self.scaler.is_enabled():
             note_divisor(self.client, self.table, None)
         else:
@@ -420,19 +440,14 @@ class _Rows(torch.nn.Module):
             one._pushes = [old for old in one._pushes if not old.done() or failure_of(old)]
             one._pushes.append(push)
 
-    def _own_session(self) -> Session:
-        label = f"embedding {self.table.model.name}/{self.table.name}"
-        if self._session is None:
-            self._session = self.client.session(label)
-            self._session._of_embedding = True
-        elif self._session.core._expired:
-            self.client._loop.run(self._session.core._renew(label))
-        return self._session
+    def _keep_texts(self, texts: list[str]) -> concurrent.futures.Future[None]:
+        return self.client._embedding_session()._keep_texts(self.table, texts, self._terms)
 
     def _push(
         self, keys: Keys, values: Values, operation: str, hyper: Hyper | None = None
     ) -> concurrent.futures.Future[None]:
-        return self._own_session()._push_own_rows(self.table, keys, values, operation, hyper)
+        session = self.client._embedding_session()
+        return session._push_own_rows(self.table, keys, values, operation, hyper, self._terms)
 
     def extra_repr(self) -> str:
         return f"{self.table!r} of {self.table.model.name}"

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from tensorhold.torch._row_gradients import Pending
-
 Batch = TypeVar("Batch")
 
 
@@ -41,7 +39,7 @@ def prefetched(
             yield batch
         finally:  # rows that were not asked for would grow older
             for embedding in pulls:
-                embedding._fetched = {}
+                embedding._fetched = None
 
     failure: Exception | None = None
 
@@ -63,18 +61,11 @@ def prefetched(
         raise failure
 
 
-def _pull(embedding: Any, ids: Any, exact: bool) -> dict[bytes, Any]:
+def _pull(embedding: Any, ids: Any, exact: bool) -> Any:
     """Begins to pull rows after the pushes so far, as `forward` does for rows that it lacks.
 
     Nothing else in the loop waits for them, reports one that failed, or stores admitted texts.
     """
     keys, _ = embedding._distinct(ids)
-    pending, worker = Pending.of(embedding.client, embedding.table), embedding._worker
-
-    def progress() -> int:
-        return pending.passes + int(worker.last_step if exact and worker is not None else 0)
-
-    last = progress() + (not exact)  # other loaders may train the table meanwhile
-    pull = embedding._begin_latest(keys)
-    pending.outdated[pull] = lambda: progress() > last
-    return {embedding._name_of(keys): pull}
+    embedding._await_pushes()
+    return embedding._fetch(keys, exact)

@@ -67,6 +67,25 @@ def _uniform(table: EmbeddingBagConfig) -> dict[str, Any]:
     return {"initializer": "uniform", "hyper": {"low": low, "high": high}}
 
 
+class _Bags(torch.nn.ModuleList):
+    """A list of bags that also has them by the names of their tables, as TorchRec's dict does."""
+
+    def __getitem__(self, key: int | slice | str) -> Any:
+        return dict(self.items())[key] if isinstance(key, str) else super().__getitem__(key)
+
+    def __contains__(self, one: object) -> bool:
+        return one in (*self.keys(), *self.values())
+
+    def keys(self) -> list[str]:
+        return [one.table.name for one in self.values()]
+
+    def values(self) -> list[Any]:
+        return list(self)
+
+    def items(self) -> list[tuple[str, Any]]:
+        return list(zip(self.keys(), self.values(), strict=True))
+
+
 class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
     """Takes the place of TorchRec's `EmbeddingBagCollection`, as in its DLRM.
 
@@ -101,7 +120,7 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
             config.feature_names = config.feature_names or [config.name]  # DLRM reads them there
             mode = config.pooling.value.lower()
             self._bags.append(RemoteEmbeddingBag(client, table, mode, worker=worker, scaler=scaler))
-        self.embedding_bags = torch.nn.ModuleList(self._bags)
+        self.embedding_bags = _Bags(self._bags)
         features = [(name, one) for one in self._tables for name in one.feature_names]
         uses = Counter(name for name, _ in features)
         self._keys = [f"{name}@{one.name}" if uses[name] > 1 else name for name, one in features]
@@ -130,7 +149,7 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
             return self._pooled(features, ids)
         finally:  # after a failure, a later batch would get these rows, or their pull's error
             for bags in ids:
-                bags._fetched = {}
+                bags._fetched = None
 
     def _pooled(
         self, features: KeyedJaggedTensor, ids: dict[RemoteEmbeddingBag, torch.Tensor]
@@ -170,7 +189,7 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
             bags.zero_grad(set_to_none)
 
     def close(self) -> None:
-        """Waits as `flush` does, and ends the sessions of its tables."""
+        """Waits as `flush` does, for all tables even if one has failed."""
         with contextlib.ExitStack() as each:
             for bags in self._bags:
                 each.callback(bags.close)
