@@ -103,3 +103,38 @@ def test_added_parameters_keep_their_base_rate_when_another_option_is_set(client
             optimizer.step()
             schedule.step()
     assert (client.pull_rows(rows.table, [7]), net.added) == (-0.5, -0.5)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_tables_of_one_group_keep_their_ratio_through_any_changes(client, name, seed):
+    rates = {"u": 0.5, "i": 0.005}
+    tables = {key: TableSpec(1, optimizer=Optimizer("sgd", {"lr": rates[key]})) for key in rates}
+    model = client.create_model(name, tables, optimizer="sgd", consistency="bsp", workers=1)
+    changes = [
+        lambda one: [group.update(lr=3 * group["lr"]) for group in one.param_groups],
+        lambda one: StepLR(one, 1),
+        lambda one: LambdaLR(one, lambda _: 0.5),
+        lambda one: one.load_state_dict(one.state_dict()),
+    ]
+    local = torch.optim.SGD([{"params": [torch.zeros(1)], "lr": one} for one in rates.values()])
+    with client.join(name, 0, 1) as worker:
+        rows = [RemoteEmbedding(client, model.table(key), worker=worker) for key in rates]
+        remote = RemoteOptimizer(torch.nn.ModuleList(rows), worker)
+        for key, change in enumerate(np.random.default_rng(seed).permutation(changes)):
+            change(local)
+            change(remote)
+            sum(one([key]) for one in rows).backward()
+            remote.step()
+            expected = [-group["lr"] for group in local.param_groups]
+            assert [one([key]).item() for one in rows] == pytest.approx(expected)
+
+
+@pytest.mark.parametrize("changed", ["weight", "t"])
+def test_another_rate_than_the_stored_one_is_told_if_nothing_is_scheduled(client, name, changed):
+    net = torch.nn.Linear(1, 1, bias=False)
+    local = torch.optim.SGD(net.parameters(), 0.1)
+    LambdaLR(local, lambda _: 0.1)
+    create_from_module(client, name, net, optimizer=local, tables={"t": TableSpec(1)})
+    client.set_optimizer(name, {changed: {"lr": 0.005}})
+    with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="not their"):
+        RemoteOptimizer(net, worker).step()

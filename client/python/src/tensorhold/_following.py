@@ -110,6 +110,8 @@ class Followers:
                 if sealed:
                     async with self._changes:  # a copy that begins meanwhile gets this version
                         await self._change(sealed[-1])
+                else:
+                    await self._versions._log_if_replaced()
                 self._tell(None)
                 if not self._replaced:
                     continue

@@ -201,7 +201,7 @@ def note_shared(group: Group) -> None:
     """
     if begun := group.get(UNEQUAL):
         shared = changed(group, begun).keys() - {"lr"}
-        if "max_lr" in group or group.get("initial_lr") not in (None, begun.get("lr")):
+        if "max_lr" in group:
             shared.add("lr")
         group[UNEQUAL] = {key: one for key, one in begun.items() if key not in shared}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import warnings
 from collections import Counter
 from collections.abc import Container, Mapping, Sequence
@@ -33,6 +34,7 @@ class RowRates:
         schedule: float,
         step: Mapping[str, Mapping[str, float]],
         named: Container[str],
+        as_stored: bool,
     ) -> None:
         """Looks at a step.
 
@@ -41,7 +43,15 @@ class RowRates:
             schedule: factor of the rates of tables without a group.
             step: the result of `step_hyper`.
             named: tables that have a group, in any of the worker's optimizers.
+            as_stored: whether the groups have the model's rates, and no scheduler.
         """
+        for name, table in model.tables.items() if as_stored else ():
+            rate = step.get(name, step[""]).get("lr")
+            if name in named or rate is None or not table.optimizer:
+                continue
+            if not math.isclose(rate, stored := table.hyper.get("lr", rate)):
+                why = "as the model was created during a schedule"
+                self._tell(name, f"step at lr={rate:g}, not their {stored:g}, {why}: {_OWN_GROUP}")
         if not self._told:
             self._told.update(_warn_of_unscheduled(model, groups, first, step, named))
         uses = Counter(name for one in groups for name in set(one.get(TABLES, ())))

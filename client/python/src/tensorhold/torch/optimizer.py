@@ -10,7 +10,7 @@ from typing import Any
 
 import torch
 
-from tensorhold._rates import base_rate
+from tensorhold._rates import RATES, base_rate
 from tensorhold._steps import StepCore
 from tensorhold.errors import error
 from tensorhold.torch._allocator import keep_freed_memory
@@ -353,7 +353,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         hyper = step_hyper(model, groups, self._stored, self._common, self._first_rates, of_rows)
         if model.tables:
             schedule = schedule_of(model, groups, self._common, self._first_rates)
-            self._row_rates.check(model, groups, self._first_rates, schedule, hyper, of_rows)
+            first, as_stored = self._first_rates, self._has_stored_rates(hyper)
+            self._row_rates.check(model, groups, first, schedule, hyper, of_rows, as_stored)
         for place, group in enumerate(groups):
             unused = unused_options(model, group, hyper, of_rows, place in self._given_rates)
             if unused and place not in self._told_empty:
@@ -365,6 +366,13 @@ class RemoteOptimizer(torch.optim.Optimizer):
                     stacklevel=1,
                 )
         return hyper
+
+    def _has_stored_rates(self, step: Mapping[str, Mapping[str, float]]) -> bool:
+        """Whether its tensors stay at the rates of a model that was created during a schedule."""
+        if RATES not in self.worker.model.metadata or hasattr(self.step, "_wrapped_by_lr_sched"):
+            return False
+        names = self._stored.values()
+        return bool(names) and all("lr" not in step.get(name, step[""]) for name in names)
 
     def _hyper_of(self, table: str) -> Mapping[str, float]:
         """What a table's rows are updated with, as far as it differs from the model's."""
