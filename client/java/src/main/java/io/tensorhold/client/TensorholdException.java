@@ -96,6 +96,9 @@ public final class TensorholdException extends RuntimeException {
       String what = io.getMessage() == null ? plain.getDescription() : io.getMessage();
       return new TensorholdException("UNAVAILABLE", what == null ? io.toString() : what);
     }
+    if (isOverloaded(plain)) {
+      return new TensorholdException("UNAVAILABLE", String.valueOf(plain.getDescription()));
+    }
     com.google.rpc.Status status = StatusProto.fromThrowable(error);
     if (status != null) {
       return of(status);
@@ -104,6 +107,15 @@ public final class TensorholdException extends RuntimeException {
         plain.getCode() == Status.Code.CANCELLED ? "UNAVAILABLE" : plain.getCode().name();
     String text = plain.getDescription();
     return new TensorholdException(reason, text == null ? plain.toString() : text);
+  }
+
+  /**
+   * Whether the server has closed the connection to shed load. Only the text tells that from a
+   * message that is too large, which has the same code and can never succeed.
+   */
+  private static boolean isOverloaded(Status status) {
+    return status.getCode() == Status.Code.RESOURCE_EXHAUSTED
+        && String.valueOf(status.getDescription()).contains("HTTP/2 error code: ENHANCE_YOUR_CALM");
   }
 
   private static TensorholdException internal(Throwable error) {
