@@ -23,12 +23,11 @@ import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.wire.VisibleText;
 import java.io.CharConversionException;
-import java.io.FilterOutputStream;
 import java.io.IOException;
 import java.io.InputStream;
-import java.io.OutputStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -39,6 +38,7 @@ import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.function.BiPredicate;
 import java.util.function.Predicate;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -68,12 +68,16 @@ final class CommitPlan {
   private final Revision before;
   private final History history;
   private final CommitRequest request;
+  private final CommitHashes hashes;
   private final Spool spool;
 
   /** Files that stay, and those that come; no path is in both. */
   private final Map<String, ModelFile> kept;
 
   private final Map<String, Spool.File> sent = new HashMap<>();
+
+  /** The revision's large files that were stored without a hash. */
+  private final List<ModelFile> unhashed;
 
   /** Of files that stay and have to be read. */
   private final Map<String, Spool.File> copies = new HashMap<>();
@@ -82,7 +86,6 @@ final class CommitPlan {
   private final Map<ByteString, Spool.File> copiesByHash = new HashMap<>();
 
   private final Map<String, AliasSpec> formerAliases = new HashMap<>();
-  private final Map<String, ByteString> hashed = new HashMap<>();
   private final ModelSpec.Builder spec;
   private final Map<String, Source> sources = new HashMap<>();
 
@@ -90,18 +93,32 @@ final class CommitPlan {
    * Applies the changes of a request to a revision.
    *
    * @throws TensorholdException if one can't be made, or the weights are damaged
+   * @throws CommitHashes.Missing if a file is named by a hash that a stored one may have
    */
-  CommitPlan(Revision before, History history, CommitRequest request, Spool spool, String name)
+  CommitPlan(
+      Revision before,
+      History history,
+      CommitRequest request,
+      CommitHashes hashes,
+      Spool spool,
+      String name)
       throws IOException {
     this.before = before;
     this.history = history;
     this.request = request;
+    this.hashes = hashes;
     this.spool = spool;
     this.kept = new HashMap<>(before.snapshot().files());
+    this.unhashed =
+        before.snapshot().files().values().stream()
+            .filter(file -> file.bytes() > FileHashes.GIT_BYTES)
+            .filter(file -> before.hashes(file).getSha256().isEmpty())
+            .toList();
     this.spec = ModelSpec.newBuilder().setName(name);
     for (AliasSpec alias : model().model().getSpec().getAliasesList()) {
       formerAliases.put(alias.getName(), alias);
     }
+    requireHashes();
     for (Change change : request.changes()) {
       apply(change);
     }
@@ -145,15 +162,25 @@ final class CommitPlan {
    * The specification. Files that were uploaded to a model, and stay in a fork or a restored copy
    * of it, are hashed again: they may have been trained, and weights without a hash count as made
    * up.
+   *
+   * @throws CommitHashes.Missing if that is still to be done
    */
-  ModelSpec spec() throws IOException {
+  ModelSpec spec() {
+    List<ModelFile> missing = new ArrayList<>();
     for (UploadedFile.Builder listed : spec.getFilesBuilderList()) {
       String path = listed.getName();
       if (FileHashes.oid(listed.build()).isEmpty()
           && !FileHashes.oid(before.snapshot().uploaded(path)).isEmpty()) {
         ModelFile file = kept.get(path);
-        listed.mergeFrom(FileHashes.of(file.bytes(), out -> before.writeTo(file, out)));
+        UploadedFile hash = hashes.of(before, file);
+        listed.mergeFrom(hash);
+        if (FileHashes.oid(hash).isEmpty()) {
+          missing.add(file);
+        }
       }
+    }
+    if (!missing.isEmpty()) {
+      throw new CommitHashes.Missing(before, missing, Set.of());
     }
     return spec.build();
   }
@@ -248,37 +275,38 @@ final class CommitPlan {
   }
 
   /** Finds a large file that was loaded or forked: listings have its hash, the catalog has not. */
-  private @Nullable ModelFile unhashedWith(Known known) throws IOException {
-    for (ModelFile file : before.snapshot().files().values()) {
-      if (file.bytes() > FileHashes.GIT_BYTES
-          && known.mayHave(file.bytes())
-          && before.hashes(file).getSha256().isEmpty()
-          && sha256(file).equals(known.sha256())) {
-        return file;
-      }
-    }
-    return null;
+  private @Nullable ModelFile unhashedWith(Known known) {
+    return candidates(known)
+        .filter(file -> hashes.of(before, file).getSha256().equals(known.sha256()))
+        .findFirst()
+        .orElse(null);
   }
 
-  private ByteString sha256(ModelFile file) throws IOException {
-    ByteString hash = hashed.get(file.name());
-    if (hash == null) {
-      hash =
-          FileHashes.of(file.bytes(), out -> before.writeTo(file, whileAwaited(out))).getSha256();
-      hashed.put(file.name(), hash);
-    }
-    return hash;
+  private Stream<ModelFile> candidates(Known known) {
+    return unhashed.stream().filter(file -> known.mayHave(file.bytes()));
   }
 
-  /** A stream that fails once the client has gone: other commits may wait for this one. */
-  private OutputStream whileAwaited(OutputStream target) {
-    return new FilterOutputStream(target) {
-      @Override
-      public void write(byte[] bytes, int offset, int length) throws IOException {
-        request.requireAwaited();
-        out.write(bytes, offset, length);
+  /** Asks for the hashes of all changes at once, before any file is copied in vain. */
+  private void requireHashes() {
+    SortedMap<String, ModelFile> missing = new TreeMap<>();
+    Set<ByteString> sought = new HashSet<>();
+    for (Change change : request.changes()) {
+      if (change instanceof Known known && unhashedWith(known) == null) {
+        List<ModelFile> files =
+            candidates(known)
+                .filter(file -> hashes.of(before, file).getSha256().isEmpty())
+                .toList();
+        if (!files.isEmpty()
+            && before.withSha256(known.sha256(), known.path()) == null
+            && history.with(known.sha256()) == null) {
+          files.forEach(file -> missing.put(file.name(), file));
+          sought.add(known.sha256());
+        }
       }
-    };
+    }
+    if (!missing.isEmpty()) {
+      throw new CommitHashes.Missing(before, List.copyOf(missing.values()), sought);
+    }
   }
 
   /**

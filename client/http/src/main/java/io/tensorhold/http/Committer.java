@@ -47,6 +47,7 @@ final class Committer {
   private static final Pattern NUMBERED = Pattern.compile("commit-(\\d{1,18})");
 
   private final Revisions revisions;
+  private final FileHashes fileHashes;
   private final Spool spool;
 
   /** Callers may share a client, and so a lease: the catalog does not keep them apart. */
@@ -55,8 +56,9 @@ final class Committer {
   /** A commit has several descriptions of its model on the heap: large ones take turns. */
   private final Semaphore large = new Semaphore(1, true);
 
-  Committer(Revisions revisions, Spool spool) {
+  Committer(Revisions revisions, FileHashes fileHashes, Spool spool) {
     this.revisions = revisions;
+    this.fileHashes = fileHashes;
     this.spool = spool;
   }
 
@@ -90,18 +92,27 @@ final class Committer {
       }
     }
     try {
+      CommitHashes hashes = new CommitHashes(fileHashes);
       long end = System.nanoTime() + PATIENCE.toNanos();
       while (true) {
         try {
           return CommitGate.run(
-              large, request::requireAwaited, () -> attempt(client, model(client, name), request));
+              large,
+              request::requireAwaited,
+              () -> attempt(client, model(client, name), request, hashes));
+        } catch (CommitHashes.Missing missing) {
+          long began = System.nanoTime();
+          if (hashes.compute(missing, client, request::requireAwaited)) {
+            end += System.nanoTime() - began;
+            continue;
+          }
         } catch (TensorholdException e) {
           boolean overtaken = e.is(Reason.MODEL_EXISTS) || e.is(Reason.VERSION_EXISTS);
           if (!overtaken || System.nanoTime() - end > 0) {
             throw e;
           }
-          Thread.sleep(PAUSE);
         }
+        Thread.sleep(PAUSE);
       }
     } finally {
       synchronized (committing) {
@@ -117,7 +128,8 @@ final class Committer {
     return ModelHandleCache.isLarge(model) && takesPushes(model) ? client.model(name) : model;
   }
 
-  private Version attempt(TensorholdClient client, ModelHandle model, CommitRequest request)
+  private Version attempt(
+      TensorholdClient client, ModelHandle model, CommitRequest request, CommitHashes hashes)
       throws IOException {
     request.dropCopies();
     requireFiles(model);
@@ -132,7 +144,13 @@ final class Committer {
     }
     if (!takesPushes(model)) {
       return publish(
-          client, model, main == null ? latest(versions, model) : main, main, request, null);
+          client,
+          model,
+          main == null ? latest(versions, model) : main,
+          main,
+          request,
+          hashes,
+          null);
     }
     if (model.model().getReadOnly()) {
       throw new TensorholdException("VERSION_EXISTS", "another commit is being made");
@@ -141,18 +159,22 @@ final class Committer {
     // it is sealed here only if it never was, and not for a commit that can't be made.
     Version present = latest(versions, model);
     if (present == null) {
-      var _ = plan(client, model, revisions.present(client, model), request);
+      var _ = plan(client, model, revisions.present(client, model), request, hashes);
       if (!client.training(model).sessions().isEmpty()) {
         throw new TensorholdException(
             "RANK_TAKEN", "\"%s\" has workers: wait until they have left".formatted(model.name()));
       }
       present = versions.seal(unusedName(versions, "before-commit-1"));
     }
-    return publish(client, model, main == null ? present : main, main, request, present);
+    return publish(client, model, main == null ? present : main, main, request, hashes, present);
   }
 
   private CommitPlan plan(
-      TensorholdClient client, ModelHandle model, Revision before, CommitRequest request)
+      TensorholdClient client,
+      ModelHandle model,
+      Revision before,
+      CommitRequest request,
+      CommitHashes hashes)
       throws IOException {
     Lookup.countHeap(before.snapshot().heapBytes()); // it may have come from the cache
     CommitPlan.History history =
@@ -163,7 +185,7 @@ final class Committer {
                 .filter(commit -> commit.withSha256(sha256, "") != null)
                 .findFirst()
                 .orElse(null);
-    return new CommitPlan(before, history, request, spool, model.name());
+    return new CommitPlan(before, history, request, hashes, spool, model.name());
   }
 
   /** Whether a model was loaded or created, and so may differ from its versions. */
@@ -222,6 +244,7 @@ final class Committer {
       @Nullable Version former,
       @Nullable Version main,
       CommitRequest request,
+      CommitHashes hashes,
       @Nullable Version present)
       throws IOException {
     if (former == null && model.model().getSpec().getParametersCount() > 0) {
@@ -232,7 +255,7 @@ final class Committer {
     }
     Revision before =
         former == null ? revisions.present(client, model) : revisions.of(client, model, former);
-    CommitPlan plan = plan(client, model, before, request);
+    CommitPlan plan = plan(client, model, before, request, hashes);
     if (main != null && main.hasCommit() && plan.repeatsRevision()) {
       return main;
     }

@@ -4,6 +4,7 @@ import com.google.protobuf.ByteString;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.UploadedFile;
+import java.io.FilterOutputStream;
 import java.io.IOException;
 import java.io.OutputStream;
 import java.nio.charset.StandardCharsets;
@@ -21,6 +22,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -43,7 +45,7 @@ final class FileHashes implements AutoCloseable {
   private final ExecutorService background =
       Executors.newSingleThreadExecutor(Thread.ofPlatform().daemon().name("http-hashes").factory());
 
-  /** By commit and path. Not by ETag, which consists of checksums that anybody can match. */
+  /** By commit and path. Not by ETag, which for some states consists of checksums alone. */
   private final Map<List<String>, UploadedFile> known = new LinkedHashMap<>(16, 0.75f, true);
 
   private final Set<List<String>> queued = new HashSet<>();
@@ -95,7 +97,7 @@ final class FileHashes implements AutoCloseable {
       UploadedFile hashes = known(revision, file);
       if (oid(hashes).isEmpty() && file.bytes() <= allowed) {
         allowed -= file.bytes();
-        hashes = read(revision, file);
+        hashes = compute(revision, file, () -> {});
       }
       Map<String, Object> fields = new LinkedHashMap<>(Map.of("size", file.bytes()));
       if (!hashes.getSha256().isEmpty()) {
@@ -118,34 +120,66 @@ final class FileHashes implements AutoCloseable {
     return all;
   }
 
-  private synchronized UploadedFile known(Revision revision, ModelFile file) {
-    return known.getOrDefault(List.of(revision.commit(), file.name()), revision.hashes(file));
+  static List<String> key(Revision revision, ModelFile file) {
+    return List.of(revision.commit(), file.name());
   }
 
-  private UploadedFile read(Revision revision, ModelFile file) throws IOException {
-    UploadedFile hashes = of(file.bytes(), out -> revision.writeTo(file, out));
-    synchronized (this) {
-      known.put(List.of(revision.commit(), file.name()), hashes);
-      if (known.size() > KEPT) {
-        known.remove(known.keySet().iterator().next());
+  /** The stored or cached hash of a file; none if it has to be computed. */
+  synchronized UploadedFile known(Revision revision, ModelFile file) {
+    return known.getOrDefault(key(revision, file), revision.hashes(file));
+  }
+
+  /**
+   * The hash of a file, which is read unless that is known.
+   *
+   * @param awaited throws if the hash is needed no longer
+   */
+  UploadedFile compute(Revision revision, ModelFile file, CommitGate.Check awaited)
+      throws IOException {
+    UploadedFile hashes = known(revision, file);
+    if (oid(hashes).isEmpty()) {
+      hashes = of(file.bytes(), out -> revision.writeTo(file, checking(awaited, out)));
+      if (!revision.commit().isEmpty()) { // else the key would be that of any model's file
+        cache(key(revision, file), hashes);
       }
     }
     return hashes;
   }
 
+  private static OutputStream checking(CommitGate.Check check, OutputStream target) {
+    return new FilterOutputStream(target) {
+      @Override
+      public void write(byte[] bytes, int offset, int length) throws IOException {
+        check.run();
+        out.write(bytes, offset, length);
+      }
+    };
+  }
+
+  private synchronized void cache(List<String> key, UploadedFile hashes) {
+    known.put(key, hashes);
+    if (known.size() > KEPT) {
+      known.remove(known.keySet().iterator().next());
+    }
+  }
+
+  /** Counts a revision's heap while it is hashed; null if the client's share is used up. */
+  Exchange.@Nullable Taken hold(Object client, Revision revision) {
+    return descriptions.hold(client, revision.snapshot(), revision.snapshot().heapBytes());
+  }
+
   private synchronized void readLater(Revision revision, ModelFile file) {
-    List<String> key = List.of(revision.commit(), file.name());
+    List<String> key = key(revision, file);
     if (queued.size() >= MAX_QUEUED || queued.contains(key)) {
       return;
     }
-    Exchange.Taken held =
-        descriptions.hold(this, revision.snapshot(), revision.snapshot().heapBytes());
+    Exchange.Taken held = hold(this, revision);
     if (held != null) {
       queued.add(key);
       background.execute(
           () -> {
             try (held) {
-              var _ = read(revision, file);
+              var _ = compute(revision, file, () -> {});
             } catch (IOException | TensorholdException e) { // the next listing tries again
               log.debug("{} is not hashed", file.name(), e);
             } finally {

@@ -123,7 +123,7 @@ public final class HttpEndpoint implements HttpListener {
       this.console = new Console(handles, revisions);
       this.hub = new HubApi(revisions, hashes, blocks, limits);
       this.callers = new Callers(cluster);
-      this.uploads = new HubUploads(callers, revisions, spool, limits);
+      this.uploads = new HubUploads(callers, revisions, hashes, spool, limits);
       var _ =
           loops.scheduleAtFixedRate(
               () -> Thread.startVirtualThread(spool::expire), 1, 1, TimeUnit.MINUTES);

@@ -73,11 +73,12 @@ final class HubUploads {
     void answer(TensorholdClient client) throws IOException;
   }
 
-  HubUploads(Callers callers, Revisions revisions, Spool spool, HttpLimits limits) {
+  HubUploads(
+      Callers callers, Revisions revisions, FileHashes hashes, Spool spool, HttpLimits limits) {
     this.callers = callers;
     this.revisions = revisions;
     this.spool = spool;
-    this.committer = new Committer(revisions, spool);
+    this.committer = new Committer(revisions, hashes, spool);
     this.limits = limits;
   }
 
