@@ -20,13 +20,14 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.WeakHashMap;
+import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
 /**
  * The states of models as revisions of repositories. {@code main} is the present state, unless a
  * version is tagged so; a version has its name, and its tags. Each has 40 digits besides that stand
  * for nothing else, as a commit has: those of a version follow from its number and its sealing,
- * those of the present state from its content.
+ * those of the present state from the ETags of its files.
  *
  * <p>Thread-safe. A call to the cluster may wait for its caller's rate, so none is made under a
  * lock that other callers need.
@@ -58,7 +59,7 @@ final class Revisions {
           : listed.toBuilder().clearHead().clearTensors().build();
     }
 
-    /** The hash that a file was uploaded with, or else one of its blocks' checksums. */
+    /** The hash that a file was uploaded with, or else one of its {@link BlockStamps}. */
     String etag(ModelFile file) {
       String oid = FileHashes.oid(hashes(file));
       return oid.isEmpty() ? snapshot.etag(reader, file) : oid;
@@ -274,6 +275,10 @@ final class Revisions {
       if (name.equals(MAIN) || name.equals(present.commit())) {
         return present;
       }
+      Snapshot now = present.snapshot(); // programs have pinned the digits of earlier releases
+      if (name.equals(digits(client, now, file -> now.formerEtag(present.reader(), file)))) {
+        return new Revision(name, now, present.reader(), null);
+      }
     }
     throw new TensorholdException(
         "VERSION_UNKNOWN",
@@ -329,9 +334,7 @@ final class Revisions {
   private Revision look(TensorholdClient client, ModelHandle model, Reader reader, State present) {
     long began = System.nanoTime();
     Snapshot now = unsealed(model, reader);
-    Hash hash = new Hash().add(cluster(client)).add(model.id());
-    now.files().forEach((path, file) -> hash.add(path).add(now.etag(reader, file)));
-    String commit = hash.hex(40);
+    String commit = digits(client, now, file -> now.etag(reader, file));
     synchronized (present) {
       Snapshot known = present.snapshot.get();
       if (known == null || began - present.lookedAt > 0) {
@@ -345,6 +348,13 @@ final class Revisions {
       recent.keep(present.snapshot, known.heapBytes());
       return new Revision(present.commit, known, reader, null);
     }
+  }
+
+  private String digits(
+      TensorholdClient client, Snapshot present, Function<ModelFile, String> etag) {
+    Hash hash = new Hash().add(cluster(client)).add(present.model().id());
+    present.files().forEach((path, file) -> hash.add(path).add(etag.apply(file)));
+    return hash.hex(40);
   }
 
   private State state(long model, long version) {

@@ -11,6 +11,7 @@ import io.tensorhold.http.ModelFile.Part;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.BlockRange;
+import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.PullHeader;
 import io.tensorhold.proto.v1.PullRequest;
@@ -36,8 +37,8 @@ import org.jspecify.annotations.Nullable;
 
 /**
  * A model in one state, as files. A sealed version keeps its state. The present state is known by
- * the checksums of its blocks, and a block that has another one by now is not given out: a file
- * never has parts of two states.
+ * its {@link BlockStamps}, and a block that has changed by now is not given out: a file never has
+ * parts of two states.
  */
 final class Snapshot {
   /** How old a replica may be that answers for a version, which does not change. */
@@ -76,8 +77,13 @@ final class Snapshot {
   /** The first file that was uploaded with each SHA-256. */
   private final Map<ByteString, ModelFile> bySha256 = new HashMap<>();
 
-  /** CRC-32C of each block of a tensor. */
-  private final Map<Encoded, int[]> sums = new ConcurrentHashMap<>();
+  private final Map<Encoded, BlockStamps> sums = new ConcurrentHashMap<>();
+
+  /**
+   * Whether {@link #sums} have last writes. They don't if the heap is too small, nor for the
+   * present state of a checkpointed model, whose pushes get their log indexes later.
+   */
+  private final boolean withWrites;
 
   /** Tensors whose {@link #sums} are complete. */
   private final Set<Encoded> measured = ConcurrentHashMap.newKeySet();
@@ -106,13 +112,18 @@ final class Snapshot {
     reserve(
         listed.stream().mapToLong(file -> FILE_HEAP + PART_HEAP * file.getTensorsCount()).sum());
     listed.forEach(file -> uploaded.put(file.getName(), file));
-    reserve(
-        Integer.BYTES * tensorsAndAttachments(model).stream().mapToLong(Parameter::blocks).sum());
+    long stored = tensorsAndAttachments(model).stream().mapToLong(Parameter::blocks).sum();
+    reserve(Integer.BYTES * stored);
     try {
       this.files = ModelFile.of(model, ggufEntries, this::reserve);
     } catch (IOException e) {
       throw new TensorholdException("REQUEST_INVALID", e.getMessage());
     }
+    long writeBytes = BlockStamps.WRITE_BYTES * stored;
+    this.withWrites =
+        (version != 0 || model.model().getSpec().getDurability() != Durability.CHECKPOINTED)
+            && writeBytes <= MAX_DECLARED_BYTES - declaredBytes;
+    reserve(withWrites ? writeBytes : 0);
     files.forEach((path, file) -> bySha256.putIfAbsent(uploaded(path).getSha256(), file));
     long blocks = files.values().stream().mapToLong(Snapshot::blocks).sum();
     if (blocks > MAX_FILE_BLOCKS) {
@@ -195,25 +206,37 @@ final class Snapshot {
         : bySha256.get(sha256);
   }
 
-  /** A hash of the file's content, from the checksums that the servers keep. */
+  /** A hash that changes with the file's content, from its {@link BlockStamps}. */
   String etag(Reader reader, ModelFile file) {
-    measure(reader, file.parts());
-    return blocks(file) > QUICK_BLOCKS
-        ? PlatformThreads.call("http-etag", () -> hash(file))
-        : hash(file);
+    return etag(reader, file, withWrites);
   }
 
-  private String hash(ModelFile file) {
+  private String etag(Reader reader, ModelFile file, boolean writes) {
+    measure(reader, file.parts());
+    return blocks(file) > QUICK_BLOCKS
+        ? PlatformThreads.call("http-etag", () -> hash(file, writes))
+        : hash(file, writes);
+  }
+
+  /** The ETag that earlier releases gave a file of the present state, from checksums alone. */
+  String formerEtag(Reader reader, ModelFile file) {
+    return etag(reader, file, false);
+  }
+
+  private String hash(ModelFile file, boolean writes) {
     Hash hash = new Hash();
+    if (!writes && version != 0) {
+      hash.add(model.id()).add(version);
+    }
     file.own().forEach(own -> hash.add(own.bytes()));
     for (Part part : file.parts()) {
       hash.add(part.tensor().firstElement()).add(part.tensor().elements());
       // Of a view, only its own blocks: a tensor may have thousands of views.
       if (part.bytes() > 0) {
-        int[] ofTensor = sums.get(Encoded.of(part));
+        BlockStamps ofTensor = sums.get(Encoded.of(part));
         BlockRange covered = part.blocks(part.begin(), part.end());
         for (int i = 0; i < covered.getCount(); i++) {
-          hash.add(ofTensor[covered.getFirst() + i]);
+          ofTensor.addTo(hash, covered.getFirst() + i, writes);
         }
       }
     }
@@ -230,7 +253,7 @@ final class Snapshot {
     for (Part part : parts) {
       Parameter one = part.tensor();
       if (!measured.contains(Encoded.of(part)) && asked.add(Encoded.of(part))) {
-        sums.computeIfAbsent(Encoded.of(part), _ -> new int[one.blocks()]);
+        sums.computeIfAbsent(Encoded.of(part), _ -> new BlockStamps(one.blocks(), withWrites));
         for (int first = 0; first < one.blocks(); first += BATCH_BLOCKS) {
           missing
               .computeIfAbsent(part.codec(), codec -> new ArrayList<>())
@@ -251,13 +274,11 @@ final class Snapshot {
       for (int blocks = 0; next < ranges.size() && blocks < BATCH_BLOCKS; next++) {
         blocks += ranges.get(next).getCount();
       }
-      reader.pullChecksums(
+      reader.pullLastWrites(
           model,
           ranges.subList(first, next),
           codec,
-          (header, nothing) ->
-              sums.get(new Encoded(header.getParameterId(), codec))[header.getBlock()] =
-                  header.getCrc32C());
+          (header, nothing) -> sums.get(new Encoded(header.getParameterId(), codec)).set(header));
     }
   }
 
@@ -328,7 +349,7 @@ final class Snapshot {
       return;
     }
     int sum = header.getHasCrc() ? header.getCrc32C() : Crc32c.of(payload);
-    if (sums.get(new Encoded(header.getParameterId(), codec))[header.getBlock()] != sum) {
+    if (!sums.get(new Encoded(header.getParameterId(), codec)).matches(header, sum)) {
       throw new TensorholdException(
           "VERSION_UNKNOWN",
           "model \"%s\" has changed since: seal a version, and ask for that"

@@ -1,25 +1,29 @@
 package io.tensorhold.client;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.BlockRange;
 import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.wire.Crc32c;
+import io.tensorhold.wire.Sha256;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.util.ArrayList;
 import java.util.EnumMap;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.function.LongConsumer;
+import org.jspecify.annotations.Nullable;
 
 /**
  * An update of a copy of a model's tensors, such as a .safetensors file, to another state.
  *
- * <p>The shards first send the checksum of every block, and only blocks that do not match in the
+ * <p>The shards first send the SHA-256 of every block, and only blocks that do not match in the
  * copy are fetched: the elements that have changed since the copy's version if the block is stored
- * in its own dtype, and the whole block if that does not give the right checksum. So the result is
+ * in its own dtype, and the whole block if that does not give the right hash. So the result is
  * right whatever the copy was, and an interrupted update continues where it was.
  */
 final class CopyUpdater {
@@ -44,6 +48,10 @@ final class CopyUpdater {
   private final long to;
   private final LongConsumer progress;
   private final ByteBuffer memory;
+
+  /** SHA-256 that each differing block is to have; empty from a server of an earlier release. */
+  private final Map<BlockRange, ByteString> expected = new HashMap<>();
+
   private boolean exact;
   private long received;
   private long bytes;
@@ -123,16 +131,21 @@ final class CopyUpdater {
     List<BlockRange> differing = new ArrayList<>();
     pull(
         all,
-        request().setCodecValue(codec.id()).setChecksums(true),
+        request().setCodecValue(codec.id()).setChecksums(true).setSha256(true),
         (header, nothing) -> {
           MemorySegment block = read(header);
-          if (Crc32c.of(block) == header.getCrc32C()) {
+          if (Crc32c.of(block) == header.getCrc32C() && matches(block, header.getSha256())) {
             progress.accept(block.byteSize());
           } else {
             differing.add(range(header));
+            expected.put(range(header), header.getSha256());
           }
         });
     return differing;
+  }
+
+  private static boolean matches(MemorySegment block, @Nullable ByteString sha256) {
+    return sha256 == null || sha256.isEmpty() || Sha256.of(block).equals(sha256);
   }
 
   /** Writes blocks, or their changes, to the copy; returns those that do not match afterwards. */
@@ -149,7 +162,8 @@ final class CopyUpdater {
           MemorySegment block = read(header);
           if (header.getUnchanged()
               || !ModelCopy.apply(
-                  header, payload, block, parameter(header).elementsIn(header.getBlock()))) {
+                  header, payload, block, parameter(header).elementsIn(header.getBlock()))
+              || (header.getRunsCount() > 0 && !matches(block, expected.get(range(header))))) {
             wrong.add(range(header));
           } else {
             copy.write(parameter(header), offset(header), block.asByteBuffer(), runs(header));

@@ -180,6 +180,16 @@ public final class Reader {
   }
 
   /**
+   * As {@link #pullChecksums}, and each header has the last write of its block, if the server knows
+   * it. Unlike a checksum, that is never equal for different weights.
+   */
+  public void pullLastWrites(
+      ModelHandle model, List<BlockRange> ranges, @Nullable Codec codec, BlockSink sink) {
+    PullRequest.Builder encoded = form.toBuilder().setCodecValue(codec == null ? 0 : codec.id());
+    BlockPull.run(cluster, model, ranges, encoded.setChecksums(true).setLastWrites(true), sink);
+  }
+
+  /**
    * Streams blocks as they are stored: weights, optimizer state and steps, in the layout of
    * docs/formats.md.
    */

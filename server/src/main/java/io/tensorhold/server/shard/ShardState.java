@@ -293,6 +293,23 @@ public final class ShardState implements ShardLock, AutoCloseable {
   }
 
   /**
+   * The last write of a block in a version, or with 0 at present; null if that is not in the log.
+   *
+   * @throws Refusal as {@link #read} does
+   */
+  public synchronized ShardBlocks.@Nullable LastWrite lastWrite(
+      ParameterRecord parameter, int block, long version) {
+    requireOpen();
+    if (version != 0) {
+      var _ = metadata.versions.require(parameter.id(), version);
+      return blocks.lastWrite(parameter, block, version);
+    }
+    metadata.requireNotDropped(parameter.id());
+    boolean logged = blockOverlay.get(new BlockKey(parameter.id(), block)) == null;
+    return logged ? blocks.lastWrite(parameter, block, 0) : null;
+  }
+
+  /**
    * Whether a block is the same in two versions; 0 as the second is the present state.
    *
    * @throws Refusal VERSION_UNKNOWN if the first does not exist

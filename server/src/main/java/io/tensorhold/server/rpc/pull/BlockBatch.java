@@ -1,5 +1,6 @@
 package io.tensorhold.server.rpc.pull;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.BlockHeader;
@@ -9,6 +10,7 @@ import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.BlockLayout;
+import io.tensorhold.wire.Sha256;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
 import java.util.List;
@@ -42,11 +44,11 @@ public final class BlockBatch {
       addSince(state, parameter, block);
       return;
     }
-    BlockBuffer buffer = read(state, parameter, block, asked.getVersion());
     if (asked.getChecksums()) {
-      addChecksum(buffer, parameter, block, codec);
+      addChecksum(state, parameter, block, codec);
       return;
     }
+    BlockBuffer buffer = read(state, parameter, block, asked.getVersion());
     MemorySegment weights =
         asked.getStored() ? buffer.sealed() : BlockLayout.weights(buffer.memory());
     long logIndex = BlockLayout.logIndex(buffer.memory());
@@ -79,22 +81,33 @@ public final class BlockBatch {
 
   /** Adds the checksum of a block in a codec. */
   private void addChecksum(
-      BlockBuffer buffer, ParameterRecord parameter, int block, @Nullable Codec codec) {
+      ShardState state, ParameterRecord parameter, int block, @Nullable Codec codec) {
     Codec form = codec == null ? parameter.codec() : codec;
-    int checksum;
+    BlockHeader.Builder header = header(parameter, block, form).setHasCrc(true);
+    // Before the read: a push in between then shows as a later write when the block is pulled.
+    var write =
+        asked.getLastWrites() ? state.lastWrite(parameter, block, asked.getVersion()) : null;
+    if (write != null) {
+      header.getLastWriteBuilder().setParameterId(write.parameter()).setLogIndex(write.logIndex());
+    }
+    BlockBuffer buffer = read(state, parameter, block, asked.getVersion());
     try {
+      MemorySegment weights = BlockLayout.weights(buffer.memory());
       if (form == parameter.codec()) {
-        checksum = buffer.weightsChecksum();
+        header.setCrc32C(buffer.weightsChecksum()).setSha256(sha256IfAsked(weights));
       } else {
-        MemorySegment weights = BlockLayout.weights(buffer.memory());
         MemorySegment encoded = encode(parameter, block, weights, form);
-        checksum = BlockLayout.checksumOf(encoded);
+        header.setCrc32C(BlockLayout.checksumOf(encoded)).setSha256(sha256IfAsked(encoded));
         OffHeap.free(encoded);
       }
     } finally {
       buffer.release();
     }
-    add(header(parameter, block, form).setCrc32C(checksum).setHasCrc(true).build());
+    add(header.build());
+  }
+
+  private ByteString sha256IfAsked(MemorySegment weights) {
+    return asked.getSha256() ? Sha256.of(weights) : ByteString.EMPTY;
   }
 
   private static BlockHeader.Builder header(ParameterRecord parameter, int block, Codec codec) {

@@ -163,6 +163,46 @@ public final class ShardBlocks {
     return orInitial(key, parameter, versions.load(key, parameter, version));
   }
 
+  /**
+   * The write that gave a block its weights. It identifies them, since an entry is applied under
+   * one lock, and a seal is the last command of its entry.
+   *
+   * @param parameter that stores the block; 0 if none does
+   */
+  public record LastWrite(long parameter, long logIndex) {}
+
+  /** The last write of a block in a version; 0: of the live one. */
+  public LastWrite lastWrite(ParameterRecord parameter, int block, long version) {
+    LastWrite write = ownWrite(parameter, block, version);
+    for (ForkParent parent : parameter.parents()) {
+      ParameterRecord source = source(parent);
+      if (write == null && source != null) {
+        write = ownWrite(source, block, parent.version());
+      }
+    }
+    return write == null ? new LastWrite(0, 0) : write;
+  }
+
+  private @Nullable LastWrite ownWrite(ParameterRecord parameter, int block, long version) {
+    BlockKey key = new BlockKey(parameter.id(), block);
+    BlockBuffer own =
+        version == 0 ? cache.load(key, parameter) : versions.load(key, parameter, version);
+    if (own == null) {
+      return null;
+    }
+    long logIndex = BlockLayout.logIndex(own.memory());
+    own.release();
+    return new LastWrite(parameter.id(), logIndex);
+  }
+
+  /** The parameter of a parent; null if it or its version was deleted. */
+  private @Nullable ParameterRecord source(ForkParent parent) {
+    ParameterRecord source = metadata.parameters.get(parent.parameter());
+    return source == null || metadata.versions.get(source.id(), parent.version()) == null
+        ? null
+        : source;
+  }
+
   private BlockBuffer orInitial(
       BlockKey key, ParameterRecord parameter, @Nullable BlockBuffer written) {
     BlockBuffer block = written == null ? initial(parameter, key.block()) : written;
@@ -188,8 +228,8 @@ public final class ShardBlocks {
 
   /** The block of a parent, retained for the caller; null if it has none or was deleted. */
   private @Nullable BlockBuffer inherited(ForkParent parent, ParameterRecord parameter, int block) {
-    ParameterRecord source = metadata.parameters.get(parent.parameter());
-    if (source == null || metadata.versions.get(source.id(), parent.version()) == null) {
+    ParameterRecord source = source(parent);
+    if (source == null) {
       return null;
     }
     BlockBuffer inherited =
