@@ -85,7 +85,7 @@ public final class ClientPushes {
             open,
             0,
             message,
-            message.crc(),
+            ~message.crc(),
             all,
             factors,
             withoutPayload,

@@ -166,6 +166,10 @@ public final class BspBarrier implements GradientBuffer.Holder {
    */
   private @Nullable Outcome objection(BspStep.Key key, ClientPush push) {
     Outcome objection = sink.objection(push.alone(true, numbered.getAsBoolean()), push.push());
+    if (objection == Outcome.CLOSED
+        && sink.objection(push.alone(true, true), push.push()) == Outcome.DUPLICATE) {
+      return Outcome.DUPLICATE; // it was logged just before an upgrade ended
+    }
     return objection == Outcome.UNFINISHED && key.number() > sink.begunStep(key.model())
         ? null
         : objection;

@@ -67,6 +67,7 @@ class BspBarrierScenarioTest {
   private GradientBuffer buffer;
   private BspBarrier gate;
   private long allocated;
+  private boolean numbered;
 
   /** Set by a test whose models clip the norm of their gradients. */
   private double clipNorm;
@@ -95,7 +96,7 @@ class BspBarrierScenarioTest {
   private BspBarrier gate(long bufferBytes) {
     PushSink log = new FailingLog();
     buffer = new GradientBuffer(bufferBytes, () -> shard.nanos);
-    return new BspBarrier(buffer, Kernels.scalar(), log, shard, () -> shard.nanos, () -> false);
+    return new BspBarrier(buffer, Kernels.scalar(), log, shard, () -> shard.nanos, () -> numbered);
   }
 
   /** The shard, but for a replica that is being replaced while a step goes on. */
@@ -299,6 +300,23 @@ class BspBarrierScenarioTest {
     gate.drop(new Leadership(false, null, 2, "follower"), SimulatedShard.lost());
     assertThat(refused(dropped)).isEqualTo(Reason.UNAVAILABLE);
     assertThat(buffer.dropped(2, 0)).isEmpty();
+  }
+
+  @Test
+  void upgradeThatEndsBetweenTheFactorsOfTwoRanksLeavesNoneOut() {
+    clipNorm = 1;
+    numbered = true;
+    join(1, 0, 10);
+    join(1, 1, 11);
+    var _ = push(1, 0, 10, 1);
+    var _ = push(1, 1, 11, 1);
+    var _ = push(1, 0, 10, 2, ScaleFactors.scale(0.5f), true);
+    shard.commit(true);
+
+    numbered = false;
+
+    assertThat(push(1, 1, 11, 2, ScaleFactors.scale(0.5f), true))
+        .isCompletedWithValueMatching(PushAck::duplicate);
   }
 
   @Test
