@@ -334,6 +334,14 @@ def test_a_team_goes_back_with_the_grants_for_its_own_names(monkeypatch):
         server.stop()
 
 
+def test_a_followed_table_says_that_it_stays_behind(client, name, caplog):
+    model = client.create_model(name, {"t": TableSpec(1)})
+    client.versions(model).seal("v")
+    with client.versions(model).follow(model.table("t")):
+        client.change_model(name, "v", f"{name}-before", {"ads": TableSpec(1)})
+        until(lambda: "another model is named" in caplog.text)
+
+
 def test_serve_says_that_it_waits_for_a_tag(client, model, name, caplog):
     client.versions(model).seal("only")
     with ThreadPoolExecutor(1) as pool:
