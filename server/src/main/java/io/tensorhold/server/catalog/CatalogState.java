@@ -176,9 +176,14 @@ public final class CatalogState {
     return workers.lost(session);
   }
 
-  /** The rank of a lost worker that a request may be the restart of. */
-  public synchronized OptionalInt lostRank(JoinModelRequest request) {
-    return workers.lostRank(request);
+  /** Whether a request of a new process would get a rank that the others go on without. */
+  public synchronized boolean wouldTakeFinishedRank(JoinModelRequest request) {
+    return workers.wouldTakeFinishedRank(request);
+  }
+
+  /** The rank for a request that names none; empty unless one is lost. */
+  public synchronized OptionalInt rankAfterLoss(JoinModelRequest request) {
+    return workers.rankAfterLoss(request);
   }
 
   /** Whether a worker's session has ended; of plain numbers only the latest are known. */

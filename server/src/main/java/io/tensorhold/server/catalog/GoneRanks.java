@@ -15,6 +15,7 @@ import java.util.OptionalInt;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Predicate;
 import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -192,16 +193,26 @@ final class GoneRanks {
     marks.computeIfAbsent(worker.getModelId(), id -> new TreeMap<>()).put(worker.getRank(), mark);
   }
 
-  /** The lowest rank whose worker was lost, unless the request is of one that has finished. */
-  OptionalInt lostRank(JoinModelRequest request) {
-    Map<Integer, Mark> known = marks.getOrDefault(request.getModelId(), new TreeMap<>());
-    if (known.values().stream()
-        .anyMatch(one -> one.continuedBy(request) && one.process == request.getProcess())) {
-      return OptionalInt.empty();
-    }
-    return known.keySet().stream()
-        .filter(rank -> !known.get(rank).finished)
-        .mapToInt(rank -> rank)
+  /**
+   * The rank for a request that names none, while one is lost: the lowest lost one, or the one that
+   * its process has finished.
+   */
+  OptionalInt rankAfterLoss(JoinModelRequest request) {
+    OptionalInt lost = lowest(request, one -> !one.finished);
+    OptionalInt own =
+        lowest(request, one -> one.continuedBy(request) && one.process == request.getProcess());
+    return lost.isPresent() && own.isPresent() ? own : lost;
+  }
+
+  /** Whether the process of a request has had one of the ranks that are gone. */
+  boolean knows(JoinModelRequest request) {
+    return lowest(request, one -> one.process == request.getProcess()).isPresent();
+  }
+
+  private OptionalInt lowest(JoinModelRequest request, Predicate<Mark> test) {
+    return marks.getOrDefault(request.getModelId(), new TreeMap<>()).entrySet().stream()
+        .filter(rank -> test.test(rank.getValue()))
+        .mapToInt(Map.Entry::getKey)
         .min();
   }
 

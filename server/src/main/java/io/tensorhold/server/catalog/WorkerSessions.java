@@ -308,9 +308,22 @@ final class WorkerSessions {
     return gone.lost(session);
   }
 
-  /** See {@link GoneRanks#lostRank}. */
-  OptionalInt lostRank(JoinModelRequest request) {
-    return gone.lostRank(request);
+  /** Whether a request of a new process would get a rank that the others go on without. */
+  boolean wouldTakeFinishedRank(JoinModelRequest request) {
+    Map<Integer, WorkerSession> held = ranks(request.getModelId());
+    int free = 0;
+    while (held.containsKey(free)) {
+      free++;
+    }
+    return gone().getOrDefault(request.getModelId(), Map.of()).get(free) == GoneRank.FINISHED
+        && request.getProcess() != 0
+        && !gone.knows(request)
+        && repeated(request) == null;
+  }
+
+  /** See {@link GoneRanks#rankAfterLoss}. */
+  OptionalInt rankAfterLoss(JoinModelRequest request) {
+    return gone.rankAfterLoss(request);
   }
 
   /** Whether a session that was opened was a worker's, and is not live. */

@@ -5,6 +5,7 @@ import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinModelResponse;
 import io.tensorhold.proto.v1.WorkerReport;
 import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.CatalogState;
@@ -19,6 +20,7 @@ import io.tensorhold.server.training.sink.PushRefusals;
 import java.util.Collection;
 import java.util.HashMap;
 import java.util.HashSet;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.OptionalInt;
@@ -40,6 +42,9 @@ public final class Workers implements Roster {
   /** How far apart the ranks of a job may come that is started again. */
   private static final long RESTART_MILLIS = 15_000;
 
+  /** Longest wait of a join for heartbeats: above the default lease, below the default deadline. */
+  private static final long DOUBT_MILLIS = 20_000;
+
   private final CatalogLog catalog;
   private final LongSupplier nanos;
 
@@ -52,6 +57,9 @@ public final class Workers implements Roster {
 
   /** Guarded by {@link #heartbeats}, as it lives and dies with them. */
   private final WorkerReports reports = new WorkerReports();
+
+  /** By process, since when its join waits for heartbeats. Guarded by {@link #heartbeats}. */
+  private final LinkedHashMap<Long, Long> firstAsked = new LinkedHashMap<>();
 
   private long leaseTerm = -1;
 
@@ -206,17 +214,46 @@ public final class Workers implements Roster {
     StoredModel model = catalog.state().byId(request.getModelId());
     boolean chooses =
         !request.hasRank() && !request.getAlone() && model != null && model.workers() > 0;
-    OptionalInt lost = chooses ? catalog.state().lostRank(request) : OptionalInt.empty();
+    OptionalInt lost = chooses ? catalog.state().rankAfterLoss(request) : OptionalInt.empty();
     if (lost.isEmpty()) {
+      if (chooses && catalog.state().wouldTakeFinishedRank(request)) {
+        requireHoldersAlive(request);
+      }
       return append(request, connection);
     }
     return append(
             request.toBuilder().setRank(lost.getAsInt()).setKeepHolder(true).build(), connection)
         .exceptionallyCompose(
             failure ->
-                catalog.state().lostRank(request).equals(lost)
+                catalog.state().rankAfterLoss(request).equals(lost)
                     ? CompletableFuture.failedFuture(failure)
                     : join(request, connection)); // another worker was first
+  }
+
+  /**
+   * Has a new process ask again until all workers of its model have been heard from: it may be the
+   * restart of one whose lease is not over yet.
+   */
+  private void requireHoldersAlive(JoinModelRequest request) {
+    catalog.leadership().requireLeads();
+    Collection<WorkerSession> holders = of(request.getModelId()).values();
+    long now = nanos.getAsLong();
+    synchronized (heartbeats) {
+      long since = firstAsked.computeIfAbsent(request.getProcess(), _ -> now);
+      if (firstAsked.size() > Limits.WORKERS) {
+        firstAsked.pollFirstEntry();
+      }
+      for (WorkerSession holder : holders) {
+        if (heartbeats.getOrDefault(holder.getSession(), since) - since <= 0
+            && now - since < 1_000_000 * DOUBT_MILLIS) {
+          throw new Refusal(
+              Reason.UNAVAILABLE,
+              "this worker may be the restart of rank %d, which has not been heard from yet: wait, or name the rank"
+                  .formatted(holder.getRank()));
+        }
+      }
+      firstAsked.remove(request.getProcess());
+    }
   }
 
   private CompletableFuture<JoinModelResponse> append(JoinModelRequest request, int connection) {

@@ -1,17 +1,23 @@
 package io.tensorhold.server.training.worker;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.proto.v1.JoinModelRequest;
+import io.tensorhold.proto.v1.JoinModelResponse;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.server.training.AwakeClock;
+import java.util.List;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Which ranks of a job the others go on without, and from when on. */
 class WorkersTest {
@@ -99,6 +105,39 @@ class WorkersTest {
     pass(2);
     assertThat(finished()).containsExactly(1);
     assertThat(catalog.state().workers(model)).containsOnlyKeys(0);
+  }
+
+  private JoinModelResponse joinAnyRank(int process) {
+    JoinModelRequest.Builder request = JoinModelRequest.newBuilder().setModelId(model);
+    return workers.join(request.setLabel("pid " + process).setProcess(process).build(), 1).join();
+  }
+
+  @Test
+  void survivorDoesNotTakeALostRankForItsNextEpoch() {
+    long crashed = joinAnyRank(1).getSession();
+    end(joinAnyRank(2).getSession(), true);
+    end(crashed, false);
+
+    assertThat(joinAnyRank(2).getRank()).isEqualTo(1);
+    assertThat(joinAnyRank(3).getRank()).isZero();
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void newProcessGetsAFinishedRankOnlyIfTheOthersAreAlive(boolean alive) {
+    long finished = joinAnyRank(1).getSession();
+    long other = joinAnyRank(2).getSession();
+    end(finished, true);
+    pass(1);
+
+    assertThatThrownBy(() -> joinAnyRank(3)).hasMessageContaining("rank 1");
+    pass(4);
+    if (alive) {
+      var _ = workers.heartbeat(other, List.of());
+    }
+    pass(11);
+
+    assertThat(joinAnyRank(3).getRank()).isEqualTo(alive ? 0 : 1);
   }
 
   @Test
