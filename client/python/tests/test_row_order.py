@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import pickle
 import threading
@@ -14,7 +15,7 @@ import pytest
 import tensorhold
 from tensorhold import Optimizer, TableSpec
 from tensorhold._session import SessionCore
-from tensorhold.torch import RemoteEmbedding
+from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, prefetched
 
 SGD = Optimizer("sgd", {"lr": 1})
 
@@ -154,6 +155,24 @@ def test_one_long_text_does_not_widen_the_others(table):
         assert tracemalloc.get_traced_memory()[1] < 4 << 20
     finally:
         tracemalloc.stop()
+
+
+def test_prefetching_goes_on_after_errors(client, table):
+    words = RemoteEmbedding(client, table)
+    batches = [([1], np.nan), ([2], 1), ([3], 1), (["a", None], 1), ([4], 1)]
+    for ids, factor in prefetched(batches, lambda batch: {words: batch[0]}):
+        with contextlib.suppress(tensorhold.InvalidError):
+            (words(ids) * factor).sum().backward()
+    assert words([1, 2, 3, 4])[:, 0].tolist() == [0, 0, -1, -1]
+
+
+def test_the_workers_client_waits_for_a_loaded_embedding(client, name, table):
+    words = pickle.loads(pickle.dumps(RemoteEmbedding(client, table)))
+    with words.client, client.join(name) as worker:
+        RemoteOptimizer(words, worker)
+        words.client.core.room = 1  # one message at a time
+        words(np.arange(20_000)).sum().backward()
+        assert client.count_rows(table).rows == 20_000
 
 
 def test_a_pickled_embedding_has_no_ids(client, table):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 import torch
-from torch.optim.lr_scheduler import LambdaLR, OneCycleLR, StepLR
+from torch.optim.lr_scheduler import CyclicLR, LambdaLR, LinearLR, OneCycleLR, StepLR
 
 from tensorhold import Optimizer, TableSpec
 from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, create_from_module
@@ -138,3 +138,37 @@ def test_another_rate_than_the_stored_one_is_told_if_nothing_is_scheduled(client
     client.set_optimizer(name, {changed: {"lr": 0.005}})
     with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="not their"):
         RemoteOptimizer(net, worker).step()
+
+
+def test_what_a_model_keeps_of_its_first_warm_up_is_told(client, name):
+    net = torch.nn.Linear(1, 1)
+    local = torch.optim.SGD(net.parameters(), 1)
+    LinearLR(local, 0.25)
+    create_from_module(client, name, net, optimizer=local)
+    with pytest.warns(UserWarning, match="may still begin with 1"):
+        client.set_optimizer(name, {"": {"lr": 0.25}})
+    with client.join(name, 0, 1) as worker:
+        schedule = LinearLR(RemoteOptimizer(net, worker), 0.25)
+        with pytest.warns(UserWarning, match="that factor again"):
+            schedule.optimizer.step()
+
+
+@pytest.mark.parametrize("kind", ["sgd", "adam"])
+def test_a_cycle_reaches_tables_of_any_optimizer(client, name, kind):
+    sgd, adam = Optimizer("sgd", {"lr": 0.5, "momentum": 0.5}), Optimizer("adam", {"lr": 0.01})
+    tables = {"sgd": TableSpec(1, optimizer=sgd), "adam": TableSpec(1, optimizer=adam)}
+    model = client.create_model(name, tables, optimizer=kind, consistency="bsp", workers=1)
+    weights = [torch.zeros(1, requires_grad=True) for _ in tables]
+    with client.join(name, 0, 1) as worker:
+        rows = [RemoteEmbedding(client, model.table(key), worker=worker) for key in tables]
+        remote = RemoteOptimizer(torch.nn.ModuleList(rows), worker)
+        optimizers = [torch.optim.SGD(weights[:1]), torch.optim.Adam(weights[1:]), remote]
+        schedules = [CyclicLR(one, 0.1, 0.2, 2) for one in optimizers]
+        for _ in range(4):
+            sum((one - 1) ** 2 for one in (*weights, *(each([1]) for each in rows))).backward()
+            for schedule in schedules:
+                schedule.optimizer.step()
+                schedule.optimizer.zero_grad()
+                schedule.step()
+        expected = [one.item() for one in weights]
+        assert [one([1]).item() for one in rows] == pytest.approx(expected, rel=1e-5)

@@ -9,6 +9,7 @@ import logging
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._hyper import Hyper, hyper_groups
 from tensorhold._model import Model
+from tensorhold._rates import warn_of_unchanged
 from tensorhold._session import nonce
 from tensorhold.errors import TensorholdError, UnknownError, _similar, error
 from tensorhold.v1 import catalog_pb2, types_pb2
@@ -100,6 +101,7 @@ class Catalog:
         request = catalog_pb2.SetOptimizerRequest(model_id=model.id, hyper=groups)
         changed = await self._cluster.catalog("Catalog/SetOptimizer", request, types_pb2.Model)
         made = self._cluster.changed_models[model.id] = self._model(changed)
+        warn_of_unchanged(made, hyper)
         return made
 
     async def model(self, name: str, loading: bool) -> Model:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import json
+import warnings
 from collections.abc import Mapping, MutableMapping
 from dataclasses import replace
 from typing import Any, TypeVar
@@ -71,6 +72,18 @@ def _base(model: Model, rate: float, place: int) -> float:
     if created and rate != created[place]:
         return rate
     return float((stored_layout(model) or [{}])[place].get("initial_lr", rate))
+
+
+def warn_of_unchanged(model: Model, hyper: Mapping[str, Mapping[str, float]]) -> None:
+    """Warns if `set_optimizer` gives a rate that can't be told from the one of the creation."""
+    given = {options.get("lr") for options in hyper.values()}
+    for place, rate in enumerate(parsed(model.metadata.get(RATES, "{}")).get("groups", ())):
+        if rate in given and (base := _base(model, rate, place)) != rate:
+            warnings.warn(
+                f'"{model.name}" was created at lr={rate:g} during a schedule, so new schedules '
+                f"may still begin with {base:g}: set a slightly different rate",
+                stacklevel=1,
+            )
 
 
 def at_base_rate(spec: Spec, kind: str, rate: float) -> Spec:

@@ -135,6 +135,18 @@ def warn_of_new_schedule(
         )
 
 
+def warn_of_second_warm_up(model: Model, groups: Sequence[Group]) -> None:
+    """Warns if a schedule has begun with the factor that the model's rate has already."""
+    stored, base = model.hyper.get("lr", 0.0), base_rate(model)
+    rates = (float(one["lr"]) for one in groups if one.get("initial_lr") == base)
+    if 0 < stored < base and any(math.isclose(rate, stored * stored / base) for rate in rates):
+        warnings.warn(
+            f'"{model.name}" was created at lr={stored:g} of {base:g}, and a schedule such as '
+            f"LinearLR applies that factor again: create the model before any scheduler is made",
+            stacklevel=1,
+        )
+
+
 def _factor(group: Group, begin: float) -> float:
     return float(group["lr"]) / begin if begin and "lr" in group else 1.0
 
@@ -197,11 +209,12 @@ def step_hyper(
 def note_shared(group: Group) -> None:
     """Makes the options that a group of unequal tables has changed those of all, for good.
 
-    The rate is one of them if a schedule has brought its own, as OneCycleLR and CyclicLR do.
+    The rate is one of them if a schedule has brought its own, as OneCycleLR and CyclicLR do. A
+    CyclicLR that cycles no momentum leaves no trace in the group, and counts as a change by hand.
     """
     if begun := group.get(UNEQUAL):
         shared = changed(group, begun).keys() - {"lr"}
-        if "max_lr" in group:
+        if "max_lr" in group or "max_momentum" in group:
             shared.add("lr")
         group[UNEQUAL] = {key: one for key, one in begun.items() if key not in shared}
 
@@ -212,6 +225,10 @@ def _changed_for_rows(group: Group, table: Table) -> dict[str, float]:
     other = {key: one for key, one in changed(group, hyper).items() if key not in begun}
     if begun.get("lr") and "lr" in hyper:
         other["lr"] = base_of_rows(table) * (_rate(float(group["lr"])) / begun["lr"])
+    if "max_momentum" in group:  # it is cycled under the name that the model's optimizer has
+        cycled = group["betas"][0] if "beta1" in table.model.hyper else group.get("momentum")
+        if cycled is not None:
+            other |= {key: float(cycled) for key in ("beta1", "momentum") if hyper.get(key)}
     drop_idle_nesterov(whole := {**hyper, **other})
     return {key: one for key, one in whole.items() if one != hyper[key]}
 

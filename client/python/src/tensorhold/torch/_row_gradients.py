@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 import torch
 
+from tensorhold._cluster import Cluster
 from tensorhold._rows import Keys, Values, pending_key
 from tensorhold.client import Client
 from tensorhold.errors import ClosedError
@@ -53,6 +54,17 @@ class Pending:
         _, found = known.setdefault(pending_key(table), (table.model.id, cls(table)))
         assert isinstance(found, cls)
         return found
+
+    @classmethod
+    def share(cls, client: Client, table: Table, other: Cluster) -> bool:
+        """Has another client's readers wait, too; returns whether the client's own was replaced."""
+        own, key = cls.of(client, table), pending_key(table)
+        common = other.local_state.setdefault(key, (table.model.id, own))
+        if common[1] is own:
+            return False
+        own.wait()
+        client.core.cluster.local_state[key] = common
+        return True
 
     def add(self, push: concurrent.futures.Future[None]) -> None:
         self._pushes.add(push)

@@ -487,6 +487,9 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
         if one._other_model:
             if one.training and not one._frozen:  # else when it is first trained
                 one._warn_of_other_model()
+        elif own.model.consistency == "asp":  # one that was loaded has a client of its own
+            if Pending.share(one.client, own, worker.core.cluster):
+                one._fetched = None
         elif one._worker is not None or one._had_worker:
             former = one._worker
             if former is not None and not former.core.closed and former.rank != worker.rank:

@@ -30,6 +30,7 @@ from tensorhold.torch._groups import (
     torch_options,
     unused_options,
     warn_of_new_schedule,
+    warn_of_second_warm_up,
     with_tables,
 )
 from tensorhold.torch._identity import (
@@ -338,6 +339,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         That is the optimizer's state, and its groups.
         """
         self._store_edited()
+        if not self.worker.last_step:
+            warn_of_second_warm_up(self.worker.model, self.param_groups)
         return self._hyper_of_groups()
 
     def _hyper_of_groups(self) -> dict[str, dict[str, float]]:

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
+from tensorhold.errors import InvalidError
+from tensorhold.torch._row_gradients import Pending, failure_of
+
 Batch = TypeVar("Batch")
 
 
@@ -64,8 +67,15 @@ def prefetched(
 def _pull(embedding: Any, ids: Any, exact: bool) -> Any:
     """Begins to pull rows after the pushes so far, as `forward` does for rows that it lacks.
 
-    Nothing else in the loop waits for them, reports one that failed, or stores admitted texts.
+    Nothing else in the loop waits for them, or stores admitted texts. Errors are left to `forward`:
+    raised here, they would end the iterator.
     """
-    keys, _ = embedding._distinct(ids)
-    embedding._await_pushes()
+    Pending.of(embedding.client, embedding.table).wait()
+    if any(map(failure_of, embedding._pushes)):
+        return None
+    try:
+        keys, _ = embedding._distinct(ids)
+    except InvalidError:
+        return None
+    embedding.flush()
     return embedding._fetch(keys, exact)
