@@ -179,3 +179,35 @@ def test_a_pickled_embedding_has_no_ids(client, table):
     words = RemoteEmbedding(client, table)
     words(["ann@example.org"])
     assert b"ann@" not in pickle.dumps(words)
+
+
+LONG_ROWS = {"t": TableSpec(1, "constant", {"value": 4})}
+
+
+@pytest.mark.parametrize("closed", [False, True])
+def test_max_norm_writes_nothing_once_its_worker_has_ended(client, name, closed):
+    model = client.create_model(name, LONG_ROWS, optimizer=SGD, consistency="bsp", workers=2)
+    with client.join(name, 0, 2) as worker:
+        rows = RemoteEmbedding(client, model.table("t"), worker=worker, max_norm=1)
+        rows([1])
+        (worker if closed else client.join(name, 0, 2)).close()
+        assert rows([2]).item() == pytest.approx(1)
+    assert client.pull_rows(rows.table, [1, 2])[:, 0] == pytest.approx([1, 4])
+
+
+def test_max_norm_warns_where_ranks_are_not_waited_for(client, name):
+    options = {"consistency": "bsp", "workers": 2, "on_straggler": "proceed"}
+    model = client.create_model(name, LONG_ROWS, optimizer=SGD, **options)
+    with client.join(name, 0, 2) as worker, pytest.warns(UserWarning, match="max_norm writes"):
+        RemoteEmbedding(client, model.table("t"), worker=worker, max_norm=1)([1])
+
+
+def test_prefetching_goes_on_when_admitted_texts_cannot_be_stored(client, name):
+    model = client.create_model(name, {"t": TableSpec(1, texts=True, admit_count=2)}, optimizer=SGD)
+    words = RemoteEmbedding(client, model.table("t"))
+    words(["a"]).backward()
+    client.count_rows(words.table)  # waits for the push
+    client.delete_model(name)
+    assert [*prefetched("bc", lambda text: {words: [text]})] == ["b", "c"]
+    with pytest.raises(tensorhold.UnknownError):
+        words(["b"])

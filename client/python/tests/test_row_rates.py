@@ -172,3 +172,15 @@ def test_a_cycle_reaches_tables_of_any_optimizer(client, name, kind):
                 schedule.step()
         expected = [one.item() for one in weights]
         assert [one([1]).item() for one in rows] == pytest.approx(expected, rel=1e-5)
+
+
+def test_a_second_optimizer_is_told_of_clipping_and_counted_steps(client, name):
+    net = torch.nn.Linear(1, 1)
+    sgd = Optimizer("sgd", {}, "constant", {"model_steps": 1}, clip_norm=1)
+    options = {"tables": {"t": TableSpec(1)}, "consistency": "bsp", "workers": 1}
+    model = create_from_module(client, name, net, optimizer=sgd, **options)
+    with client.join(name, 0, 1) as worker:
+        first = RemoteOptimizer(net, worker)
+        with pytest.warns(UserWarning, match=r"model_steps counts.*clip_norm clips"):
+            RemoteOptimizer(RemoteEmbedding(client, model.table("t"), worker=worker), worker)
+        first.close()

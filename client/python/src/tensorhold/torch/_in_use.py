@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import torch
 
+from tensorhold.model import Model
 from tensorhold.torch._groups import TABLES
 from tensorhold.torch._table_rows import looked_up
 from tensorhold.worker import Worker
@@ -34,15 +35,27 @@ def register(worker: Worker, optimizer: RemoteOptimizer, parts: Iterable[object]
     others = [one for one in beside(optimizer) if names.isdisjoint(one._exchange.tensors)]
     modules = [one for one in parts if isinstance(one, torch.nn.Module)]
     others = [one for one in others if not _is_earlier_phase(one, modules)]
-    counting = [one.name for one in worker.model.tables.values() if one.optimizer == "sparse_adam"]
-    if others and counting:
+    if others and (effects := _effects_of_several(worker.model)):
         warnings.warn(
-            f"sparse_adam of {', '.join(counting)} counts the steps of all optimizers of a worker, "
-            f"so its bias correction runs ahead of SparseAdam's if several step for each batch: "
-            f"use one RemoteOptimizer with a group for each",
-            stacklevel=3,
+            f"{'; '.join(effects)}: use one RemoteOptimizer with a group for each", stacklevel=3
         )
     _IN_USE[worker] = [weakref.ref(one) for one in (*others, optimizer)]
+
+
+def _effects_of_several(model: Model) -> list[str]:
+    """What differs from PyTorch because each optimizer's step is a step of the worker."""
+    effects = []
+    if counting := [one.name for one in model.tables.values() if one.optimizer == "sparse_adam"]:
+        effects.append(
+            f"sparse_adam of {', '.join(counting)} counts the steps of all optimizers of a worker, "
+            f"so its bias correction runs ahead of SparseAdam's if several step for each batch"
+        )
+    rules = [model.spec.optimizer, *(one.optimizer for one in model.spec.parameters)]
+    if any(one.schedule.hyper.get("model_steps") for one in rules):
+        effects.append("a schedule with model_steps counts the steps of all optimizers of a worker")
+    if model.spec.optimizer.clip_norm and model.stepped_tables:
+        effects.append("clip_norm clips each optimizer's step by itself, the rows with the first")
+    return effects
 
 
 def _is_earlier_phase(optimizer: RemoteOptimizer, modules: list[torch.nn.Module]) -> bool:

@@ -20,12 +20,13 @@ from numpy.typing import NDArray
 from tensorhold._hyper import Hyper
 from tensorhold._session import Terms
 from tensorhold.client import Client
-from tensorhold.errors import error
+from tensorhold.errors import SessionExpiredError, error
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._row_gradients import Backward, Pending, failure_of, logger
 from tensorhold.torch._scaling import note_divisor, report_rows
 from tensorhold.torch._schedules import present
+from tensorhold.v1 import types_pb2
 from tensorhold.versions import Version
 from tensorhold.worker import Worker
 
@@ -369,13 +370,14 @@ class _Rows(torch.nn.Module):
         places = long.nonzero().reshape(-1)
         torch.embedding_renorm_(values, places, self.max_norm, self.norm_type)
         model = self.table.model
-        can_train = self._worker is not None or model.consistency == "asp"
-        if self.training and can_train and not self._pinned:
-            if model.consistency != "bsp" and model.spec.workers != 1:
+        if self.training and not self._pinned and self._may_write():
+            awaited = model.consistency == "bsp" and model.spec.on_straggler != types_pb2.PROCEED
+            if not awaited and model.spec.workers != 1:
                 warnings.warn(
                     f"max_norm writes rows of {self.table.name} back, over steps that other "
-                    f'workers have made since the lookup: create the model with consistency="bsp", '
-                    f"or with workers=1 if there is only one; or use torch.renorm on the output",
+                    f'workers have made since the lookup: create the model with consistency="bsp" '
+                    f'and without on_straggler="proceed", or with workers=1 if there is only one; '
+                    f"or use torch.renorm on the output",
                     stacklevel=1,
                 )
             if self.table._admits:  # an assignment would create the rows of all ids
@@ -389,6 +391,19 @@ class _Rows(torch.nn.Module):
                 long &= written
             self._push(keys[long.numpy()], values[long].numpy(), "assign").result()
         return values
+
+    def _may_write(self) -> bool:
+        """Whether it takes part in the training: others go on without a worker that has ended."""
+        worker = self._worker
+        if worker is None:
+            return self.table.model.consistency == "asp"
+        if worker.core.closed or worker._loop.process != os.getpid():
+            return False
+        try:
+            worker._loop.run(worker.core._require_rank())
+        except SessionExpiredError:
+            return False
+        return True
 
     def _collector(self, keys: Keys, padding: int | None, texts: list[str]) -> Any:
         # Not None if this forward is a part of a backward pass: that of a checkpoint, which runs a

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from tensorhold.errors import InvalidError
+from tensorhold.errors import TensorholdError
 from tensorhold.torch._row_gradients import Pending, failure_of
 
 Batch = TypeVar("Batch")
@@ -75,7 +75,7 @@ def _pull(embedding: Any, ids: Any, exact: bool) -> Any:
         return None
     try:
         keys, _ = embedding._distinct(ids)
-    except InvalidError:
+        embedding.flush()
+    except TensorholdError:
         return None
-    embedding.flush()
     return embedding._fetch(keys, exact)
