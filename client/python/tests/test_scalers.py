@@ -76,6 +76,7 @@ def test_a_scaler_trains_a_module_of_embeddings_alone(client, name, consistency)
             scaler.update()
             assert scaler.get_scale() == scale
         words.close()
+        assert worker.last_step == bool(stepping)
     steps = 1 if stepping else 2  # without an optimizer's step, each backward pass is one
     assert client.pull_rows(table, [1]).item() == pytest.approx(-steps * PLAIN.hyper["lr"])
 

@@ -331,3 +331,37 @@ def test_what_is_added_with_other_options_has_the_base_rate(client, name, start)
     }
     client.change_model(name, "before", f"{name}-before", others)
     assert rates_at_half(client, name, head=[0.0]) == pytest.approx([1, 1, 1, 1, 0.25, 1], abs=1e-6)
+
+
+def test_rows_of_an_unrelated_model_beside_pulled_weights_are_told(client, name):
+    net, tables = torch.nn.Linear(1, 1), {"t": TableSpec(1)}
+    create_from_module(client, name, net, tables=tables)
+    net.rows = RemoteEmbedding(client, client.create_model(f"{name}-b", tables).table("t"))
+    with pytest.warns(UserWarning, match="t of another model"):
+        pull_state_dict(client, name, net)
+
+
+def test_a_new_tensor_that_ftrl_would_undo_is_told(client, name):
+    client.versions(client.create_model(name, {"w": (2,)}, optimizer="ftrl")).seal("v")
+    with pytest.warns(UserWarning, match="undoes the given values"):
+        client.change_model(name, "v", f"{name}-before", {"w": np.ones(4, np.float32)})
+
+
+@pytest.mark.parametrize(
+    "other", [{"admit_count": 0}, {"evict_after": 0}, {"texts": 1}, {"seed": 2}]
+)
+def test_settings_that_an_existing_table_keeps_are_told(client, name, other):
+    net, options = torch.nn.Linear(1, 1), {"admit_count": 3, "evict_after": 900, "seed": 1}
+    first, second = ({"t": TableSpec(1, "normal", **options | one)} for one in ({}, other))
+    create_from_module(client, name, net, tables=first, optimizer=SGD)
+    with pytest.warns(UserWarning, match=f"exists with {next(iter(other))} of t"):
+        create_from_module(client, name, net, tables=second, optimizer=SGD, exist_ok=True)
+
+
+def test_texts_that_a_codec_has_rounded_replace_no_others(client, name):
+    table = client.create_model(name, {"t": TableSpec(1, texts=True)}).table("t")
+    client.push_rows(table, ["alice"], np.ones((1, 1), np.float32))
+    push_state_dict(client, f"{name}-b", pull_state_dict(client, name, rows=True), codec="bf16")
+    with pytest.warns(UserWarning, match="garbled"):
+        push_state_dict(client, name, pull_state_dict(client, f"{name}-b"))
+    assert client.pull_texts(table, ["alice"]) == ["alice"]

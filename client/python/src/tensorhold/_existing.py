@@ -86,12 +86,21 @@ def _settings(table: types_pb2.ParameterSpec) -> dict[str, float]:
     return admission_of(table) | eviction_of(table) | dict(table.optimizer.hyper)
 
 
+def _acts(option: str, value: float) -> bool:
+    """Whether a setting refuses or evicts rows: the servers fill in the others."""
+    if option in ("admit_probability", "admit_count"):
+        return value != 1
+    return option in ("evict_after", "evict_below_norm", "max_rows")
+
+
 def _kinds(table: types_pb2.ParameterSpec) -> dict[str, Any]:
     """Its optimizer, codec and initializer, as far as they are not left to defaults."""
     initializer = table.table.initializer
     named = {
         "optimizer": table.optimizer.kind,
         "codec": table.codec and Codec(table.codec).label,
+        "clip_value": table.optimizer.clip_value,
+        "seed": initializer.seed,
         "initializer": initializer.kind != "zeros" and initializer.kind,
     }
     return {key: one for key, one in named.items() if one} | dict(initializer.hyper)
@@ -106,6 +115,10 @@ def warn_of_tables(
         if (table := tables.get(one.name)) is not None:
             has = {**existing.optimizer.hyper, **_settings(table)}
             warn_of_hyper(existing.name, one.name, _settings(one), has)
+            for policy in admission_of, eviction_of:
+                if not policy(one):
+                    off = {key: 0 for key, value in policy(table).items() if _acts(key, value)}
+                    warn_of_hyper(existing.name, one.name, off, has)
             defaults = {"optimizer": existing.optimizer.kind or "none", "initializer": "zeros"}
             warn_of_hyper(existing.name, one.name, _kinds(one), defaults | _kinds(table))
 

@@ -133,6 +133,12 @@ class Successor:
         fork = await self._create(request)
         values = {name: one for name, one in parameters.items() if isinstance(one, np.ndarray)}
         for name, one in values.items():
+            if fork[name].optimizer == "ftrl" and one.any():
+                warnings.warn(
+                    f"ftrl computes {name} from its state, which begins anew, so its next gradient "
+                    f"undoes the given values: keep the tensor, and add another beside it",
+                    stacklevel=1,
+                )
             if fork[name].computable and one.dtype == np.float64:  # a reshaped one
                 values[name] = one.astype(np.float32)
         if values:

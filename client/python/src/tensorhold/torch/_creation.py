@@ -188,6 +188,8 @@ def existing(
         has |= quorum_traits(model.spec.quorum)
     require_traits(name, wanted, has)
     warn_of_tables([one.to_proto(key) for key, one in tables.items()], model.spec)
+    for key in (key for key, one in tables.items() if one.texts):
+        warn_of_hyper(name, key, {"texts": True}, {"texts": model.table(key).texts is not None})
     warn_of_hyper(name, "", timing(rounds), timing(model.spec.quorum))
     if optimizer:
         warn_of_optimizer(optimizer.to_proto(), model.spec)

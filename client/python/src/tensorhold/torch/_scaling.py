@@ -152,6 +152,8 @@ def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler | None, worker: 
     if scaler is None:
         return False
     drop_rows_on_overflow(scaler, optimizer, worker)
+    if any(scaler._per_optimizer_states[id(optimizer)]["found_inf_per_device"].values()):
+        return False  # it leaves the step out, which would count even without gradients
     return bool(worker.model.tables) and all(
         one.grad is None for group in optimizer.param_groups for one in group["params"]
     )

@@ -10,9 +10,12 @@ import numpy as np
 import torch
 
 from tensorhold._push_check import _not_finite
+from tensorhold._rows import Keys, Values
+from tensorhold._texts import decoded
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model
+from tensorhold.tables import Table
 from tensorhold.torch.embedding import _related, _Rows
 from tensorhold.versions import Version
 
@@ -78,7 +81,24 @@ def push(client: Client, model: Model, rows: Mapping[str, torch.Tensor]) -> None
             portion = max(1, _PORTION // table.dim)
             for at in range(0, len(keys), portion):
                 some = values[at : at + portion].detach().cpu().float().contiguous().numpy()
-                client.push_rows(table, keys[at : at + portion].cpu().numpy(), some)
+                ids = keys[at : at + portion].cpu().numpy()
+                if any(one.texts is table for one in model.tables.values()):
+                    ids, some = _intact_texts(table, ids, some)
+                client.push_rows(table, ids, some)
+
+
+def _intact_texts(table: Table, keys: Keys, rows: Values) -> tuple[Keys, Values]:
+    """Leaves out texts that are not those of their keys; a cut one can't be checked."""
+    texts = (one or "" for one in decoded(rows))
+    pairs = zip(keys.tolist(), texts, strict=True)
+    intact = np.array([table.key(text) == key or text.endswith("…") for key, text in pairs])
+    if not intact.all():
+        warnings.warn(
+            f"{(~intact).sum()} texts in {table.name}.values are garbled, and are not stored: save "
+            f"them without a codec",
+            stacklevel=1,
+        )
+    return keys[intact], rows[intact]
 
 
 def embeddings_in(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> list[_Rows]:
@@ -93,11 +113,12 @@ def looked_up(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> set[st
 
 
 def warn_of_related(model: Model, into: torch.nn.Module | Mapping[str, Any] | None) -> None:
-    """Warns if a module takes a model's weights, and has its rows from a fork or a base of it."""
+    """Warns if a module takes a model's weights, and has its rows from another one."""
     inner = into.modules() if isinstance(into, torch.nn.Module) else ()
+    right = looked_up(model, {} if into is None else into)
     for table in (one.table for one in inner if isinstance(one, _Rows)):
         own = model.tables.get(table.name, table)
-        if own.id != table.id and _related(own, table):
+        if own.id != table.id and (_related(own, table) or own.name not in right):
             warnings.warn(
                 f'the module takes the weights of "{model.name}", and an embedding in it looks up '
                 f"{table.name} of another model, as after a fork or rollback: make it anew of "
