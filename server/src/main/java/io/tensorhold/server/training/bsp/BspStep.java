@@ -59,9 +59,19 @@ final class BspStep {
     /** When it came, or came again. */
     long since;
 
+    private @Nullable SlicedRows rows;
+
     Arrival(ClientPush push, long since) {
       this.push = push;
       this.since = since;
+    }
+
+    /** Of a push of rows. Means are made without the barrier's lock, so this has its own. */
+    synchronized SlicedRows rows() {
+      if (rows == null) {
+        rows = new SlicedRows(((RowPush) push.push()).keys(), push.pieces());
+      }
+      return rows;
     }
 
     boolean underWay() {

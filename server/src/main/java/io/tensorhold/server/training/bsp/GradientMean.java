@@ -207,7 +207,7 @@ final class GradientMean {
    * not in it, and makes no step.
    *
    * @param ofRanks their pushes, in the order of the ranks
-   * @param range has the keys of the rows that the mean is of
+   * @param positions in each push, of the rows that the mean is of
    * @param scale that clips the gradient's norm. The log has the scaled mean, so that rows need no
    *     factors there
    */
@@ -215,26 +215,22 @@ final class GradientMean {
       Kernels kernels,
       List<Tag> tags,
       List<RowPush> ofRanks,
-      LongPredicate range,
+      List<int[]> positions,
       ParameterRecord table,
       float scale) {
     int dim = table.settings().dim();
-    long[] keys = keys(ofRanks, range);
+    long[] keys = keys(ofRanks, positions);
     long rowBytes = 4L * dim;
     RefCountedMemory memory = RefCountedMemory.allocate(0, rowBytes * keys.length);
     MemorySegment mean = memory.content();
     MemorySegment scratch = OffHeap.allocate(rowBytes);
     boolean[] begun = new boolean[keys.length];
     try {
-      for (RowPush push : ofRanks) {
+      for (int rank = 0; rank < ofRanks.size(); rank++) {
+        RowPush push = ofRanks.get(rank);
         long sentBytes = push.codec().bytes(DType.F32, dim);
-        int row = 0;
-        for (int i = 0; i < push.keys().length && row < keys.length; i++) {
-          int found = Arrays.binarySearch(keys, row, keys.length, push.keys()[i]);
-          if (found < 0) {
-            continue; // it lies outside the range
-          }
-          row = found;
+        for (int i : positions.get(rank)) {
+          int row = Arrays.binarySearch(keys, push.keys()[i]);
           MemorySegment target = begun[row] ? scratch : mean;
           long at = begun[row] ? 0 : row * rowBytes;
           push.codec().decode(kernels, push.values(), i * sentBytes, target, at, dim);
@@ -280,13 +276,16 @@ final class GradientMean {
   }
 
   /** The union of the ranks' keys, sorted; without boxing, which {@code distinct} would do. */
-  private static long[] keys(List<RowPush> ofRanks, LongPredicate range) {
-    long[] all =
-        ofRanks.stream()
-            .flatMapToLong(push -> LongStream.of(push.keys()))
-            .filter(range)
-            .sorted()
-            .toArray();
+  private static long[] keys(List<RowPush> ofRanks, List<int[]> positions) {
+    long[] all = new long[positions.stream().mapToInt(some -> some.length).sum()];
+    int at = 0;
+    for (int rank = 0; rank < ofRanks.size(); rank++) {
+      long[] keys = ofRanks.get(rank).keys();
+      for (int i : positions.get(rank)) {
+        all[at++] = keys[i];
+      }
+    }
+    Arrays.sort(all);
     int count = 0;
     for (long key : all) {
       if (count == 0 || all[count - 1] != key) {

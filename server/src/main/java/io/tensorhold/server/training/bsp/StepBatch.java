@@ -65,10 +65,9 @@ record StepBatch(
     List<Arrival> arrivals = BspStep.arrivals(slices);
     int dim = arrivals.getFirst().push.parameters().iterator().next().settings().dim();
     long most = Math.min(WireLimits.MESSAGE_ROWS, WireLimits.STEP_PART_ROWS_BYTES / (8 + 4L * dim));
-    List<long[]> keys = arrivals.stream().map(one -> ((RowPush) one.push.push()).keys()).toList();
-    return keys.stream().mapToLong(some -> some.length).sum() <= most
-        || keys.stream().flatMapToLong(LongStream::of).filter(range(slices)::contains).count()
-            <= most;
+    int first = slices.getFirst().key.block();
+    int last = slices.getLast().key.block();
+    return arrivals.stream().mapToLong(one -> one.rows().count(first, last)).sum() <= most;
   }
 
   private static @Nullable List<Arrival> endedBy(List<Item> items) {
@@ -164,11 +163,14 @@ record StepBatch(
       return GradientMean.ofBlocks(
           kernels, stepPart, tags, skipped() ? List.of() : items, ParameterRecord.byId(parameters));
     }
+    int first = items.getFirst().key.block();
+    int last = items.getLast().key.block();
+    boolean skipped = skipped();
     return GradientMean.ofRows(
         kernels,
         tags,
         arrivals().stream().map(arrival -> (RowPush) arrival.push.push()).toList(),
-        skipped() ? _ -> false : range(items)::contains,
+        arrivals().stream().map(one -> skipped ? new int[0] : one.rows().positions(first, last)).toList(),
         parameters.iterator().next(),
         factors == null ? 1 : factors.gradientScale());
   }

@@ -105,12 +105,10 @@ final class StepNorms {
     long[] keys = mean.keys();
     int dim = keys.length == 0 ? 0 : (int) (mean.values().byteSize() / 4 / keys.length);
     for (int row = 0; row < keys.length; row++) {
-      for (int i = 0; i < ranges.size(); i++) {
-        if (ranges.get(i).contains(keys[row])) {
-          SquaredNorms.addRow(
-              sums.get(i), SquaredNorms.sumOfSquares(kernels, mean.values(), 4L * dim * row, dim));
-          break;
-        }
+      int slice = RowRange.indexOf(ranges, keys[row]);
+      if (slice >= 0) {
+        SquaredNorms.addRow(
+            sums.get(slice), SquaredNorms.sumOfSquares(kernels, mean.values(), 4L * dim * row, dim));
       }
     }
     List<Message> messages = slices.getFirst().messages();
