@@ -79,6 +79,9 @@ final class MembershipReconciler {
   /** The last change of members. */
   private Future<?> changing = CompletableFuture.completedFuture(null);
 
+  /** The group that is next. One whose changes fail slowly must not keep the others waiting. */
+  private int turn = CATALOG;
+
   MembershipReconciler(
       RaftNode raft, Server me, CatalogReplica catalog, List<ShardReplica> shards) {
     this.raft = raft;
@@ -97,9 +100,15 @@ final class MembershipReconciler {
    * @return failures by group
    */
   Map<String, String> align(Predicate<Server> isReachable, Predicate<String> hasSpace) {
-    attempt("catalog", () -> alignCatalog(isReachable));
-    for (ShardReplica shard : shards) {
-      attempt("shard " + shard.shard(), () -> align(shard, isReachable, hasSpace));
+    for (int i = 0; i <= shards.size() && changing.isDone(); i++) {
+      int group = turn;
+      turn = group + 1 < shards.size() ? group + 1 : CATALOG;
+      if (group == CATALOG) {
+        attempt("catalog", () -> alignCatalog(isReachable));
+      } else {
+        ShardReplica shard = shards.get(group);
+        attempt("shard " + shard.shard(), () -> align(shard, isReachable, hasSpace));
+      }
     }
     return Map.copyOf(failures);
   }
@@ -196,11 +205,8 @@ final class MembershipReconciler {
     void make() throws IOException;
   }
 
-  /** Makes a change unless another one is under way, and waits some seconds for it. */
+  /** Begins a change, and waits some seconds for it. */
   private void attempt(String name, Change change) {
-    if (!changing.isDone()) {
-      return;
-    }
     FutureTask<Void> task =
         new FutureTask<>(
             () -> {

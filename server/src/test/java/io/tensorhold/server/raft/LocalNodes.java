@@ -35,7 +35,7 @@ import java.util.zip.CRC32C;
  */
 final class LocalNodes implements PeerReplicas, AutoCloseable {
   /** A busy machine elects no other leader. */
-  private static final RaftSettings SETTINGS =
+  static final RaftSettings SETTINGS =
       new RaftSettings(
           Duration.ofSeconds(3),
           Duration.ofSeconds(6),

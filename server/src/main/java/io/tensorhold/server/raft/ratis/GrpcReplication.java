@@ -84,6 +84,7 @@ public final class GrpcReplication implements RpcType {
     private @Nullable Unreadable unreadable;
 
     private final AppendWindow window;
+    private final LostAcknowledgement lost = new LostAcknowledgement();
 
     /** See {@link FirstCopy#index}. */
     private final long firstCopy;
@@ -243,6 +244,7 @@ public final class GrpcReplication implements RpcType {
     @Override
     public @Nullable TermIndex shouldNotifyToInstallSnapshot() {
       admitMember();
+      lost.recover(this);
       TermIndex first = super.shouldNotifyToInstallSnapshot();
       FollowerInfo follower = getFollower();
       if (follower.getMatchIndex() < firstCopy && getRaftLog().getStartIndex() <= firstCopy) {

@@ -3,7 +3,6 @@ package io.tensorhold.server.training.bsp;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.RowRange;
 import java.util.Arrays;
-import java.util.List;
 
 /**
  * The rows of a push, grouped by the slices that they belong to. With many ranks a push is applied

@@ -21,7 +21,6 @@ import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
-import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -170,7 +169,9 @@ record StepBatch(
         kernels,
         tags,
         arrivals().stream().map(arrival -> (RowPush) arrival.push.push()).toList(),
-        arrivals().stream().map(one -> skipped ? new int[0] : one.rows().positions(first, last)).toList(),
+        arrivals().stream()
+            .map(one -> skipped ? new int[0] : one.rows().positions(first, last))
+            .toList(),
         parameters.iterator().next(),
         factors == null ? 1 : factors.gradientScale());
   }

@@ -108,7 +108,8 @@ final class StepNorms {
       int slice = RowRange.indexOf(ranges, keys[row]);
       if (slice >= 0) {
         SquaredNorms.addRow(
-            sums.get(slice), SquaredNorms.sumOfSquares(kernels, mean.values(), 4L * dim * row, dim));
+            sums.get(slice),
+            SquaredNorms.sumOfSquares(kernels, mean.values(), 4L * dim * row, dim));
       }
     }
     List<Message> messages = slices.getFirst().messages();
