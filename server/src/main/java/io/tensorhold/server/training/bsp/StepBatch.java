@@ -66,7 +66,9 @@ record StepBatch(
     long most = Math.min(WireLimits.MESSAGE_ROWS, WireLimits.STEP_PART_ROWS_BYTES / (8 + 4L * dim));
     int first = slices.getFirst().key.block();
     int last = slices.getLast().key.block();
-    return arrivals.stream().mapToLong(one -> one.rows().count(first, last)).sum() <= most;
+    long all = arrivals.stream().mapToLong(one -> ((RowPush) one.push.push()).keys().length).sum();
+    return all <= most
+        || arrivals.stream().mapToLong(one -> one.rows().count(first, last)).sum() <= most;
   }
 
   private static @Nullable List<Arrival> endedBy(List<Item> items) {
