@@ -196,7 +196,7 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
   private void letVote(RaftRpcRequestProto request) {
     try {
       NewMemberVotes.prepare(Objects.requireNonNull(server.get()), request);
-    } catch (IOException notYet) {
+    } catch (IOException | IllegalStateException notOpen) {
       // Ratis refuses the candidate, which asks again.
     }
   }

@@ -17,6 +17,7 @@ import java.nio.file.StandardOpenOption;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -24,6 +25,8 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Function;
 import java.util.function.LongSupplier;
 import java.util.stream.Collectors;
@@ -65,6 +68,9 @@ public final class SnapshotFetcher implements AutoCloseable {
    * would keep the other server from purging its log for as long as the fault lasts.
    */
   private final Set<Integer> stuck = ConcurrentHashMap.newKeySet();
+
+  /** By shard: a fetch deletes the files of any other. */
+  private final Map<Integer, Lock> turns = new ConcurrentHashMap<>();
 
   private final ExecutorService threads =
       Executors.newFixedThreadPool(
@@ -122,19 +128,28 @@ public final class SnapshotFetcher implements AutoCloseable {
    *     otherwise; empty in groups of earlier releases
    */
   public CompletableFuture<TermIndex> start(
-      int shard, DataFiles.Replica files, String serverId, String fallback, long minIndex) {
+      FetchScope scope,
+      int shard,
+      DataFiles.Replica files,
+      String serverId,
+      String fallback,
+      long minIndex) {
     return CompletableFuture.supplyAsync(
             () -> {
               try {
+                scope.enter();
                 return fetch(shard, files, serverId, address(serverId, fallback), minIndex, false);
               } catch (IOException e) {
                 throw new UncheckedIOException(e.getMessage(), e);
+              } finally {
+                scope.leave();
               }
             },
             threads)
         .whenComplete(
             (snapshot, failure) -> {
-              if (failure != null && !CopySpace.causes(failure)) { // that is logged once
+              // A lack of space is logged once.
+              if (failure != null && !scope.isClosed() && !CopySpace.causes(failure)) {
                 log.warn(
                     "fetching {} from server {} was interrupted, and is resumed: {}",
                     name(shard),
@@ -178,6 +193,28 @@ public final class SnapshotFetcher implements AutoCloseable {
   }
 
   private TermIndex fetch(
+      int shard,
+      DataFiles.Replica files,
+      String serverId,
+      String address,
+      long minIndex,
+      boolean replaces)
+      throws IOException {
+    Lock turn = turns.computeIfAbsent(shard, _ -> new ReentrantLock());
+    try {
+      turn.lockInterruptibly();
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+      throw new IOException("interrupted while another fetch was under way", e);
+    }
+    try {
+      return transfer(shard, files, serverId, address, minIndex, replaces);
+    } finally {
+      turn.unlock();
+    }
+  }
+
+  private TermIndex transfer(
       int shard,
       DataFiles.Replica files,
       String serverId,

@@ -6,6 +6,7 @@ import io.tensorhold.server.raft.log.MembershipFile;
 import io.tensorhold.server.raft.log.SafeFlush;
 import io.tensorhold.server.raft.log.WriteBuffer;
 import io.tensorhold.server.raft.snapshot.ApiAddress;
+import io.tensorhold.server.raft.snapshot.FetchScope;
 import io.tensorhold.server.raft.snapshot.LeasedSnapshots;
 import io.tensorhold.server.raft.snapshot.ReplicaSnapshot;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
@@ -58,6 +59,7 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
   private final int shard;
   private final DataFiles.Replica files;
   private final SnapshotFetcher fetcher;
+  private final FetchScope fetches = new FetchScope();
   private final LeasedSnapshots snapshots;
 
   private final CompletableFuture<Void> logFailure = new CompletableFuture<>();
@@ -237,6 +239,7 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
     RaftPeerProto leader = role.getFollowerInfo().getLeaderInfo().getId();
     return fetcher
         .start(
+            fetches,
             shard,
             files,
             RaftPeerId.valueOf(leader.getId()).toString(),
@@ -283,5 +286,10 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
   @Override
   public CompletableFuture<Message> query(Message request) {
     return CompletableFuture.completedFuture(Message.EMPTY);
+  }
+
+  @Override
+  public void close() {
+    fetches.close();
   }
 }

@@ -495,6 +495,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
 
   @Override
   public void close() {
+    super.close();
     payloads.close();
     closeStore();
   }

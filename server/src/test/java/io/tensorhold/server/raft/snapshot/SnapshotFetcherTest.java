@@ -18,10 +18,17 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
 import java.util.OptionalLong;
 import java.util.Random;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
@@ -220,7 +227,7 @@ class SnapshotFetcherTest {
 
       space.set(0);
       DataFiles.Replica other = new DataFiles.Replica(folder.resolve("other"));
-      CompletableFuture<TermIndex> again = fetcher.start(1, other, "s1", "", 90);
+      CompletableFuture<TermIndex> again = fetcher.start(new FetchScope(), 1, other, "s1", "", 90);
       SingleServerNode.until("a refusal", () -> fetcher.lacksSpace(1));
       assertThat(again).as("Ratis would ask again at once").isNotDone();
     }
@@ -426,5 +433,44 @@ class SnapshotFetcherTest {
       assertThat(fetch(line, 90)).isEqualTo(TermIndex.valueOf(3, 100));
     }
     assertThat(folder.resolve("received/000001.sst")).isRegularFile();
+  }
+
+  @Test
+  void fetchEndsWithItsStateMachine() throws Exception {
+    Line line = line(random(BYTES));
+    CountDownLatch begun = new CountDownLatch(1);
+    line.beforeEach =
+        () -> {
+          begun.countDown();
+          while (!Thread.currentThread().isInterrupted()) {
+            LockSupport.park();
+          }
+        };
+    try (SnapshotFetcher fetcher = new SnapshotFetcher(line, id -> id, Duration.ofMinutes(1))) {
+      var follower = new CatalogStateMachine(files(), new CatalogState(), fetcher, () -> {});
+      CompletableFuture<TermIndex> stale = notify(follower, "s1", 90);
+      begun.await();
+      follower.close();
+      assertThat(stale)
+          .failsWithin(Duration.ofSeconds(20))
+          .withThrowableOfType(ExecutionException.class);
+
+      line.beforeEach = () -> {};
+      fetcher.fetch(0, files(), "s1", 90);
+      assertThatThrownBy(() -> notify(follower, "s1", 90).join()).hasMessageContaining("closed");
+      assertThat(folder.resolve("received/000001.sst")).hasBinaryContent(random(BYTES));
+    }
+  }
+
+  @Test
+  void fetchesOfOneReplicaTakeTurns() throws Exception {
+    Line line = line(random(BYTES));
+    try (SnapshotFetcher fetcher = new SnapshotFetcher(line, id -> id, Duration.ofMinutes(1));
+        ExecutorService threads = Executors.newFixedThreadPool(4)) {
+      Callable<TermIndex> fetch = () -> fetcher.fetch(0, files(), "s1", 90);
+      assertThat(threads.invokeAll(Collections.nCopies(8, fetch)))
+          .allMatch(one -> one.state() == Future.State.SUCCESS);
+    }
+    assertThat(folder.resolve("received/000001.sst")).hasBinaryContent(random(BYTES));
   }
 }
