@@ -17,7 +17,12 @@ import io.tensorhold.server.catalog.log.CatalogWorker;
 import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.training.sink.PushRefusals;
+import java.nio.ByteBuffer;
+import java.nio.CharBuffer;
+import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
 import java.util.Collection;
+import java.util.Comparator;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
@@ -44,6 +49,9 @@ public final class Workers implements Roster {
 
   /** Longest wait of a join for heartbeats: above the default lease, below the default deadline. */
   private static final long DOUBT_MILLIS = 20_000;
+
+  /** Of all labels in an answer, which must fit a message. Those of one job are never cut. */
+  private static final int LABELS_BYTES = Limits.WORKERS * Limits.NAME_BYTES;
 
   private final CatalogLog catalog;
   private final LongSupplier nanos;
@@ -335,19 +343,29 @@ public final class Workers implements Roster {
       return List.of();
     }
     long now = nanos.getAsLong();
-    synchronized (heartbeats) {
-      return catalog.state().workers().stream()
-          .filter(worker -> modelId == 0 || worker.getModelId() == modelId)
-          .map(
-              worker -> {
-                long last = heartbeats.getOrDefault(worker.getSession(), now);
-                return worker.toBuilder()
-                    .setHeartbeatAgeMs((now - last) / 1_000_000)
-                    .addAllReports(withReports ? reports.of(worker.getSession()) : List.of())
-                    .build();
-              })
-          .toList();
+    Collection<WorkerSession> live =
+        modelId == 0 ? catalog.state().workers() : of(modelId).values();
+    List<WorkerSession> shown = new ArrayList<>();
+    for (WorkerSession worker : live) {
+      WorkerSession.Builder one = worker.toBuilder();
+      synchronized (heartbeats) { // not around the loop: heartbeats would wait for it
+        long last = heartbeats.getOrDefault(worker.getSession(), now);
+        one.setHeartbeatAgeMs(Math.max(0, now - last) / 1_000_000);
+        one.addAllReports(withReports ? reports.of(worker.getSession()) : List.of());
+      }
+      shown.add(one.setLabel(shortened(worker.getLabel(), LABELS_BYTES / live.size())).build());
     }
+    shown.sort(Comparator.comparing(WorkerSession::getSession, Long::compareUnsigned));
+    return shown;
+  }
+
+  private static String shortened(String label, int bytes) {
+    if (bytes >= Limits.NAME_BYTES) {
+      return label;
+    }
+    CharBuffer rest = CharBuffer.wrap(label);
+    var _ = StandardCharsets.UTF_8.newEncoder().encode(rest, ByteBuffer.allocate(bytes), true);
+    return rest.hasRemaining() ? label.substring(0, rest.position()) + "…" : label;
   }
 
   /** Ends the sessions whose leases have expired, if this server leads the catalog. */

@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinModelResponse;
+import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
@@ -292,5 +293,27 @@ class WorkersTest {
     assertThat(finished()).isEmpty();
     pass(240);
     assertThat(finished()).containsExactly(1);
+  }
+
+  @Test
+  void labelsOfVeryManyWorkersAreShortenedToFitAnAnswer() {
+    String label = "€".repeat(170);
+    long last = 0;
+    for (int job = 0; job < 170; job++) {
+      CatalogCommand.Builder create = CatalogCommand.newBuilder();
+      create.getCreateBuilder().getSpecBuilder().setName("job" + job);
+      last = apply(create).getModel().getId();
+      for (int rank = 0; rank < 100; rank++) {
+        JoinModelRequest.Builder request = JoinModelRequest.newBuilder().setModelId(last);
+        workers.join(request.setRank(rank).setLabel(label).build(), job).join();
+      }
+    }
+    List<WorkerSession> all = workers.sessions(0, false);
+    assertThat(all).hasSize(17_000);
+    assertThat(all.stream().mapToInt(WorkerSession::getSerializedSize).sum()).isLessThan(3 << 20);
+    assertThat(all.getFirst().getLabel()).matches("€+…");
+    assertThat(workers.sessions(last, false))
+        .hasSize(100)
+        .allMatch(worker -> worker.getLabel().equals(label));
   }
 }
