@@ -18,7 +18,7 @@ import pytest
 from conftest import Server, until, watching
 
 import tensorhold
-from tensorhold.v1 import catalog_pb2, types_pb2
+from tensorhold.v1 import catalog_pb2, types_pb2, versions_pb2
 
 pytestmark = pytest.mark.long
 
@@ -93,6 +93,30 @@ def test_an_edition_of_a_deep_fork_shares_no_hidden_ancestor(closed: tuple[Serve
         assert parents(owner, "heir/of-owner") == 1
     with tensorhold.connect(server.address, token=token) as heir:
         assert parents(heir, "heir/own") == 0
+
+
+def test_parallel_commits_stay_within_stored_bytes(closed: tuple[Server, str]) -> None:
+    server, _ = closed
+    token = server.command("access", "token", "create", "thrifty", "--manage=thrifty/*")
+    server.command("access", "limit", "thrifty", "--stored-bytes=1000B")
+    with tensorhold.connect(server.address, token=token) as client:
+        catalog, run = client.core.cluster.catalog, client._loop.run
+
+        def begin(name: str) -> catalog_pb2.PublishModelRequest:
+            model = client.create_model(name, {"w": [1]})
+            create = catalog_pb2.CreateModelRequest(
+                spec=model.spec, loading=True, edition_of=model.id
+            )
+            create.spec.parameters[0].dims[0] = 200
+            edition = run(catalog("Catalog/CreateModel", create, types_pb2.Model))
+            seal = versions_pb2.SealVersionRequest(model_id=edition.id, name="commit-1")
+            run(catalog("Versions/SealVersion", seal, versions_pb2.Version))
+            return catalog_pb2.PublishModelRequest(model_id=edition.id)
+
+        first, second = begin("thrifty/a"), begin("thrifty/b")
+        run(catalog("Catalog/PublishModel", first, types_pb2.Model))
+        with pytest.raises(tensorhold.TensorholdError, match="value=1600 limit=1000"):
+            run(catalog("Catalog/PublishModel", second, types_pb2.Model))
 
 
 def test_watch_goes_on_with_the_next_token(closed: tuple[Server, str], tmp_path: Path) -> None:

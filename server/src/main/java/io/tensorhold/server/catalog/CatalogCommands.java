@@ -103,7 +103,7 @@ final class CatalogCommands {
     synchronized (lock) {
       return switch (command.getCommandCase()) {
         case FOUND -> Plan.of(reply -> found(command.getFound(), atIndex));
-        case PUBLISH -> publish(command.getPublish(), atIndex);
+        case PUBLISH -> publish(command.getPublish(), atIndex, logged);
         case DELETE -> delete(command.getDelete(), atIndex, logged);
         case PAUSE_EVICTION -> pause(command.getPauseEviction());
         case FREED -> Plan.of(reply -> models.remove(command.getFreed().getModelId()));
@@ -159,13 +159,16 @@ final class CatalogCommands {
     creation.countFrom(found.getLastModel());
   }
 
-  private Plan publish(PublishModelRequest request, long atIndex) {
+  private Plan publish(PublishModelRequest request, long atIndex, boolean logged) {
     long id = request.getModelId();
     StoredModel model = models.get(id);
     if (model == null || model.state() == ModelState.DELETING) {
       throw ModelTable.unknown("id " + RefusedModel.shown(id));
     }
     if (model.next()) {
+      if (!logged) { // other models may have grown since it was created
+        models.owned().require(access.limits(model.owner()), model, editions.named(model));
+      }
       return editions.publish(model, request.getMain(), atIndex);
     }
     StoredModel ready =
