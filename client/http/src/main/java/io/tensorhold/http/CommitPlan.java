@@ -235,8 +235,9 @@ final class CommitPlan {
         if (same == null) {
           throw new TensorholdException(
               "REQUEST_INVALID",
-              ("%s is in no commit, and was not sent to this server within the last hour: upload it"
-                      + " again. Behind a load balancer, all requests must reach one server")
+              ("%s is in no commit, and was not sent to this server since its start and within the last hour: upload it"
+                      + " again; for upload_large_folder, first delete .cache/huggingface/upload in the folder."
+                      + " Behind a load balancer, all requests must reach one server")
                   .formatted(VisibleText.quote(path)));
         }
         if (from.equals(before) && same.name().equals(path)) {
