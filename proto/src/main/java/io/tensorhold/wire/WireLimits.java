@@ -6,6 +6,9 @@ package io.tensorhold.wire;
  * holding much memory. The server's {@code LimitsTest} asserts how they relate.
  */
 public final class WireLimits {
+  /** Bytes of a name in UTF-8. */
+  public static final int NAME_BYTES = 512;
+
   /** Bytes of a message. */
   public static final int MESSAGE_BYTES = 8 << 20;
 

@@ -22,4 +22,11 @@ class FileNamesTest {
   void namesThatLeadElsewhere(String name) {
     assertThat(FileNames.isInside(name)).isFalse();
   }
+
+  @ParameterizedTest
+  @ValueSource(ints = {300, 100_000})
+  void depthIsNoObstacle(int folders) {
+    assertThat(FileNames.isInside("a/".repeat(folders) + "b")).isTrue();
+    assertThat(FileNames.isInside("a/".repeat(folders) + "..")).isFalse();
+  }
 }

@@ -76,6 +76,13 @@ final class FileHashes implements AutoCloseable {
     return (large ? hashed.setSha256(hash) : hashed.setGitSha1(hash)).build();
   }
 
+  /** Whether a file has exactly one hash, of the right length: its model's creator can list any. */
+  static boolean hasOne(UploadedFile file) {
+    return file.getSha256().isEmpty()
+        ? file.getGitSha1().size() == 20
+        : file.getSha256().size() == 32 && file.getGitSha1().isEmpty();
+  }
+
   /** The hash that the Hub's clients compare a file of their own with; empty if it is unknown. */
   static String oid(UploadedFile hashes) {
     return Hash.hex(hashes.getSha256().concat(hashes.getGitSha1()));

@@ -111,7 +111,7 @@ final class Snapshot {
     List<UploadedFile> listed = model.model().getSpec().getFilesList();
     reserve(
         listed.stream().mapToLong(file -> FILE_HEAP + PART_HEAP * file.getTensorsCount()).sum());
-    listed.forEach(file -> uploaded.put(file.getName(), file));
+    listed.stream().filter(FileHashes::hasOne).forEach(file -> uploaded.put(file.getName(), file));
     long stored = tensorsAndAttachments(model).stream().mapToLong(Parameter::blocks).sum();
     reserve(Integer.BYTES * stored);
     try {
@@ -194,7 +194,7 @@ final class Snapshot {
     return files;
   }
 
-  /** What the model's specification says of a file; nothing if it was not uploaded. */
+  /** What the model's specification says of a file; nothing if it was not uploaded with a hash. */
   UploadedFile uploaded(String path) {
     return uploaded.getOrDefault(path, UploadedFile.getDefaultInstance());
   }

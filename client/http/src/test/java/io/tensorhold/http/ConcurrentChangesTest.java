@@ -3,6 +3,7 @@ package io.tensorhold.http;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
@@ -13,6 +14,7 @@ import io.tensorhold.client.internal.AnswerGate;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.server.app.ServerConfig;
 import io.tensorhold.server.app.TensorholdServer;
@@ -222,5 +224,35 @@ class ConcurrentChangesTest {
         operator.access().enforce(false);
       }
     }
+  }
+
+  private Snapshot listing(String model, UploadedFile.Builder file) {
+    var spec = new NewModel(model).tensor("w", 1).spec();
+    spec.addFiles(file.setHead(ByteString.copyFromUtf8("head")).addTensors("w"));
+    return revisions.find(client, client.create(spec.build()), "main").snapshot();
+  }
+
+  @Test
+  void weightsInFilesThatNoUploadHasAreServedAsLoadedOnes() {
+    for (String name : List.of("../x", "a/" + "b".repeat(511), "a/".repeat(50_000) + "b")) {
+      Snapshot served = listing("name" + name.length(), UploadedFile.newBuilder().setName(name));
+      assertThat(served.files()).containsOnlyKeys("model.safetensors");
+    }
+    String longest = "a/" + "b".repeat(510);
+    assertThat(listing("longest", UploadedFile.newBuilder().setName(longest)).files())
+        .containsOnlyKeys(longest);
+  }
+
+  /** Each answer would repeat it in its head. */
+  @Test
+  void hashOfAnotherLengthIsNoEtag() {
+    UploadedFile.Builder file = UploadedFile.newBuilder().setName("f");
+    ByteString hash = ByteString.copyFrom(new byte[32]);
+    assertThat(FileHashes.oid(listing("sha256", file.clone().setSha256(hash)).uploaded("f")))
+        .hasSize(64);
+    assertThat(FileHashes.oid(listing("sha1", file.clone().setGitSha1(hash)).uploaded("f")))
+        .isEmpty();
+    assertThat(FileHashes.oid(listing("sha512", file.setSha256(hash.concat(hash))).uploaded("f")))
+        .isEmpty();
   }
 }

@@ -15,6 +15,8 @@ import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.RenameModelRequest;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.FileNames;
+import io.tensorhold.wire.WireLimits;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
@@ -267,16 +269,25 @@ public final class ModelHandle {
 
   /**
    * The files that its tensors were uploaded in. Empty if they were not, or the model has other
-   * tensors than these files. Aliases need not be among their tensors.
+   * tensors than these files. Aliases need not be among their tensors. Also empty if a file has a
+   * name that no upload can have: the catalog stores whatever the model's creator lists.
    */
   public List<UploadedFile> uploadedWeights() {
     List<UploadedFile> files =
         model.getSpec().getFilesList().stream().filter(file -> !file.getHead().isEmpty()).toList();
+    if (!files.stream().allMatch(ModelHandle::hasValidName)) {
+      return List.of();
+    }
     Set<String> names = new HashSet<>(parameters.keySet());
     names.addAll(aliases.keySet());
     boolean same =
         files.stream().flatMap(file -> file.getTensorsList().stream()).allMatch(names::remove);
     return same && aliases.keySet().containsAll(names) ? files : List.of();
+  }
+
+  private static boolean hasValidName(UploadedFile file) {
+    return file.getNameBytes().size() <= WireLimits.NAME_BYTES
+        && FileNames.isInside(file.getName());
   }
 
   /**

@@ -8,7 +8,7 @@ import io.tensorhold.wire.WireLimits;
  */
 public final class Limits {
   /** Size of the name of a model or parameter in UTF-8. */
-  public static final int NAME_BYTES = 512;
+  public static final int NAME_BYTES = WireLimits.NAME_BYTES;
 
   /** Number of parameters of a model. */
   public static final int PARAMETERS = 100_000;
