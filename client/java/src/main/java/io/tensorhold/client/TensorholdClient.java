@@ -426,7 +426,8 @@ public final class TensorholdClient implements AutoCloseable {
    * Restores the residual that the worker's rank saved last. Call it before its first step, after
    * {@link Session#encodeGradients}.
    *
-   * @return false if none was ever saved
+   * @return false if none was saved for this model; that of a former model of the name does not
+   *     count
    */
   public boolean restoreResidual(Worker worker) {
     return Residual.restore(this, worker);
