@@ -9,6 +9,7 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.IntStream;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -16,8 +17,9 @@ import org.slf4j.LoggerFactory;
  * The ranks that a bulk synchronous step has waited for longer than its model allows.
  *
  * @param ranks as they were under the lock of {@link BspBarrier}
+ * @param policy the model's, or WAIT if no rank could proceed without them
  */
-record Stragglers(BspStep step, Set<Integer> ranks) {
+record Stragglers(BspStep step, Set<Integer> ranks, StragglerPolicy policy) {
   private static final Logger logger = LoggerFactory.getLogger(Stragglers.class);
 
   /**
@@ -47,10 +49,14 @@ record Stragglers(BspStep step, Set<Integer> ranks) {
         Set<Integer> late =
             step.awaitedSince(now - Roster.patience(step.spec) / 2, missing, excluded);
         missing = late.isEmpty() || !before.isEmpty() ? missing : late;
+        if (before.isEmpty() && !isAnyRankLeft(step, steps, missing)) {
+          step.progressed(now);
+          return Optional.of(new Stragglers(step, missing, StragglerPolicy.WAIT));
+        }
         step.without.addAll(missing);
         step.progressed(now); // others may be late with what follows, such as the factors
       }
-      return Optional.of(new Stragglers(step, missing));
+      return Optional.of(new Stragglers(step, missing, step.spec.getOnStraggler()));
     } else if (timedOut && missing.isEmpty()) {
       // Nobody brings the factors: the ranks in it may be dead, those that are late are not.
       step.without.clear();
@@ -59,6 +65,19 @@ record Stragglers(BspStep step, Set<Integer> ranks) {
       step.progressed(now);
     }
     return Optional.empty();
+  }
+
+  /**
+   * Whether a rank can proceed without the late ones: in this step, or one that is out of it and
+   * waits behind it. All may be late, each for another part. Only a rank that is in every part
+   * completes a step, so it then waits for the first to catch up, which is known to be alive.
+   */
+  private static boolean isAnyRankLeft(BspStep step, WaitingSteps steps, Set<Integer> late) {
+    Set<Integer> excluded = steps.excluded(step);
+    return IntStream.range(0, step.spec.getWorkers())
+            .anyMatch(rank -> !late.contains(rank) && !excluded.contains(rank))
+        || !step.late.isEmpty()
+        || !steps.givenUpBy(step.key).isEmpty();
   }
 
   /** Logs them. Returns what the step fails with, if its policy is FAIL. */
@@ -70,7 +89,7 @@ record Stragglers(BspStep step, Set<Integer> ranks) {
                 step.spec.getName(),
                 roster.describe(step.modelId, ranks),
                 TimeUnit.NANOSECONDS.toMillis(Roster.patience(step.spec)));
-    switch (step.spec.getOnStraggler()) {
+    switch (policy) {
       case PROCEED -> logger.warn("{}: it is made without", what);
       case FAIL -> {
         logger.warn("{}: it fails", what);

@@ -26,8 +26,12 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class StragglersTest {
   private static final int BYTES = 1024;
@@ -45,39 +49,100 @@ class StragglersTest {
               1, DType.F32, Codec.F32, 512, 256, UpdateRule.of(Optimizer.of("sgd", Map.of()))),
           new StepNeeds(false, false));
 
-  @Test
-  void rankThatIsAMomentBehindIsNotLeftOutWithAStraggler(@TempDir Path folder) {
-    List<Integer> madeOf = new ArrayList<>();
-    try (var shard = new SimulatedShard(folder, (part, _) -> madeOf.add(part.members().size()))) {
-      GradientBuffer buffer = new GradientBuffer(1 << 20, () -> shard.nanos);
-      var barrier =
-          new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> shard.nanos, () -> false);
-      for (int rank = 0; rank < 3; rank++) {
-        shard.live.put(rank, WorkerSession.newBuilder().setSession(rank + 1).build());
-        shard.command(EntryFormat.claim(1, rank, rank + 1, true, 0));
-      }
-      send(barrier, 0, 0);
-      send(barrier, 1, 0);
-      shard.nanos += 9 * SECOND;
-      send(barrier, 0, 1);
-      shard.nanos += SECOND;
-      barrier.sweep();
-      send(barrier, 1, 1);
-      while (!shard.idle()) {
-        shard.commit(true);
-      }
-      assertThat(shard.closedStep(1)).isEqualTo(1);
-      assertThat(madeOf).containsOnly(2);
+  private final List<Integer> madeOf = new ArrayList<>();
+  private SimulatedShard shard;
+  private BspBarrier barrier;
+
+  @BeforeEach
+  void start(@TempDir Path folder) {
+    shard = new SimulatedShard(folder, (part, _) -> madeOf.add(part.members().size()));
+    GradientBuffer buffer = new GradientBuffer(1 << 20, () -> shard.nanos);
+    barrier =
+        new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> shard.nanos, () -> false);
+    for (int rank = 0; rank < 3; rank++) {
+      shard.live.put(rank, WorkerSession.newBuilder().setSession(rank + 1).build());
+      shard.command(EntryFormat.claim(1, rank, rank + 1, true, 0));
     }
   }
 
-  private void send(BspBarrier barrier, int rank, int block) {
+  @AfterEach
+  void stop() {
+    shard.live.clear();
+    barrier.sweep();
+    shard.close();
+  }
+
+  @Test
+  void rankThatIsAMomentBehindIsNotLeftOutWithAStraggler() {
+    send(0, 0);
+    send(1, 0);
+    shard.nanos += 9 * SECOND;
+    send(0, 1);
+    shard.nanos += SECOND;
+    barrier.sweep();
+    send(1, 1);
+    pass(0);
+    assertThat(shard.closedStep(1)).isEqualTo(1);
+    assertThat(madeOf).containsOnly(2);
+  }
+
+  @ParameterizedTest
+  @ValueSource(ints = {0, 1})
+  void stepThatAllRanksAreLateForIsMadeWithTheOneThatCatchesUp(int rank) {
+    send(0, 0);
+    send(1, 1);
+    pass(35);
+    send(rank, 1 - rank);
+    pass(10);
+    assertThat(shard.closedStep(1)).isEqualTo(1);
+  }
+
+  @Test
+  void lastRankOfAStepStaysInIt() {
+    leaveOutAllButRankZero();
+    send(0, 1);
+    pass(0);
+    assertThat(shard.closedStep(1)).isEqualTo(1);
+  }
+
+  @Test
+  void lastRankOfAStepDoesNotHoldUpThoseThatHaveGoneOn() {
+    leaveOutAllButRankZero();
+    send(2, 2, 0);
+    send(2, 2, 1);
+    pass(40);
+    assertThat(shard.closedStep(1)).isEqualTo(2);
+  }
+
+  private void leaveOutAllButRankZero() {
+    send(0, 0);
+    pass(9);
+    send(1, 1);
+    pass(30);
+  }
+
+  /** Sweeps and commits now, and after each of some seconds. */
+  private void pass(int seconds) {
+    for (int second = 0; second <= seconds; second++) {
+      shard.nanos += second == 0 ? 0 : SECOND;
+      barrier.sweep();
+      while (!shard.idle()) {
+        shard.commit(true);
+      }
+    }
+  }
+
+  private void send(int rank, int block) {
+    send(1, rank, block);
+  }
+
+  private void send(long step, int rank, int block) {
     RefCountedMemory zeros = RefCountedMemory.allocate(0, BYTES);
     zeros.content().fill((byte) 0);
     List<Part> parts = List.of(new Part(1, block, Codec.F32, BYTES, new int[0]));
     var push =
         new BlockPush(List.of(new Tag(rank + 1, block + 1, 1)), Operation.GRADIENT, parts, zeros);
-    var _ = barrier.contribute(pushes.of(push, 1, new Message(rank, block, 2, block)), 1);
+    var _ = barrier.contribute(pushes.of(push, step, new Message(rank, block, 2, block)), 1);
     push.release();
   }
 }
