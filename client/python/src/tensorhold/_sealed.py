@@ -71,8 +71,8 @@ async def made_steps(cluster: Cluster, model: Model, version: int, step: int) ->
     if model.checkpointed and twice > 1:
         warnings.warn(
             f'the version of "{model.name}" has up to {twice} steps on some shards that others '
-            f"have lost. A fork or rollback gives their blocks these steps twice: repeat them in "
-            f'"{model.name}" first, and seal it again',
+            f"have lost. A fork or rollback may give their blocks these steps twice: repeat them "
+            f'in "{model.name}" first, and seal it again',
             stacklevel=1,
         )
     if bsp:

@@ -48,7 +48,7 @@ final class SealedRanks {
             .orElse(0);
     if (checkpointed && twice > 1) {
       logger.warn(
-          "version {} of {} has up to {} steps on some shards that others have lost. A fork, rollback or restored backup of it gives their blocks these steps twice: repeat them in {} first, and seal it again",
+          "version {} of {} has up to {} steps on some shards that others have lost. A fork, rollback or restored backup of it may give their blocks these steps twice: repeat them in {} first, and seal it again",
           version.getName(),
           model.name(),
           twice,

@@ -205,6 +205,11 @@ public final class Overlay {
     return read(() -> stepsOf(model).ranks());
   }
 
+  /** Progress of one rank; null if the shard does not know it. */
+  public @Nullable RankProgress rank(long model, int rank) {
+    return read(() -> stepsOf(model).rank(rank));
+  }
+
   /** The last step that all ranks of a model have completed together. */
   public long closedStep(long model) {
     return read(() -> stepsOf(model).closedStep());

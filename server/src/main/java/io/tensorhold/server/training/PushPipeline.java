@@ -10,6 +10,7 @@ import io.tensorhold.proto.v1.ShardSteps;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.raft.Leadership;
@@ -131,6 +132,11 @@ final class PushPipeline {
     boolean byNumber =
         numbered.getAsBoolean()
             || (push.push() instanceof RowPush && push.ofStep().pieces() == null);
+    if (ForkedSteps.contain(push, sink)) {
+      ClientPush empty = push.withoutContent();
+      return sink.append(
+          term, push.stepModel(), empty.alone(false, byNumber), empty.push(), Set.of());
+    }
     StepPart part = push.alone(false, byNumber);
     if (push.contributes()) {
       return rounds.contribute(push, term, part);
@@ -194,12 +200,12 @@ final class PushPipeline {
    *
    * @return the last step of the rank here
    */
-  CompletableFuture<Long> claim(Model model, WorkerSession worker) {
+  CompletableFuture<Long> claim(Model model, WorkerSession worker, CatalogState catalog) {
     long id = ParameterIds.of(model).first();
     boolean bsp = model.getSpec().getConsistency() == Consistency.BSP;
-    byte[] command =
-        EntryFormat.claim(
-            id, worker.getRank(), worker.getSession(), bsp, base(model, worker.getRank()));
+    int rank = worker.getRank();
+    long base = Math.max(base(model, rank), ForkedSteps.last(model, rank, catalog, log.state()));
+    byte[] command = EntryFormat.claim(id, rank, worker.getSession(), bsp, base);
     return queue
         .command(command, Set.of(), 0)
         .thenApply(
@@ -208,7 +214,7 @@ final class PushPipeline {
                 return log.state().overlay().closedStep(id);
               }
               ssp.release(model.getId());
-              RankProgress step = queue.ranks(id).get(worker.getRank());
+              RankProgress step = queue.ranks(id).get(rank);
               return step == null ? 0 : step.clock();
             });
   }

@@ -272,7 +272,7 @@ public final class WritePath implements AutoCloseable {
     node.shard(shard).state().dropOverlay(term);
     return node.shard(shard)
         .fence()
-        .thenCompose(led -> shards.get(shard).claim(model, worker))
+        .thenCompose(led -> shards.get(shard).claim(model, worker, node.catalog().state()))
         .thenApply(step -> new Claimed(step, term));
   }
 

@@ -294,10 +294,16 @@ public final class ModelSteps {
   /** Progress of each rank. */
   public Map<Integer, RankProgress> ranks() {
     Map<Integer, RankProgress> steps = new TreeMap<>();
-    ranks.forEach(
-        (number, rank) ->
-            steps.put(number, new RankProgress(rank.session, rank.progress.whole(), rank.clock())));
+    ranks.keySet().forEach(number -> steps.put(number, rank(number)));
     return steps;
+  }
+
+  /** Progress of one rank; null if no session has held it. */
+  public @Nullable RankProgress rank(int number) {
+    Rank rank = ranks.get(number);
+    return rank == null
+        ? null
+        : new RankProgress(rank.session, rank.progress.whole(), rank.clock());
   }
 
   public long closedStep() {

@@ -1,0 +1,59 @@
+package io.tensorhold.server.training;
+
+import io.tensorhold.proto.v1.Base;
+import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.proto.v1.Model;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.server.catalog.CatalogState;
+import io.tensorhold.server.catalog.StoredModel;
+import io.tensorhold.server.shard.ShardState;
+import io.tensorhold.server.shard.metadata.ModelSteps;
+import io.tensorhold.server.shard.metadata.RankProgress;
+import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushSink;
+
+/**
+ * The whole steps that a shard of an ASP fork has from its parent, beyond those of all shards.
+ *
+ * <p>A rank resumes after the last step of all shards, {@code made_steps}, and so repeats steps
+ * that some of them have. Its claim logs how far the shard had come, which then outlives the
+ * parent. The leader logs the repeated steps without their gradients, so they are counted like any
+ * others.
+ *
+ * <p>Not for SSP: there a claim also moves a rank past steps that it has never made.
+ */
+final class ForkedSteps {
+  private ForkedSteps() {}
+
+  /** The last step of a rank in the version that a model forks; 0 if that is not known. */
+  static long last(Model model, int rank, CatalogState catalog, ShardState shard) {
+    Base base = model.getBase();
+    StoredModel parent = resumes(model, rank) ? catalog.byId(base.getModelId()) : null;
+    if (parent == null || !shard.seals(parent.ids().first()).containsKey(base.getVersion())) {
+      return 0;
+    }
+    byte[] steps = shard.seal(parent.ids().first(), base.getVersion()).steps();
+    RankProgress sealed = steps.length == 0 ? null : ModelSteps.of(steps).rank(rank);
+    // A parent that the rank has never joined may be a fork itself.
+    return sealed != null ? sealed.clock() : last(parent.created(), rank, catalog, shard);
+  }
+
+  /** Whether a push belongs to such a step. */
+  static boolean contain(ClientPush push, PushSink sink) {
+    long step = push.ofStep().number();
+    if (!resumes(push.model().model(), push.rank())
+        || step <= push.spec().getMadeSteps(push.rank())) {
+      return false;
+    }
+    RankProgress rank = sink.state().overlay().rank(push.stepModel(), push.rank());
+    return rank != null && rank.step() < step && step <= rank.clock();
+  }
+
+  private static boolean resumes(Model model, int rank) {
+    ModelSpec spec = model.getSpec();
+    return model.hasBase()
+        && !model.getBase().getWeightsOnly()
+        && spec.getConsistency() == Consistency.ASP
+        && rank < spec.getMadeStepsCount();
+  }
+}
