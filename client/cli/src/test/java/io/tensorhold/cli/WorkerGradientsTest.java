@@ -84,4 +84,21 @@ class WorkerGradientsTest {
       assertThat(client.pullFloats(w)).containsExactly(-1);
     }
   }
+
+  @Test
+  void targetOfAnotherModelIsRefusedOnlyInPlaceOfTheOwn() {
+    TensorholdClient client = SharedServer.client();
+    NewModel model = new NewModel("recreated").tensor("w", 1).optimizer("sgd", Map.of("lr", 1.0));
+    Parameter former = client.create(model).parameter("w");
+    client.delete("recreated", false);
+    Parameter w = client.create(model).parameter("w");
+    try (Worker worker = client.joinModel("recreated", 0, 0)) {
+      float[] updated = new float[1];
+      MemorySegment target = MemorySegment.ofArray(updated);
+      assertThatThrownBy(() -> worker.stepAndPull(1, values(worker, 5), Map.of(former, target)))
+          .hasMessageContaining("another model");
+      worker.stepAndPull(1, values(worker, 1), Map.of(former, target, w, target)).join();
+      assertThat(updated).containsExactly(-1);
+    }
+  }
 }

@@ -152,7 +152,7 @@ public final class Session implements AutoCloseable {
       int rank,
       Map<Parameter, @Nullable MemorySegment> values,
       Map<Parameter, MemorySegment> updated) {
-    Step of = new Step(step, rank, new UpdatedValues(model, updated, pulled));
+    Step of = new Step(step, rank, new UpdatedValues(model, values.keySet(), updated, pulled));
     return step(model, values, of);
   }
 
@@ -212,14 +212,18 @@ public final class Session implements AutoCloseable {
       List<RowGradients> rows,
       @Nullable Map<Parameter, MemorySegment> updated) {
     requireOpen();
-    UpdatedValues values =
-        updated == null ? null : new UpdatedValues(worker.model(), updated, pulled);
     StepProgress progress = worker.progress();
     return withMemory(
         memory -> {
           Function<StepProgress.Attempt, CompletableFuture<PushResult>> send =
-              attempt ->
-                  make(worker, worker.describe(number, attempt, values), gradients, rows, memory);
+              attempt -> {
+                UpdatedValues values =
+                    updated == null
+                        ? null
+                        : new UpdatedValues(worker.model(), gradients.keySet(), updated, pulled);
+                Step step = worker.describe(number, attempt, values);
+                return make(worker, step, gradients, rows, memory);
+              };
           CompletableFuture<PushResult> made =
               progress
                   .make(number, memory, send)

@@ -9,8 +9,10 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.Consumer;
+import java.util.stream.Collectors;
 
 /** Writes the f32 values that a step brings back to the caller's memory. */
 final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
@@ -23,9 +25,14 @@ final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
   /**
    * Values for the caller's memory.
    *
+   * @param stepped the tensors of the step
    * @param pulled counts their bytes
    */
-  UpdatedValues(ModelHandle model, Map<Parameter, MemorySegment> updated, LongAdder pulled) {
+  UpdatedValues(
+      ModelHandle model,
+      Set<Parameter> stepped,
+      Map<Parameter, MemorySegment> updated,
+      LongAdder pulled) {
     this.model = model;
     this.pulled = pulled;
     updated.forEach(
@@ -37,6 +44,27 @@ final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
           }
           targets.computeIfAbsent(parameter.id(), _ -> new ArrayList<>()).add(target);
         });
+    requireOwnTargets(stepped, updated.keySet());
+  }
+
+  /**
+   * Refuses another model's tensor in place of one of the step, whose values would never arrive.
+   * Beside it, that is harmless: one map may hold the targets of several models.
+   */
+  private void requireOwnTargets(Set<Parameter> stepped, Set<Parameter> named) {
+    Set<String> foreign =
+        named.stream()
+            .filter(parameter -> parameter.model().id() != model.id())
+            .map(Parameter::name)
+            .collect(Collectors.toSet());
+    for (Parameter parameter : stepped) {
+      if (foreign.contains(parameter.name()) && !targets.containsKey(parameter.id())) {
+        throw new TensorholdException(
+            "REQUEST_INVALID",
+            "the target of %s is a tensor of another model, or of a former \"%s\": name it by the same handle as its gradient"
+                .formatted(parameter.name(), model.name()));
+      }
+    }
   }
 
   @Override

@@ -121,6 +121,18 @@ class WorkerTest {
     }
   }
 
+  @Test
+  void workerWhoseTargetWasRefusedHasNotFinished() throws IOException {
+    try (TensorholdClient client =
+            TensorholdClient.connect("127.0.0.1:" + server.start().getPort());
+        Worker worker = client.joinModel("m", 0, 2)) {
+      var tooShort = Map.of(worker.model().parameter("w"), MemorySegment.ofArray(new float[1]));
+      assertThatThrownBy(() -> worker.stepAndPull(1, Map.of(), tooShort))
+          .isInstanceOf(TensorholdException.class);
+    }
+    assertThat(left).isEqualTo(LeaveRequest.newBuilder().setSession(1).build());
+  }
+
   /** The server may still have the cancelled push in the buffer of the broken call. */
   @Test
   void pushBehindACancelledOneExcludesItOnANewCall() throws Exception {
