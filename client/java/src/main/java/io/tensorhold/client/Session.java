@@ -79,6 +79,11 @@ public final class Session implements AutoCloseable {
     return id;
   }
 
+  /** Whether it is that of a worker. */
+  boolean ofWorker() {
+    return ofWorker;
+  }
+
   /** Terms of the leaders whose memory holds what this session has pushed. */
   OverlayTerms terms() {
     return sender.terms();

@@ -550,7 +550,9 @@ public final class TensorholdClient implements AutoCloseable {
 
   /**
    * Closes all sessions and then the connections: pushes in flight have until the deadline of
-   * {@link ClientOptions}, all together.
+   * {@link ClientOptions}, all together. Workers that are still open leave their models. Their
+   * ranks are missing then, since an exception may have ended the program: only {@link
+   * Worker#close} says that a rank has finished.
    *
    * @throws TensorholdException the first failure of a push that nobody has seen; see {@link
    *     Session#close}
@@ -562,11 +564,14 @@ public final class TensorholdClient implements AutoCloseable {
       cluster.execute(this::close);
       return;
     }
+    long deadline = cluster.deadlineNanos();
+    List<Session> ofWorkers = sessions.stream().filter(Session::ofWorker).toList();
     TensorholdException first = null;
     for (Session session : sessions) {
       TensorholdException failure = attempt(session::close);
       first = first == null ? failure : first;
     }
+    cluster.callAll(ofWorkers, one -> attempt(() -> Worker.drop(cluster, one.id(), deadline)));
     sweeper.shutdownNow();
     cluster.close();
     if (first != null) {

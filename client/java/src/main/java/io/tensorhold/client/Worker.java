@@ -134,7 +134,7 @@ public final class Worker implements AutoCloseable {
       return new Worker(cluster, model, joined, heartbeat, session, lastStep);
     } catch (RuntimeException | Error e) {
       heartbeat.stop();
-      drop(cluster, joined, cluster.deadlineNanos()); // frees the rank for the next attempt
+      drop(cluster, joined.getSession(), cluster.deadlineNanos()); // for the next attempt
       throw e;
     }
   }
@@ -452,7 +452,7 @@ public final class Worker implements AutoCloseable {
         if (progress.finished() && cluster.unsaved().refusals(model.id()) == refusals) {
           finish(deadline);
         } else {
-          drop(cluster, joined, deadline);
+          drop(cluster, joined.getSession(), deadline);
         }
       }
     }
@@ -504,10 +504,10 @@ public final class Worker implements AutoCloseable {
   }
 
   /** Frees the rank, which is missing then; else the end of its lease does. */
-  private static void drop(ClusterConnection cluster, JoinModelResponse joined, long deadline) {
+  static void drop(ClusterConnection cluster, long session, long deadline) {
     long now = System.nanoTime();
     if (deadline - now > 0) {
-      LeaveRequest request = LeaveRequest.newBuilder().setSession(joined.getSession()).build();
+      LeaveRequest request = LeaveRequest.newBuilder().setSession(session).build();
       var _ = leave(cluster, request, now + Math.min(brief(cluster), deadline - now));
     }
   }

@@ -93,6 +93,15 @@ class WorkerTest {
   }
 
   @Test
+  void closingTheClientFreesTheRankOfAnOpenWorker() throws IOException {
+    try (TensorholdClient client =
+        TensorholdClient.connect("127.0.0.1:" + server.start().getPort())) {
+      var _ = client.joinModel("m", 0, 2);
+    }
+    assertThat(left).isEqualTo(LeaveRequest.newBuilder().setSession(1).build());
+  }
+
+  @Test
   @Tag("long")
   void workerFinishesAfterAnOutageThatIsLongerThanItsLease() throws IOException {
     leaseMillis = 1000;
