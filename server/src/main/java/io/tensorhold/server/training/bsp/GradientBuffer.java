@@ -7,6 +7,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.training.bsp.DroppedPushes.Dropped;
 import io.tensorhold.server.training.sink.ClientPush;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
@@ -38,6 +39,10 @@ import org.slf4j.LoggerFactory;
  * several pushes of each rank, which don't fit together. So its blocks are completed one by one:
  * the pushes with the next one are <em>urgent</em>, and take the memory of all others of the model.
  *
+ * <p>A model that has made nothing for a while is <em>stalled</em>, as by a dead rank. Except for
+ * its first pushes, it yields its memory to other models, and is not asked to fill it again until
+ * it goes on.
+ *
  * <p>Memory is short if either the payloads or the {@link GradientHeap heap} of the pushes are at
  * their limit. The records of dropped pushes have a part of the heap too, and all that held pushes
  * leave of theirs. Past that, the last ones of the model with the most are refused. This is a last
@@ -53,6 +58,8 @@ public final class GradientBuffer {
   private static final long TURN_NANOS = TimeUnit.SECONDS.toNanos(1);
 
   private static final long IDLE_TURN_NANOS = TimeUnit.SECONDS.toNanos(10);
+
+  private static final long STALL_NANOS = TimeUnit.SECONDS.toNanos(2);
 
   /** Parts of the heap for pushes that are held, and for the records of dropped ones. */
   private static final int HELD_SHARE = 2;
@@ -101,6 +108,9 @@ public final class GradientBuffer {
 
   private final IdentityHashMap<RefCountedMemory, SendPosition> places = new IdentityHashMap<>();
   private final DroppedPushes dropped;
+
+  /** By model with pushes here, when the first came or one was last measured or released. */
+  private final Map<Long, Long> progressed = new HashMap<>();
 
   /** Whether their excess was logged since there were none. */
   private boolean warned;
@@ -185,6 +195,7 @@ public final class GradientBuffer {
         new Held(
             payload(push), push.push().heldBytes(), GradientHeap.Share.of(push, place), holder);
     former.addAll(dropped.removeRepeatedBy(place));
+    progressed.putIfAbsent(place.model(), nanos.getAsLong());
     makeSpace(place, incoming);
     boolean fits = fits(incoming);
     if (fits && !overtakes(place, push)) {
@@ -234,10 +245,11 @@ public final class GradientBuffer {
       Predicate<SendPosition> urgent = urgent(place);
       drop(incoming, true, urgent.negate());
       boolean isFirst = isFirst(place) || isWithHead(place);
-      drop(
-          incoming,
-          false,
-          candidate -> !urgent.test(candidate) && yields(candidate, place, isFirst));
+      Predicate<SendPosition> yielding = one -> !urgent.test(one) && yields(one, place, isFirst);
+      if (progressed.size() > 1) {
+        drop(incoming, false, one -> isStalled(one.model()) && yielding.test(one));
+      }
+      drop(incoming, false, yielding);
       drop(incoming, false, displacedBy(place, urgent));
     }
   }
@@ -280,9 +292,17 @@ public final class GradientBuffer {
       }
       return candidate.compareMessage(other) > 0 && !areTogether(candidate, other);
     }
-    return (isFirst(candidate) || isWithHead(candidate))
-        ? isFirst && other.model() == turn()
-        : isFirst || candidate.compareMessage(other) > 0;
+    if (isFirst(candidate) || isWithHead(candidate)) {
+      return isFirst && other.model() == turn();
+    }
+    boolean stalled = isStalled(candidate.model());
+    return isFirst
+        || (stalled == isStalled(other.model()) ? candidate.compareMessage(other) > 0 : stalled);
+  }
+
+  private boolean isStalled(long model) {
+    long now = nanos.getAsLong();
+    return now - progressed.getOrDefault(model, now) > STALL_NANOS;
   }
 
   /** The lowest place of a model's gradients that wait here; null if none does. */
@@ -396,6 +416,7 @@ public final class GradientBuffer {
       for (ClientPush push : pushes) {
         SendPosition place = places.get(payload(push));
         if (place != null && waiting.remove(place)) {
+          progressed.put(place.model(), nanos.getAsLong());
           measured.add(place);
           countMeasured(held.get(place), 1);
         }
@@ -435,6 +456,7 @@ public final class GradientBuffer {
     synchronized (this) {
       for (ClientPush push : pushes) {
         turnUsed |= push.stepModel() == turn;
+        progressed.put(push.stepModel(), nanos.getAsLong());
         remove(payload(push));
       }
     }
@@ -446,6 +468,7 @@ public final class GradientBuffer {
   public void sendAgain() {
     List<ClientPush> wanted = new ArrayList<>();
     synchronized (this) {
+      progressed.keySet().removeIf(model -> next(model) != model);
       long free = limit - taken + measuredBytes;
       long freeHeap = heapLimit - heap.taken() + measuredHeap;
       for (SendPosition place : dropped.expected()) {
@@ -453,6 +476,9 @@ public final class GradientBuffer {
         freeHeap -= dropped.get(place).heapBytes();
       }
       for (SendPosition place : List.copyOf(dropped.unasked())) {
+        if (isStalled(place.model()) && !leads(place) && !isWithHead(place)) {
+          continue;
+        }
         if (free >= 0 && freeHeap >= 0) {
           free -= dropped.get(place).bytes();
           freeHeap -= dropped.get(place).heapBytes();

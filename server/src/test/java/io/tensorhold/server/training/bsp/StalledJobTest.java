@@ -1,0 +1,111 @@
+package io.tensorhold.server.training.bsp;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Kernels;
+import io.tensorhold.numerics.Optimizer;
+import io.tensorhold.numerics.UpdateRule;
+import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.server.base.RefCountedMemory;
+import io.tensorhold.server.shard.command.BlockPush;
+import io.tensorhold.server.shard.command.BlockPush.Part;
+import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
+import io.tensorhold.server.shard.command.StepPart.Message;
+import io.tensorhold.server.training.ClientPushes;
+import io.tensorhold.server.training.SimulatedShard;
+import io.tensorhold.wire.StepNeeds;
+import java.nio.file.Path;
+import java.util.ArrayDeque;
+import java.util.List;
+import java.util.Map;
+import java.util.Queue;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+
+/** Two jobs share a buffer, which one of them fills while it waits for a rank. */
+class StalledJobTest {
+  private static final int BYTES = 1024;
+  private static final int BLOCKS = 8;
+  private static final long SECOND = 1_000_000_000;
+  private static final ModelSpec SPEC =
+      ModelSpec.newBuilder().setConsistency(Consistency.BSP).setWorkers(2).build();
+
+  private final Queue<Runnable> unsent = new ArrayDeque<>();
+  private SimulatedShard shard;
+  private GradientBuffer buffer;
+  private BspBarrier barrier;
+  private int sent;
+
+  @BeforeEach
+  void start(@TempDir Path folder) {
+    shard = new SimulatedShard(folder, (_, _) -> {});
+    buffer = new GradientBuffer(2L * BLOCKS * BYTES, () -> shard.nanos);
+    barrier =
+        new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> shard.nanos, () -> false);
+  }
+
+  @AfterEach
+  void stop() {
+    barrier.sweep();
+    shard.close();
+  }
+
+  @ParameterizedTest
+  @CsvSource({"1,2", "2,1"})
+  void nothingIsSentTwiceUntilItGoesOn(long stalled, long running) {
+    step(stalled, 0, 1, 3 * BLOCKS);
+    sent = 0;
+    for (long step = 1; step <= 5; step++) {
+      shard.nanos += 60 * SECOND;
+      step(running, 0, step, BLOCKS);
+      step(running, 1, step, BLOCKS);
+    }
+    assertThat(shard.closedStep(running)).isEqualTo(5);
+    assertThat(sent).isEqualTo(5 * 2 * BLOCKS);
+
+    step(stalled, 1, 1, 3 * BLOCKS);
+    assertThat(shard.closedStep(stalled)).isEqualTo(1);
+    assertThat(buffer.taken()).isZero();
+  }
+
+  /** Sends a rank's step, and whatever the server asks for meanwhile. */
+  private void step(long model, int rank, long step, int blocks) {
+    for (int block = 0; block < blocks; block++) {
+      Message message = new Message(rank, block, blocks, block);
+      unsent.add(() -> send(model, step, message));
+    }
+    while (!unsent.isEmpty() && sent < 10_000) {
+      unsent.remove().run();
+      while (!shard.idle()) {
+        shard.commit(true);
+      }
+      buffer.sendAgain();
+    }
+  }
+
+  private void send(long model, long step, Message message) {
+    sent++;
+    UpdateRule sgd = UpdateRule.of(Optimizer.of("sgd", Map.of()));
+    var tensor = new ParameterRecord(model, DType.F32, Codec.F32, 256L * message.parts(), 256, sgd);
+    var pushes = new ClientPushes(SPEC, tensor, new StepNeeds(false, false));
+    RefCountedMemory zeros = RefCountedMemory.allocate(0, BYTES);
+    zeros.content().fill((byte) 0);
+    long first = step * message.parts();
+    Tag tag = new Tag(2 * model + message.rank(), first + message.part(), first);
+    Part part = new Part(model, message.part(), Codec.F32, BYTES, new int[0]);
+    var push = new BlockPush(List.of(tag), Operation.GRADIENT, List.of(part), zeros);
+    var _ =
+        barrier
+            .contribute(pushes.of(push, step, message), 1)
+            .handle((ack, _) -> ack != null || unsent.add(() -> send(model, step, message)));
+    push.release();
+  }
+}
