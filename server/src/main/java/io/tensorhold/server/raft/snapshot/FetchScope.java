@@ -4,13 +4,14 @@ import java.io.IOException;
 import java.io.InterruptedIOException;
 import java.util.HashSet;
 import java.util.Set;
+import java.util.concurrent.locks.LockSupport;
 
 /**
  * The background fetches of one state machine, which end with it. One that went on would delete the
  * snapshot that a successor is installing, or fill the directory of a removed replica. Thread-safe.
  */
 public final class FetchScope implements AutoCloseable {
-  private static final long INTERRUPT_MILLIS = 100;
+  private static final long PAUSE_NANOS = 10_000_000;
 
   private final Set<Thread> running = new HashSet<>();
   private boolean closed;
@@ -26,7 +27,6 @@ public final class FetchScope implements AutoCloseable {
   synchronized void leave() {
     running.remove(Thread.currentThread());
     var _ = Thread.interrupted();
-    notifyAll();
   }
 
   synchronized boolean isClosed() {
@@ -35,19 +35,15 @@ public final class FetchScope implements AutoCloseable {
 
   /** Interrupts the fetches, and waits until they touch no more files. */
   @Override
-  public synchronized void close() {
+  public void close() {
+    while (interruptAny()) { // repeatedly: a StallTimeout may clear it
+      LockSupport.parkNanos(PAUSE_NANOS);
+    }
+  }
+
+  private synchronized boolean interruptAny() {
     closed = true;
-    boolean interrupted = false;
-    while (!running.isEmpty()) {
-      running.forEach(Thread::interrupt); // repeatedly: a StallTimeout may clear it
-      try {
-        wait(INTERRUPT_MILLIS);
-      } catch (InterruptedException e) {
-        interrupted = true;
-      }
-    }
-    if (interrupted) {
-      Thread.currentThread().interrupt();
-    }
+    running.forEach(Thread::interrupt);
+    return !running.isEmpty();
   }
 }
