@@ -79,4 +79,15 @@ class SavedResidualTest {
     create(2);
     assertThat(resume(0, 0)).isFalse();
   }
+
+  @Test
+  void oneThatIsRestoredAfterItsModelCounts() {
+    create(2);
+    assertThat(resume(2, 1)).isFalse();
+    var spec = client.model("m.residual.rank0").model().getSpec();
+    SharedServer.clear();
+    create(2);
+    client.create(spec);
+    assertThat(resume(0, 0)).isTrue();
+  }
 }

@@ -73,10 +73,10 @@ final class Residual {
 
   private static boolean belongsTo(ModelHandle saved, ModelHandle model) {
     String owner = saved.model().getSpec().getMetadataMap().get(OWNER);
-    // Earlier releases name no owner. Ids ascend, and a residual is created after its model.
-    return owner == null
-        ? Long.compareUnsigned(saved.id(), model.id()) > 0
-        : owner.equals(Long.toUnsignedString(model.id()));
+    // Earlier releases name no owner, and a restored model has a new id. Ids ascend.
+    boolean mayBeOwner = owner == null || !model.model().hasBase();
+    return Long.toUnsignedString(model.id()).equals(owner)
+        || (mayBeOwner && Long.compareUnsigned(saved.id(), model.id()) > 0);
   }
 
   private static List<Parameter> trained(Worker worker) {
