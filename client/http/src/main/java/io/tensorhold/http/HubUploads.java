@@ -268,6 +268,7 @@ final class HubUploads {
         || id.equals("api/models")
         || id.endsWith("/resolve")
         || id.endsWith("/commit")
+        || id.endsWith("/xet-write-token")
         || HubListings.KINDS.stream().anyMatch(k -> id.endsWith("/" + k))) {
       throw new TensorholdException(
           "NAME_INVALID", "%s has a word of the Hub's URLs: choose another name".formatted(id));

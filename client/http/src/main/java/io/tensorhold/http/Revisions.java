@@ -248,6 +248,9 @@ final class Revisions {
           "model \"%s\" has tables, whose rows no file of a repository has: see tensorhold export-table"
               .formatted(model.name()));
     }
+    if (name.equals("refs/heads/" + MAIN)) { // no tag can stand in for the branch
+      return find(client, model, MAIN, arrived);
+    }
     Map<String, Version> all = versions(client, model);
     List.copyOf(all.values()).forEach(one -> all.put(formerCommit(client, one), one));
     Version named = all.get(name); // no name or tag can stand in for the digits of another
@@ -267,7 +270,7 @@ final class Revisions {
     if (named != null) {
       return of(client, model, named);
     }
-    if (name.equals("refs/heads/" + MAIN) || name.matches("refs/tags/(?!refs/).+")) {
+    if (name.matches("refs/tags/(?!refs/).+")) {
       return find(client, model, name.split("/", 3)[2], arrived);
     }
     if (name.equals(MAIN) || name.matches("[0-9a-f]{40}")) {

@@ -255,4 +255,11 @@ class ConcurrentChangesTest {
     assertThat(FileHashes.oid(listing("sha512", file.setSha256(hash.concat(hash))).uploaded("f")))
         .isEmpty();
   }
+
+  @Test
+  void versionDoesNotHideTheBranch() {
+    ModelHandle model = client.create(new NewModel("hidden").tensor("w", 1));
+    client.versions(model).seal("refs/heads/main");
+    assertThat(revisions.find(client, model, "refs/heads/main").version()).isNull();
+  }
 }
