@@ -24,6 +24,7 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.server.admin.StatusPages;
 import io.tensorhold.server.app.HttpListener;
+import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.TlsFiles;
 import io.tensorhold.wire.channel.RelayedClient;
 import io.tensorhold.wire.channel.TlsIdentity;
@@ -31,6 +32,7 @@ import java.io.IOException;
 import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import org.jspecify.annotations.Nullable;
@@ -72,7 +74,8 @@ public final class HttpEndpoint implements HttpListener {
         new Spool(uploads, System::nanoTime),
         address,
         tls.certificate() == null ? new HostNames(server, hosts, HostNames.resolver()) : null,
-        new ClientOptions(List.of(server)).withTls(tls),
+        // Not the defaults, which read the environment: its token is for joining, and may be gone.
+        new ClientOptions(List.of(server), Duration.ofSeconds(30), 64 << 20, tls, BearerToken.NONE),
         tlsContext(tls, clientAuthority));
   }
 

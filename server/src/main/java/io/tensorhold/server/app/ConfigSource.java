@@ -22,13 +22,15 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Set;
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
  * Where a server's configuration comes from: defaults, then a YAML file, then the environment, then
- * flags. A key that is not in {@link ServerConfig} is refused wherever it stands.
+ * flags. A key that is not in {@link ServerConfig} is refused. Of a variable it is only warned,
+ * since the environment is shared with other programs.
  */
 final class ConfigSource {
   private static final Logger log = LoggerFactory.getLogger(ConfigSource.class);
@@ -36,6 +38,10 @@ final class ConfigSource {
   /** Keys of files, where {@code ~/} is the home directory. */
   private static final Set<String> PATHS =
       Set.of("data-dir", "tls.certificate", "tls.key", "tls.ca", "tls.client-ca", "log.audit");
+
+  /** Variables that are no keys: that of the log, and what Kubernetes says of services. */
+  private static final Pattern OTHER_VARIABLES =
+      Pattern.compile("TENSORHOLD_LOG_LEVEL|.*_(SERVICE|PORT)(_.*)?");
 
   /** Strings, integers and booleans. */
   private final Map<String, Object> values = new LinkedHashMap<>();
@@ -72,6 +78,7 @@ final class ConfigSource {
     if (file != null) {
       source.overlayFile(Path.of(source.expanded(file)));
     }
+    source.warnOfSlips(flags);
     for (String key : List.copyOf(source.keys)) {
       String value = environment.get(variable(key));
       if (value != null && !source.isForClients(key, value, flags)) {
@@ -80,6 +87,38 @@ final class ConfigSource {
     }
     flags.forEach(source::set);
     return source.section("", ServerConfig.class);
+  }
+
+  /** Names variables that are misspelled, or that empty a key of the file. */
+  private void warnOfSlips(Map<String, String> flags) {
+    List<String> known = keys.stream().map(ConfigSource::variable).toList();
+    Set<String> sections = new HashSet<>();
+    for (String key : keys) {
+      if (key.contains(".")) {
+        sections.add(variable(key.substring(0, key.indexOf('.') + 1)));
+      }
+      String value = environment.get(variable(key));
+      boolean empties =
+          value != null && value.isBlank() && !String.valueOf(values.get(key)).isBlank();
+      if (empties && inFile.contains(key) && !CLIENTS.contains(key) && !flags.containsKey(key)) {
+        log.warn(
+            "{} is empty, and so turns off {} of the configuration file: unset it if that is not meant",
+            variable(key),
+            key);
+      }
+    }
+    for (String name : environment.keySet()) {
+      boolean similar =
+          sections.stream().anyMatch(name::startsWith)
+              || known.stream().anyMatch(one -> one.replace("_", "").equals(name.replace("_", "")));
+      if (similar && !known.contains(name) && !OTHER_VARIABLES.matcher(name).matches()) {
+        String nearest = Spelling.nearest(name, known);
+        log.warn(
+            "{} is no setting, and is ignored{}",
+            name,
+            nearest == null ? "" : "; did you mean " + nearest + "?");
+      }
+    }
   }
 
   /**

@@ -16,6 +16,7 @@ import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.channel.ChannelSettings;
 import io.tensorhold.wire.channel.TlsIdentity;
 import io.tensorhold.wire.channel.TokenHeader;
+import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
 import java.util.ArrayList;
 import java.util.List;
@@ -118,8 +119,17 @@ public record ClusterClient(
   }
 
   private ClusterMap join(JoinRequest.Builder request) {
-    TokenHeader operator = new TokenHeader(token.get());
+    TokenHeader operator = new TokenHeader(request.getMember() ? tokenIfAny() : token.get());
     return ask(stub -> stub.withInterceptors(operator).join(request.build()).getMap());
+  }
+
+  /** An unchanged member needs none, so its operator may have deleted or emptied the file. */
+  private BearerToken tokenIfAny() {
+    try {
+      return token.get();
+    } catch (UncheckedIOException | IllegalArgumentException unusable) {
+      return BearerToken.NONE;
+    }
   }
 
   /** The cluster map, from the first address that responds. */
