@@ -7,8 +7,9 @@ import logging
 import numpy as np
 import pytest
 import torch
+from conftest import Server
 
-from tensorhold import Optimizer, TableSpec, Tensor
+from tensorhold import Optimizer, TableSpec, Tensor, connect
 from tensorhold.torch import (
     DiLoCo,
     RemoteEmbedding,
@@ -365,3 +366,21 @@ def test_texts_that_a_codec_has_rounded_replace_no_others(client, name):
     with pytest.warns(UserWarning, match="garbled"):
         push_state_dict(client, name, pull_state_dict(client, f"{name}-b"))
     assert client.pull_texts(table, ["alice"]) == ["alice"]
+
+
+@pytest.mark.long
+def test_a_table_is_counted_after_many_rollbacks(monkeypatch):
+    monkeypatch.setenv("TENSORHOLD_HEAP", "96m")
+    server = Server("--shards", "1")
+    rows = np.ones((64, 16384), np.float32)  # 4 MiB, a page of a scan
+    try:
+        with connect(server.start().address) as client:
+            model = client.create_model("m", {"t": TableSpec(rows.shape[1])}, optimizer=SGD)
+            for day in range(40):
+                client.push_rows(model.table("t"), np.arange(day, day + len(rows)), rows + day)
+                version = client.versions(model).seal(f"day-{day}")
+                model = client.roll_back(model, version, f"m-{day}")
+            server.command("status", "--checksums")  # flushes
+            assert client.count_rows(model.table("t")).rows == len(rows) + 39
+    finally:
+        server.stop()

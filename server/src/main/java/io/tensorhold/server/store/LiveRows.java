@@ -2,6 +2,7 @@ package io.tensorhold.server.store;
 
 import java.lang.foreign.MemorySegment;
 import java.util.List;
+import java.util.function.LongPredicate;
 import org.rocksdb.Range;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.SizeApproximationFlag;
@@ -35,6 +36,15 @@ public final class LiveRows {
           byte[] key = at.key();
           return consumer.visit(StoreKeys.rowKey(key).key(), store.checkedRow(key, at.value()));
         });
+  }
+
+  /** The same with their keys alone. */
+  public void forEachKey(long table, long from, LongPredicate visitor) {
+    store.forEach(
+        StoreKeys.row(table, from),
+        StoreKeys.rowsEnd(table),
+        "the rows of a table",
+        at -> visitor.test(StoreKeys.rowKey(at.key()).key()));
   }
 
   /** Size of a table's rows in the table files, as RocksDB estimates it. */

@@ -23,7 +23,7 @@ final class RowKeys {
   /** The keys of the last {@link #merge}. */
   final long[] keys = new long[RowReads.MOST];
 
-  /** The row on disk of each of {@link #keys}; null if there was none. */
+  /** The row on disk of each of {@link #keys}; null if there was none, or it was not read. */
   final @Nullable MemorySegment[] rows = new MemorySegment[RowReads.MOST];
 
   /** The keys of a table, with the cache of its logged rows. */
@@ -59,6 +59,20 @@ final class RowKeys {
             (key, row) -> {
               storedKeys[stored] = key;
               storedRows[stored++] = row;
+              return stored < most;
+            });
+  }
+
+  /** The same without the rows: a page of each of a fork's parents would fill the heap. */
+  void readStoredKeys(long from, int most) {
+    stored = 0;
+    store
+        .liveRows()
+        .forEachKey(
+            table,
+            from,
+            key -> {
+              storedKeys[stored++] = key;
               return stored < most;
             });
   }

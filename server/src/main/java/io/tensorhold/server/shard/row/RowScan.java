@@ -139,7 +139,11 @@ public final class RowScan implements AutoCloseable {
     while (!ended) {
       int flushes = rows.caches.flushes();
       // Parents first: the rows of a deleted one go only when the fork's copies are on disk.
-      sources.reversed().forEach(source -> source.readStored(from, most));
+      sources
+          .subList(1, sources.size())
+          .reversed()
+          .forEach(parent -> parent.readStoredKeys(from, most));
+      sources.getFirst().readStored(from, most);
       synchronized (rows.lock) {
         rows.lock.requireOpen();
         if (flushes != rows.caches.flushes()) {
