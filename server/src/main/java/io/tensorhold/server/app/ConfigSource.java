@@ -49,6 +49,9 @@ final class ConfigSource {
   /** What clients read from the environment too: a shell may have them for a client. */
   private static final Set<String> CLIENTS = Set.of("tls.certificate", "tls.key", "tls.ca");
 
+  /** Without it anybody gets in, so a slip in the environment must not turn it off. */
+  private static final String CLIENT_AUTHORITY = "tls.client-ca";
+
   private final Set<String> keys = values.keySet();
 
   /** Keys that the file sets. */
@@ -81,11 +84,12 @@ final class ConfigSource {
     source.warnOfSlips(flags);
     for (String key : List.copyOf(source.keys)) {
       String value = environment.get(variable(key));
-      if (value != null && !source.isForClients(key, value, flags)) {
+      if (value != null && !source.isForClients(key, value, flags) && !source.isKept(key, value)) {
         source.set(key, value);
       }
     }
     flags.forEach(source::set);
+    source.refuseMisspelledClientAuthority();
     return source.section("", ServerConfig.class);
   }
 
@@ -100,7 +104,7 @@ final class ConfigSource {
       String value = environment.get(variable(key));
       boolean empties =
           value != null && value.isBlank() && !String.valueOf(values.get(key)).isBlank();
-      if (empties && inFile.contains(key) && !CLIENTS.contains(key) && !flags.containsKey(key)) {
+      if (empties && inFile.contains(key) && !key.startsWith("tls.") && !flags.containsKey(key)) {
         log.warn(
             "{} is empty, and so turns off {} of the configuration file: unset it if that is not meant",
             variable(key),
@@ -119,6 +123,40 @@ final class ConfigSource {
             nearest == null ? "" : "; did you mean " + nearest + "?");
       }
     }
+  }
+
+  /** Whether a key keeps the file's value, since its variable is empty, as in an unset template. */
+  private boolean isKept(String key, String value) {
+    boolean kept = key.equals(CLIENT_AUTHORITY) && value.isBlank() && hasClientAuthority();
+    if (kept) {
+      log.warn(
+          "{} is empty, and is ignored: to let clients in without certificates, take {} out of the configuration file",
+          variable(key),
+          key);
+    }
+    return kept;
+  }
+
+  private boolean hasClientAuthority() {
+    return !String.valueOf(values.get(CLIENT_AUTHORITY)).isBlank();
+  }
+
+  private void refuseMisspelledClientAuthority() {
+    String meant = variable(CLIENT_AUTHORITY);
+    environment.forEach(
+        (name, value) -> {
+          boolean similar =
+              name.matches("TENSORHOLD_(TLS_?)?CLIENTS?[-_]?CA(_.*)?")
+                  || (name.startsWith("TENSORHOLD_TLS_")
+                      && Spelling.nearest(
+                              name.substring("TENSORHOLD_TLS_".length()), List.of("CLIENT_CA"))
+                          != null);
+          if (similar && !name.equals(meant) && !value.isBlank() && !hasClientAuthority()) {
+            throw new StartFailure(
+                "%s is no setting, and clients would need no certificates: name it %s, or unset it"
+                    .formatted(name, meant));
+          }
+        });
   }
 
   /**

@@ -482,4 +482,23 @@ class StartTest {
     free.set(125);
     assertThat(watch.getAsBoolean()).isFalse();
   }
+
+  @Test
+  void slipsInTheEnvironmentLetNobodyInWithoutACertificate() throws IOException {
+    Path file = folder.resolve("server.yaml");
+    Files.writeString(
+        file, "tls: {certificate: own.pem, key: own.key, ca: a.pem, client-ca: b.pem}");
+    String[] flags = {"--config=" + file};
+    assertThat(ConfigSource.read(flags, Map.of("TENSORHOLD_TLS_CLIENT_CA", "")).tls().clientCa())
+        .isEqualTo("b.pem");
+    for (String slip :
+        List.of("TLS_CLIENTCA", "CLIENT_CA", "TLS_CLEINT_CA", "TLS_CLIENT_CA_FILE")) {
+      Map<String, String> environment = Map.of("TENSORHOLD_" + slip, "c.pem");
+      assertThatThrownBy(() -> ConfigSource.read(new String[0], environment))
+          .hasMessageContaining("name it TENSORHOLD_TLS_CLIENT_CA");
+      assertThat(ConfigSource.read(flags, environment).tls().clientCa()).isEqualTo("b.pem");
+    }
+    assertThat(ConfigSource.read(new String[0], Map.of("TENSORHOLD_CLIENT_ID", "7")))
+        .isEqualTo(ServerConfig.DEFAULTS);
+  }
 }
