@@ -60,6 +60,7 @@ public final class ClusterSurvey {
             server ->
                 server.getId().equals(node.me().getId())
                     ? new PeerStatus(
+                        node.me(),
                         ownShards(),
                         secret.acceptedLevel(secret.formatLevel()),
                         diskFull.getAsBoolean(),
@@ -190,13 +191,12 @@ public final class ClusterSurvey {
     }
   }
 
-  /** As {@link #responds(Server)}, but polls it in any case. */
-  public boolean respondsNow(Server server) {
+  /** Polls a member in any case; returns it with the addresses that it has now, if it responds. */
+  public Optional<Server> responderOf(Server member) {
     try {
-      var _ = polls.pollNow(server);
-      return true;
+      return Optional.of(polls.pollNow(member).server());
     } catch (IOException silent) {
-      return false;
+      return Optional.empty();
     }
   }
 

@@ -1,5 +1,6 @@
 package io.tensorhold.server.admin;
 
+import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.raft.ReplicaSpace;
 import io.tensorhold.server.raft.ShardStatus;
 import java.util.List;
@@ -7,9 +8,14 @@ import java.util.List;
 /**
  * A server's report of its shards.
  *
+ * @param server who has answered, with the addresses that it has now
  * @param formatLevel the highest {@link io.tensorhold.server.catalog.FormatLevel} that it lets the
  *     cluster have
  * @param diskFull whether its disk is too full for writes
  */
 public record PeerStatus(
-    List<ShardStatus> shards, int formatLevel, boolean diskFull, ReplicaSpace space) {}
+    Server server,
+    List<ShardStatus> shards,
+    int formatLevel,
+    boolean diskFull,
+    ReplicaSpace space) {}

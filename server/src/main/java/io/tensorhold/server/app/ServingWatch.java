@@ -19,7 +19,8 @@ import org.slf4j.LoggerFactory;
 /**
  * Notices that this process will never serve again: Raft has ended in it, its data directory is
  * gone, or the server was removed from its cluster. A removed server hears from no leader, and
- * nobody tells it why, so it asks the others.
+ * nobody tells it why, so it asks the others. Nor does a server serve that nobody can find: see
+ * {@link OwnAddress}.
  */
 final class ServingWatch implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ServingWatch.class);
@@ -34,6 +35,7 @@ final class ServingWatch implements AutoCloseable {
 
   private final ClusterNode node;
   private final ClusterClient joined;
+  private final OwnAddress address;
   private final DataDirectory data;
   private final @Nullable TlsIdentity tls;
   private final CompletableFuture<StartFailure> ended = new CompletableFuture<>();
@@ -51,6 +53,7 @@ final class ServingWatch implements AutoCloseable {
       ClusterNode node, ClusterClient joined, DataDirectory data, @Nullable TlsIdentity tls) {
     this.node = node;
     this.joined = joined;
+    this.address = new OwnAddress(node, joined, tls);
     this.data = data;
     this.tls = tls;
   }
@@ -98,6 +101,7 @@ final class ServingWatch implements AutoCloseable {
 
   private void askOthers() {
     if (node.secondsWithoutCatalog() < SILENCE) {
+      address.announce().ifPresent(ended::complete);
       return;
     }
     ClusterMap own = node.catalog().state().map();

@@ -80,9 +80,6 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
         reply,
         () -> {
           CatalogLog catalog = server.node().catalog();
-          if (request.getMember() && catalog.leadership().leads()) {
-            catalog.fence().join(); // a leader that others have replaced may not know the member
-          }
           ClusterMap now = catalog.state().map();
           String asked = request.getClusterId();
           if (!asked.isEmpty()
@@ -95,15 +92,13 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
                 .with("value", asked)
                 .with("expected", now.getClusterId());
           }
-          boolean leads = catalog.leadership().leads();
-          new JoinCheck(survey).check(request, leads ? now.getServersList() : List.of());
-          if (request.getReplaces().isEmpty()
-              && now.getServersList().contains(request.getServer())) {
-            // This takes no token, so it must not write to the log.
-            catalog.leadership().requireLeads();
-            return catalog
-                .fence()
-                .thenApply(led -> JoinResponse.newBuilder().setMap(map.get()).build());
+          JoinCheck.requireValid(request);
+          catalog.leadership().requireLeads();
+          catalog.fence().join(); // a leader that others have replaced may not know the members
+          List<Server> members = catalog.state().map().getServersList();
+          if (!new JoinCheck(survey).changes(request, members, Call.current().caller())) {
+            return CompletableFuture.completedFuture(
+                JoinResponse.newBuilder().setMap(map.get()).build());
           }
           Server server = request.getServer();
           String what =

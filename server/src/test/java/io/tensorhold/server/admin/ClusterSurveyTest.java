@@ -37,6 +37,7 @@ class ClusterSurveyTest {
       throw new IOException("silent");
     }
     return new PeerStatus(
+        server,
         server.getId().equals("s2") ? held : List.of(),
         FormatLevel.LATEST,
         full.contains(server.getId()),

@@ -43,7 +43,8 @@ class FormatUpgradeTest {
     if (level == null) {
       throw new IOException("silent");
     }
-    return new PeerStatus(List.of(), level, false, new ReplicaSpace(0, 0));
+    return new PeerStatus(
+        Server.getDefaultInstance(), List.of(), level, false, new ReplicaSpace(0, 0));
   }
 
   /** As the first release logs it. */

@@ -38,7 +38,14 @@ class ReplicaPlacerTest {
   }
 
   private void report(String id, boolean diskFull, ReplicaSpace space, ShardStatus... shards) {
-    reports.put(id, new PeerStatus(List.of(shards), FormatLevel.LATEST, diskFull, space));
+    reports.put(
+        id,
+        new PeerStatus(
+            Server.newBuilder().setId(id).build(),
+            List.of(shards),
+            FormatLevel.LATEST,
+            diskFull,
+            space));
   }
 
   private PeerStatus poll(Server server) throws IOException {

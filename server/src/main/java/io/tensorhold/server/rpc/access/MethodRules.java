@@ -57,6 +57,7 @@ import io.tensorhold.server.catalog.AccessTable;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.rpc.access.MethodRule.Needs;
+import io.tensorhold.server.rpc.peer.JoinCheck;
 import io.tensorhold.server.rpc.replication.ReplicationGrpc;
 import io.tensorhold.server.rpc.sealing.SealingGrpc;
 import io.tensorhold.wire.BackupVersion;
@@ -383,16 +384,13 @@ final class MethodRules {
     return text.toString();
   }
 
-  /** A member that comes back as it was changes nothing, and needs no grant. */
+  /** Whether a member that comes back needs a grant only the leader knows: see JoinCheck. */
   private static JoinRequest joining(JoinRequest request, Principal caller, ModelLookup models) {
     boolean known =
-        request.getReplaces().isEmpty()
-            && models.catalog().map().getServersList().contains(request.getServer());
-    if (!known && !caller.operates()) {
-      throw new Refusal(
-          caller.name().isEmpty() ? Reason.UNAUTHENTICATED : Reason.PERMISSION_DENIED,
-          "this cluster has access control: a server joins it with the token of an operator"
-              + " (TENSORHOLD_TOKEN or TENSORHOLD_TOKEN_FILE in its environment)");
+        request.getMember()
+            || models.catalog().map().getServersList().contains(request.getServer());
+    if (!known || !request.getReplaces().isEmpty()) {
+      JoinCheck.requireOperator(caller);
     }
     return request;
   }

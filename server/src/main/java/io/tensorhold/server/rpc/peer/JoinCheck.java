@@ -5,6 +5,7 @@ import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.admin.ClusterSurvey;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.rpc.peer.ClusterClient.Address;
 import java.util.List;
 import java.util.regex.Pattern;
@@ -27,13 +28,11 @@ public final class JoinCheck {
   }
 
   /**
-   * Checks a request against the members of the cluster.
+   * Checks the id and the addresses of a request.
    *
-   * @param members of the cluster; none if this server does not know them for sure
-   * @throws Refusal REQUEST_INVALID if no server can be named so, or the member was removed;
-   *     UNAVAILABLE if the one whose place it is to take is still there
+   * @throws Refusal REQUEST_INVALID if no server can be named so
    */
-  public void check(JoinRequest request, List<Server> members) {
+  public static void requireValid(JoinRequest request) {
     Server joiner = request.getServer();
     id("server.id", joiner.getId());
     address("server.address", joiner.getAddress());
@@ -41,17 +40,33 @@ public final class JoinCheck {
     if (!request.getReplaces().isEmpty()) {
       id("replaces", request.getReplaces());
     }
+  }
+
+  /**
+   * Checks a request against the latest members of the cluster, and returns whether it changes
+   * them. One that changes nothing takes no grant.
+   *
+   * @throws Refusal REQUEST_INVALID if the member was removed; UNAUTHENTICATED or PERMISSION_DENIED
+   *     if the caller may not make the change; UNAVAILABLE if the one whose place it is to take is
+   *     still there
+   */
+  public boolean changes(JoinRequest request, List<Server> members, Principal caller) {
+    Server joiner = request.getServer();
     if (request.getMember()
-        && !members.isEmpty()
         && members.stream().noneMatch(member -> member.getId().equals(joiner.getId()))) {
       throw new Refusal(Reason.REQUEST_INVALID, removed(joiner.getId()))
           .with("removed", joiner.getId());
     }
+    if (request.getReplaces().isEmpty() && members.contains(joiner)) {
+      return false;
+    }
+    requireOperator(caller);
     for (Server member : members) {
       boolean former = member.getId().equals(request.getReplaces());
       if ((former || member.getId().equals(joiner.getId()))
           && !member.equals(joiner)
-          && survey.respondsNow(member)) {
+          // The joiner itself may answer at its former address, as after a change of advertise.
+          && survey.responderOf(member).filter(one -> !one.equals(joiner)).isPresent()) {
         throw new Refusal(
                 Reason.UNAVAILABLE,
                 "server %s still answers at %s: %s"
@@ -63,6 +78,17 @@ public final class JoinCheck {
                             : "it can't be at %s too".formatted(joiner.getAddress())))
             .with("value", joiner.getAddress());
       }
+    }
+    return true;
+  }
+
+  /** Refuses a caller that may not add servers, or change their addresses. */
+  public static void requireOperator(Principal caller) {
+    if (!caller.operates()) {
+      throw new Refusal(
+          caller.name().isEmpty() ? Reason.UNAUTHENTICATED : Reason.PERMISSION_DENIED,
+          "this cluster has access control: a server joins it with the token of an operator"
+              + " (TENSORHOLD_TOKEN or TENSORHOLD_TOKEN_FILE in its environment)");
     }
   }
 

@@ -153,6 +153,11 @@ public final class ReplicaClient implements PeerReplicas {
   public PeerStatus survey(Server server) throws IOException {
     ByteString secret = calls.secret().value();
     SurveyAnswer answer = survey(server.getAddress(), ByteString.EMPTY);
+    Server responder = answer.hasServer() ? answer.getServer() : server;
+    if (!responder.getId().equals(server.getId())) {
+      throw new IOException(
+          "%s: server %s answers there".formatted(server.getAddress(), responder.getId()));
+    }
     if (!answer.getKnowsSecret() && !secret.isEmpty()) {
       answer = survey(server.getAddress(), secret);
     }
@@ -169,6 +174,7 @@ public final class ReplicaClient implements PeerReplicas {
       reached.add(server.getRaftAddress());
     }
     return new PeerStatus(
+        responder,
         answer.getShardsList().stream()
             .map(
                 held ->

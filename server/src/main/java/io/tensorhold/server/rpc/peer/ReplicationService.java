@@ -98,6 +98,7 @@ public final class ReplicationService extends ReplicationGrpc.ReplicationImplBas
           }
           SurveyAnswer.Builder answer =
               SurveyAnswer.newBuilder()
+                  .setServer(node.me())
                   .setKnowsSecret(PeerCalls.proven() || take(request))
                   .setFormatLevel(secret.acceptedLevel(request.getFormatLevel()))
                   .setDiskFull(survey.diskFull())
