@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.ModelHandle;
@@ -16,6 +17,7 @@ import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.foreign.MemorySegment;
 import java.net.InetAddress;
+import java.net.NetworkInterface;
 import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -207,5 +209,25 @@ class ContainerTest {
     } catch (IOException notYet) {
       return false;
     }
+  }
+
+  @Test
+  void serversFindEachOtherOverIpv6AndNeedNoPortForMetrics() throws Exception {
+    assumeTrue(NetworkInterface.getByInetAddress(InetAddress.getByName("::1")) != null, "no IPv6");
+    ProcessBuilder first = null;
+    for (int server = 1; server >= 0; server--) {
+      first = container(server, "server");
+      Map<String, String> environment = first.environment();
+      environment.put(
+          "TENSORHOLD_SERVERS", "[::1]:%d,[::1]:%d".formatted(ports.get(0), ports.get(3)));
+      environment.put("TENSORHOLD_ADVERTISE", "[::1]:" + ports.get(3 * server));
+      environment.put("TENSORHOLD_LISTEN", "0.0.0.0:" + ports.get(3 * server));
+      environment.put("TENSORHOLD_RAFT_LISTEN", "[::1]:" + ports.get(3 * server + 1));
+      environment.put("TENSORHOLD_METRICS_LISTEN", "");
+      servers[server] = first.start();
+    }
+    untilLogged(1, "serves on");
+    first.command(ENTRYPOINT.toString(), "health").redirectOutput(ProcessBuilder.Redirect.DISCARD);
+    assertThat(first.start().waitFor()).isZero();
   }
 }
