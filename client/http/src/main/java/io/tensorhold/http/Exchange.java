@@ -29,6 +29,8 @@ import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
 /** One request and its answer. A thread of its own may block in it. */
@@ -41,6 +43,8 @@ final class Exchange {
 
   /** Parts of a path and parameters: each becomes objects, which stay while the request waits. */
   private static final int URL_PARTS = 272; // the deepest file has 256
+
+  private static final Pattern AUTHORITY = Pattern.compile("(?i)https?://([^/?#]+)/?");
 
   private static final int PATIENCE_SECONDS = 30;
 
@@ -92,6 +96,11 @@ final class Exchange {
     this.body = body;
     this.limits = limits;
     this.client = Shares.of(channel.remoteAddress());
+    Matcher absolute = AUTHORITY.matcher(request.uri());
+    if (absolute.lookingAt()) { // RFC 9112, 3.2.2
+      request.headers().set(HttpHeaderNames.HOST, absolute.group(1));
+      request.setUri("/" + request.uri().substring(absolute.end()));
+    }
     this.query = new QueryStringDecoder(request.uri());
     var _ = query.parameters(); // fails here if they can't be decoded
     String raw = query.rawPath();

@@ -17,16 +17,19 @@ import io.tensorhold.client.TensorholdException;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.VisibleText;
 import io.tensorhold.wire.channel.RelayedClient;
 import java.io.CharConversionException;
 import java.io.IOException;
 import java.io.InterruptedIOException;
 import java.io.UncheckedIOException;
+import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -264,6 +267,7 @@ final class HubUploads {
 
   private static void create(TensorholdClient client, Exchange exchange) throws IOException {
     String id = named(client, exchange);
+    requireAddressable(id);
     if (id.startsWith("resolve/")
         || id.equals("api/models")
         || id.endsWith("/resolve")
@@ -283,6 +287,17 @@ final class HubUploads {
       }
       answer.put("error", String.valueOf(e.getMessage())); // exist_ok=True goes on with the URL
       Answers.json(exchange, HttpResponseStatus.CONFLICT, answer);
+    }
+  }
+
+  /** Clients and proxies resolve dots in a path, and would ask for something else. */
+  private static void requireAddressable(String name) {
+    if (Stream.of(name.split("/", -1)).anyMatch(part -> part.equals(".") || part.equals(".."))
+        || !StandardCharsets.UTF_8.newEncoder().canEncode(name)) {
+      throw new TensorholdException(
+          "NAME_INVALID",
+          "%s can't be a part of a URL: choose a name of whole characters, without the parts . and .."
+              .formatted(VisibleText.quote(name)));
     }
   }
 
@@ -342,6 +357,7 @@ final class HubUploads {
     if (deletes) {
       versions.deleteTag(tag);
     } else {
+      requireAddressable(tag);
       Version version = revisions.find(client, model, revision).version();
       if (version == null) {
         throw new TensorholdException(
