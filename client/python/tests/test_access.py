@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import http.client
+import json
 import os
 import pickle
 import re
@@ -12,13 +14,14 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import grpc
 import huggingface_hub
 import numpy as np
 import pytest
 from conftest import Server, until, watching
 
 import tensorhold
-from tensorhold.v1 import catalog_pb2, types_pb2, versions_pb2
+from tensorhold.v1 import catalog_pb2, data_pb2, types_pb2, versions_pb2
 
 pytestmark = pytest.mark.long
 
@@ -209,3 +212,76 @@ def test_tokens_over_http_take_no_shared_memory(
     for _ in range(10):
         assert api.model_info("team/card").id == "team/card"
     assert shared() <= before
+
+
+def test_nobody_pushes_under_the_number_of_a_worker_of_a_foreign_model(
+    closed: tuple[Server, str],
+) -> None:
+    server, operator = closed
+    token = server.command("access", "token", "create", "former", "--manage=former/*")
+    ones = {f"w{i}": np.ones(2, np.float32) for i in range(8)}
+    with (
+        tensorhold.connect(server.address, token=operator) as owner,
+        tensorhold.connect(server.address, token=token) as other,
+    ):
+        sgd = tensorhold.Optimizer("sgd", {"lr": 1.0})
+        model = owner.create_model("private", ones, optimizer=sgd)
+        own = other.create_model("former/own", ones)
+        with owner.join(model) as worker:
+            session = other.session()
+            session.core.id = worker.core.session.id
+            with pytest.raises(tensorhold.TensorholdError, match="no session has the number"):
+                session.push(own, ones, "add").result()
+            worker.step(ones)
+        assert not any(values.any() for values in owner.pull(model).values())
+
+
+def test_numbers_of_sessions_are_not_found_by_trying(closed: tuple[Server, str]) -> None:
+    server, _ = closed
+    token = server.command("access", "token", "create", "curious", "--read=none")
+    with grpc.insecure_channel(server.address) as channel:
+        end = channel.unary_unary("/tensorhold.v1.Blocks/EndSession")
+
+        def answer(number: int) -> grpc.StatusCode:
+            request = data_pb2.EndSessionRequest(session=number).SerializeToString()
+            with pytest.raises(grpc.RpcError) as refusal:
+                end(request, metadata=[("authorization", f"Bearer {token.strip()}")])
+            return refusal.value.code()
+
+        with tensorhold.connect(server.address, token=token) as client:
+            own = client.session().core.id
+        assert answer(own ^ 1) != grpc.StatusCode.UNAVAILABLE
+        assert any(answer(own ^ tag) == grpc.StatusCode.UNAVAILABLE for tag in range(2, 5000))
+
+
+@pytest.mark.parametrize("name", ["..", "a/../b", ".", "\ud800"])
+def test_http_creates_no_name_that_a_url_would_change(
+    closed: tuple[Server, str], name: str
+) -> None:
+    server, operator = closed
+
+    def refusal(path: str, body: dict[str, str]) -> str:
+        request = urllib.request.Request(
+            f"http://{server.http_address}/api/{path}",
+            json.dumps(body).encode(),
+            {"Authorization": f"Bearer {operator.strip()}", "Content-Type": "application/json"},
+        )
+        with pytest.raises(urllib.error.HTTPError) as refused:
+            urllib.request.urlopen(request)
+        return refused.value.read().decode()
+
+    assert "can't be a part of a URL" in refusal("repos/create", {"name": name})
+    huggingface_hub.HfApi(f"http://{server.http_address}", operator.strip()).create_repo(
+        "team/tagged", exist_ok=True
+    )
+    assert "can't be a part of a URL" in refusal("models/team/tagged/tag/main", {"tag": name})
+
+
+def test_http_takes_absolute_urls_and_their_host(server: Server) -> None:
+    def status(url: str) -> int:
+        with contextlib.closing(http.client.HTTPConnection(server.http_address)) as connection:
+            connection.request("GET", url, headers={"Host": server.http_address})
+            return connection.getresponse().status
+
+    assert status(f"http://{server.http_address}/api/models?limit=1") == 200
+    assert status("http://foreign.example.org/api/models") == 403

@@ -37,6 +37,7 @@ import io.tensorhold.server.rpc.call.OpenStreams;
 import io.tensorhold.server.rpc.call.PushMemory;
 import io.tensorhold.server.rpc.call.ResponseMemory;
 import io.tensorhold.server.rpc.call.ServiceContext;
+import io.tensorhold.server.rpc.call.SessionGuard;
 import io.tensorhold.server.rpc.call.SharedMemories;
 import io.tensorhold.server.rpc.call.UnaryResponses;
 import io.tensorhold.server.rpc.guard.CallGuard;
@@ -136,6 +137,7 @@ public final class ApiServer implements AutoCloseable {
         new ServiceContext(
             node,
             writePath,
+            new SessionGuard(node, System::nanoTime),
             errors,
             traffic,
             disk,

@@ -83,7 +83,7 @@ final class BlocksService implements BindableService {
         reply,
         () -> {
           request.getShardsList().forEach(server::checkShard);
-          server.node().catalogCache().requireSession(request.getSession());
+          server.sessions().require(request.getSession(), 0);
           if (!server.disk().refusesWrites()) {
             server
                 .writePath()

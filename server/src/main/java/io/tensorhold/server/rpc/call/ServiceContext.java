@@ -15,6 +15,7 @@ import java.util.concurrent.Executor;
 /**
  * What the services of a server share.
  *
+ * @param sessions says who may use their numbers
  * @param disk says whether writes are refused
  * @param storedRows whose owners may store only so much
  * @param memory that clients on this host share with the server
@@ -25,6 +26,7 @@ import java.util.concurrent.Executor;
 public record ServiceContext(
     ClusterLogs node,
     WritePath writePath,
+    SessionGuard sessions,
     Errors errors,
     TrafficCounters traffic,
     FullDisk disk,

@@ -67,7 +67,7 @@ public abstract class RequestChecks<H extends Message> {
    */
   final void checkPush(
       CachedModel model, PushHeader push, int parts, long payloadBytes, int maxBytes) {
-    server.node().catalogCache().requireSession(push.getSession());
+    server.sessions().require(push.getSession(), push.getModelId());
     checkSeq(push.getSeq(), push.getAckedBelow());
     server.checkShard(push.getShard());
     if (parts == 0 && push.getStep() == 0) {
