@@ -268,7 +268,13 @@ public final class Workers implements Roster {
     CatalogCommand.Builder command = CatalogCommand.newBuilder().setJoinModel(request);
     return catalog
         .append(command.setNewSession(catalog.state().newSession(connection)).build())
-        .thenApply(reply -> reply.getJoined());
+        .thenApply(
+            reply -> {
+              synchronized (heartbeats) { // a repeated request gets a session whose lease has run
+                heartbeats.put(reply.getJoined().getSession(), nanos.getAsLong());
+              }
+              return reply.getJoined();
+            });
   }
 
   /** Renews a lease; this server must lead the catalog. */

@@ -316,4 +316,20 @@ class WorkersTest {
         .hasSize(100)
         .allMatch(worker -> worker.getLabel().equals(label));
   }
+
+  @Test
+  void repeatedJoinBeginsTheLeaseAnew() {
+    JoinModelRequest request =
+        JoinModelRequest.newBuilder()
+            .setModelId(model)
+            .setRank(0)
+            .setLeaseMs(15_000)
+            .setNonce(7)
+            .build();
+    long session = workers.join(request, 1).join().getSession();
+    pass(11); // its answer was lost, so nobody sends heartbeats
+    assertThat(workers.join(request, 1).join().getSession()).isEqualTo(session);
+    pass(5);
+    assertThat(catalog.state().worker(session)).isNotNull();
+  }
 }
