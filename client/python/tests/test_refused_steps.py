@@ -189,6 +189,23 @@ def test_a_step_with_rows_of_only_some_tables_is_made_whole(client, name, rows_f
         assert (client.pull_rows(model.table(table), [7]) == -0.5).all()
 
 
+@pytest.mark.parametrize("consistency", ["asp", "bsp"])
+def test_further_rows_of_a_table_are_refused_and_not_dropped(client, name, consistency):
+    specs = {"w": (4,), "t": TableSpec(1, initializer="zeros")}
+    model = client.create_model(
+        name, specs, optimizer=PLAIN["optimizer"], consistency=consistency, workers=1
+    )
+    ones = np.ones((20, 1), np.float32)
+    with client.join(name, 0) as worker:
+        step = worker.begin(worker.plan([[worker.model["w"]]]))
+        for _ in range(2):
+            step.add_rows({"t": (np.arange(20), ones)})
+        with pytest.raises(tensorhold.InvalidError, match="has other rows of t already"):
+            step.add_rows({"t": (np.arange(20, 40), ones)})
+        worker.finish(step, {"w": np.ones(4, np.float32)})
+    assert client.pull_rows(model.table("t"), np.arange(40)).ravel().tolist() == [-1] * 20 + [0] * 20
+
+
 def test_no_shard_keeps_the_gradients_of_a_step_that_another_has_refused(client, name):
     sizes = {"first": 4, "rest": 4096}
     tensors = {key: Tensor((size,), block_elements=256) for key, size in sizes.items()}

@@ -204,9 +204,9 @@ class StepCore:
     def add_rows(self, rows: Mapping[str, tuple[Any, Any]]) -> None:
         """Adds (keys, gradients) of rows to the step, by the name of their table.
 
-        Give each table once. In BSP and SSP models, a table that is left out has no rows in
-        the step; before the first bucket is sent, tables can have more rows. For ASP models, add
-        them before that.
+        Give each table once, with all of its rows. In BSP and SSP models, a table that is left
+        out has no rows in the step; it can have more of them if it is given before the first
+        bucket is sent. For ASP models, add them before that.
         """
         common = rows_pb2.PushRowsHeader(
             step=self.number,
@@ -216,6 +216,7 @@ class StepCore:
             hyper=self._header.hyper,
             skip=self._header.skip,
         )
+        added: list[RowMessage] = []
         for name, (keys, values) in rows.items():
             table = self._model.table(name)
             require_optimizer(table)
@@ -224,15 +225,19 @@ class StepCore:
                 begun=bool(self._encodes or self._buckets), common=common,
             )  # fmt: skip
             check_rows(table, made)
-            self._rows += made
+            had = [one for one in self._rows if one[0].table_id == table.id]
+            if not had:
+                added += made
+            elif _contents(had) != _contents(made):  # shards would take them for a repetition
+                raise error(
+                    "REQUEST_INVALID",
+                    f"step {self.number} has other rows of {name} already: add them all at once",
+                )
+        self._rows += added
         parts = dict(self._plan.parts)
-        numbers: dict[tuple[int, int, int], int] = {}
         for header, _ in self._rows:
-            piece = header.shard, header.table_id, header.pieces.first
-            if piece not in numbers:  # under a new number, shards would skip a repetition silently
-                numbers[piece] = parts[header.shard]
-                parts[header.shard] += 1
-            header.part = numbers[piece]
+            header.part = parts[header.shard]
+            parts[header.shard] += 1
         lacking = len(self._lacking())  # each comes last, with one empty message a shard
         self._parts = {shard: count + lacking for shard, count in parts.items()}
         for header, _ in self._rows:
@@ -502,6 +507,10 @@ class StepCore:
         if not self._clips:
             for bucket in self._buckets:
                 self._start(self._pushes_of(bucket))
+
+
+def _contents(messages: Sequence[RowMessage]) -> list[tuple[list[int], bytes]]:
+    return [(list(header.keys), values.tobytes()) for header, values in messages if values.size]
 
 
 def _retrieve(task: asyncio.Task[Any]) -> None:
