@@ -304,4 +304,25 @@ class StepFactorsTest {
       }
     }
   }
+
+  @Test
+  void sumsTellTheAttemptsOfASessionApart() throws Exception {
+    try (LocalServer server = LocalServer.shared();
+        TensorholdClient client = server.connect()) {
+      ModelSpec.Builder spec = clipped("m", 2).toBuilder().setStragglerTimeoutMs(1000);
+      var _ = model(client, spec.setOnStraggler(StragglerPolicy.FAIL).build());
+      Worker quick = client.joinModel("m", new JoinOptions(0, 2));
+      Worker slow = client.joinModel("m", new JoinOptions(1, 2));
+      List<Integer> shards = shards(slow);
+      CompletableFuture<?> failing = quick.step(1, gradients(quick.model(), 0, 1));
+      PushResponse before = whole(server.address(), slow, shards.getFirst(), 1);
+      assertThatThrownBy(failing::join).hasMessageContaining("lacks rank 1");
+      var _ = quick.step(1, gradients(quick.model(), 0, 2)); // of another batch
+      PushResponse after = whole(server.address(), slow, shards.getLast(), 2);
+      assertThat(List.of(before, after)).allMatch(PushResponse::hasSums);
+      assertThat(after.getSums().getMadeOf()).isNotEqualTo(before.getSums().getMadeOf());
+      quick.abandon();
+      slow.abandon();
+    }
+  }
 }

@@ -189,6 +189,7 @@ final class BlockMessage extends PushMessage {
             .setSeq(seq)
             .setAckedBelow(ackedBelow)
             .setExpectTerm(expectedTerm)
+            .setAttempt(step.repetition().attempt())
             .setOpenStep(step.open());
     return (room == null ? sent : sent.setRoom(room)).build();
   }

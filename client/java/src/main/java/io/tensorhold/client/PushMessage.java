@@ -35,6 +35,7 @@ abstract class PushMessage {
    *     a message of it without waiting for an answer: until it does, it holds up the ranks that
    *     the step waits for on the others
    * @param work that its gradients stand for
+   * @param repetition what its worker has sent before
    */
   record Step(
       long step,
@@ -45,18 +46,30 @@ abstract class PushMessage {
       @Nullable StepWaits waits,
       StepProgress.@Nullable Attempt attempt,
       boolean skips,
-      Work work) {
+      Work work,
+      Repetition repetition) {
     static final Step NONE = new Step(0, 0, null);
 
     /** A step that no worker makes. */
     Step(long step, int rank, @Nullable Consumer<Frame<PushPullHeader>> updated) {
-      this(step, rank, 0, updated, List.of(), null, null, false, Work.NOT_SAID);
+      this(step, rank, 0, updated, List.of(), null, null, false, Work.NOT_SAID, Repetition.NONE);
     }
 
     /** The lowest step that its worker still takes part in; 0: not known. */
     long open() {
       return attempt == null ? 0 : attempt.lowest();
     }
+  }
+
+  /**
+   * An attempt at a step that its worker has sent before, or has passed.
+   *
+   * @param attempt differs from that of all earlier ones; 0: the step is new
+   * @param behind whether a later step was sent. A shard that has that one answers STEP_CLOSED,
+   *     also if it has made this one, and other shards may have neither
+   */
+  record Repetition(long attempt, boolean behind) {
+    static final Repetition NONE = new Repetition(0, false);
   }
 
   /** Steps and samples of a worker, from which a QUORUM model makes a weight; 0: the default. */

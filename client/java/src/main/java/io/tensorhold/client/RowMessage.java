@@ -273,6 +273,7 @@ final class RowMessage extends PushMessage {
             .setSeq(seq)
             .setAckedBelow(ackedBelow)
             .setExpectTerm(expectedTerm)
+            .setAttempt(step.repetition().attempt())
             .setOpenStep(step.open());
     return (room == null ? sent : sent.setRoom(room)).build();
   }

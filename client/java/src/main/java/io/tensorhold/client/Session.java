@@ -8,7 +8,6 @@ import io.tensorhold.numerics.Slice;
 import io.tensorhold.proto.v1.BlocksGrpc;
 import io.tensorhold.proto.v1.EndSessionRequest;
 import io.tensorhold.proto.v1.Operation;
-import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.proto.v1.StepFactors;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
@@ -294,7 +293,7 @@ public final class Session implements AutoCloseable {
     StepMessages step = new StepMessages(sender, messages);
     messages.forEach(step::add);
     CompletableFuture<PushResult> made =
-        sender.submit(messages).thenCompose(answers -> step.catchUp(messages, answers));
+        step.submit(messages).thenCompose(ended -> step.result(messages));
     return attended ? sender.attend(() -> step.sweep(cluster), made) : made;
   }
 
@@ -306,17 +305,17 @@ public final class Session implements AutoCloseable {
    * @param ofBlocks number of the messages with blocks, which come first
    */
   private CompletableFuture<PushResult> submitOwnStep(List<PushMessage> messages, int ofBlocks) {
-    messages.forEach(new StepMessages(sender, messages)::add);
+    StepMessages step = new StepMessages(sender, messages);
+    messages.forEach(step::add);
     int first = unfinishedStep ? ofBlocks : 0;
     unfinishedStep = true;
-    List<PushResponse> answers = new ArrayList<>(sender.submit(messages.subList(0, first)).join());
-    return sender
-        .submit(messages.subList(first, messages.size()))
+    step.submit(messages.subList(0, first)).join();
+    return step.submit(messages.subList(first, messages.size()))
+        .thenCompose(ended -> step.result(messages))
         .thenApply(
-            rest -> {
+            made -> {
               unfinishedStep = false;
-              answers.addAll(rest);
-              return PushResult.of(answers);
+              return made;
             });
   }
 

@@ -4,13 +4,15 @@ import io.tensorhold.proto.v1.PushResponse;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.jspecify.annotations.Nullable;
 
 /**
  * The messages of one step of a worker. When one of them fails, all end: the others may wait for
- * ranks that wait for this one to join again. Thread-safe.
+ * ranks that wait for this one to join again. But a step that is sent {@link PushMessage.Repetition
+ * behind} a later one goes on to all shards that take it. Thread-safe.
  */
 final class StepMessages {
   private final PushSender sender;
@@ -18,12 +20,14 @@ final class StepMessages {
   private final StepProgress.@Nullable Attempt attempt;
   private final long began = System.nanoTime();
   private final AtomicBoolean probing = new AtomicBoolean();
+  private final boolean behind;
   private @Nullable Throwable failure;
 
   /** Of a step that has these messages at first. */
   StepMessages(PushSender sender, List<PushMessage> first) {
     this.sender = sender;
     this.attempt = first.isEmpty() ? null : first.getFirst().step.attempt();
+    this.behind = !first.isEmpty() && first.getFirst().step.repetition().behind();
     if (attempt != null) {
       attempt.attend(this::ended);
     }
@@ -44,13 +48,38 @@ final class StepMessages {
   }
 
   /**
+   * Submits messages that were added, and ends when they have. It fails only for what ends the
+   * step: {@link #result} tells of shards that are past it.
+   */
+  CompletableFuture<Void> submit(List<PushMessage> some) {
+    return sender
+        .submit(some)
+        .handle(
+            (answers, why) -> {
+              for (int i = 0; why != null && i < some.size(); i++) {
+                CompletableFuture<PushResponse> answer = some.get(i).acknowledged;
+                if (answer.isCompletedExceptionally() && !isPassed(answer.exceptionNow())) {
+                  throw new CompletionException(answer.exceptionNow());
+                }
+              }
+              return null;
+            });
+  }
+
+  private boolean isPassed(Throwable why) {
+    return behind && TensorholdException.of(why).reason().equals("STEP_CLOSED");
+  }
+
+  /**
    * The result of the step, after its late gradients have waited for their rounds, too, if it has
    * waited for others. The worker would otherwise stay late for these blocks, and on time for the
    * rest.
    *
-   * @param answers to the messages that were sent, in their order
+   * @param sent its messages, which have ended
+   * @throws CompletionException if one of them was refused
    */
-  CompletableFuture<PushResult> catchUp(List<PushMessage> sent, List<PushResponse> answers) {
+  CompletableFuture<PushResult> result(List<PushMessage> sent) {
+    List<PushResponse> answers = sent.stream().map(one -> one.acknowledged.join()).toList();
     List<CompletableFuture<PushResponse>> again = new ArrayList<>();
     boolean waited = answers.stream().anyMatch(PushResponse::getWaitedForRound);
     for (int i = 0; waited && i < sent.size(); i++) {
@@ -107,7 +136,7 @@ final class StepMessages {
     }
     List<PushMessage> all;
     synchronized (this) {
-      if (failure != null) {
+      if (failure != null || isPassed(why)) {
         return;
       }
       failure = why;

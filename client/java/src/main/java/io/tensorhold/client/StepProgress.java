@@ -26,12 +26,18 @@ final class StepProgress {
     /** The attempts after it, up to this position, were sent ahead of it. */
     private long lastAhead = position;
 
+    final PushMessage.Repetition repetition;
     private @Nullable Consumer<Throwable> messages;
     private @Nullable Throwable givenUp;
 
     private Attempt(long number, CallerMemory memory) {
       this.number = number;
       this.memory = memory;
+      this.repetition =
+          number > sent
+              ? PushMessage.Repetition.NONE
+              : new PushMessage.Repetition(position, number < sent);
+      sent = Math.max(sent, number);
     }
 
     /** Has the next attempt depend on this one, unless this was cancelled, given up or replaced. */
@@ -111,6 +117,9 @@ final class StepProgress {
 
   private final Set<Attempt> underWay = new LinkedHashSet<>();
   private long attempts;
+
+  /** The highest step that has had an attempt. */
+  private long sent;
 
   /** The highest step that was made, be it without this rank. */
   private long made;

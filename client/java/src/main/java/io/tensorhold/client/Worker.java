@@ -266,7 +266,8 @@ public final class Worker implements AutoCloseable {
         waits,
         bsp ? attempt : null,
         skips,
-        work);
+        work,
+        attempt.repetition);
   }
 
   /**

@@ -82,6 +82,7 @@ public final class ClientPushes {
         parameters,
         new ClientPush.Step(
             step,
+            0,
             open,
             0,
             message,

@@ -140,6 +140,7 @@ public abstract class RequestChecks<H extends Message> {
     int parts = push.getParts() == 0 ? 1 : push.getParts();
     return new ClientPush.Step(
         push.getStep(),
+        push.getAttempt(),
         push.getOpenStep(),
         push.getPosition(),
         new StepPart.Message(push.getRank(), push.getPart(), parts, crc.value()),

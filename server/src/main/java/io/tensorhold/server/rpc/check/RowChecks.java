@@ -182,6 +182,7 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
         .setStep(header.getStep())
         .setOpenStep(header.getOpenStep())
         .setSkip(header.getSkip())
+        .setAttempt(header.getAttempt())
         .setPosition(header.getPosition())
         .setRank(header.getRank())
         .setPart(header.getPart())

@@ -25,19 +25,19 @@ final class KnownNorms {
    * @param block null for rows
    * @param rows their sum, as {@link SquaredNorms#addRow} makes it
    * @param of the messages that brought the gradients, by rank
-   * @param sessions of their workers, by rank
+   * @param sources by rank; see {@link io.tensorhold.server.training.sink.ClientPush#source}
    */
   record Measured(
       float scale,
       @Nullable SquaredNorms block,
       Map<Integer, Long> rows,
       List<Message> of,
-      Map<Integer, Long> sessions) {
+      Map<Integer, Long> sources) {
     /** Whether it is of all gradients that an item has now, and of the same workers. */
     boolean covers(Item item) {
       return Set.copyOf(of).containsAll(item.messages())
           && item.arrivals().stream()
-              .allMatch(one -> Objects.equals(sessions.get(one.push.rank()), one.push.session()));
+              .allMatch(one -> Objects.equals(sources.get(one.push.rank()), one.push.source()));
     }
   }
 

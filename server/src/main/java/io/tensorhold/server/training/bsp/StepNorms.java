@@ -47,14 +47,14 @@ final class StepNorms {
   void measure(List<Item> items, List<Arrival> arrivals, @Nullable Float asked) {
     Measured known = items.getFirst().measured;
     float scale = asked != null ? asked : known != null ? known.scale() : 1;
-    Map<Integer, Long> sessions = new TreeMap<>();
-    arrivals.forEach(arrival -> sessions.put(arrival.push.rank(), arrival.push.session()));
+    Map<Integer, Long> sources = new TreeMap<>();
+    arrivals.forEach(arrival -> sources.put(arrival.push.rank(), arrival.push.source()));
     if (items.stream()
         .allMatch(
             item ->
                 item.measured != null
                     && item.measured.scale() == scale
-                    && item.measured.sessions().equals(sessions)
+                    && item.measured.sources().equals(sources)
                     && item.measured.of().equals(item.messages()))) {
       return;
     }
@@ -62,8 +62,8 @@ final class StepNorms {
     Push mean = all.mean(kernels, all.stepPart(false));
     try {
       switch (mean) {
-        case BlockPush blocks -> ofBlocks(items, arrivals, blocks, scale, sessions);
-        case RowPush rows -> ofRows(items, rows, scale, sessions);
+        case BlockPush blocks -> ofBlocks(items, arrivals, blocks, scale, sources);
+        case RowPush rows -> ofRows(items, rows, scale, sources);
       }
     } finally {
       mean.release();
@@ -76,7 +76,7 @@ final class StepNorms {
       List<Arrival> arrivals,
       BlockPush mean,
       float scale,
-      Map<Integer, Long> sessions) {
+      Map<Integer, Long> sources) {
     ScaleFactors factors = ScaleFactors.scale(scale);
     BlockPush scaled = mean.with(factors.of(step.key.model(), mean.parts()));
     Map<Long, ParameterRecord> parameters =
@@ -89,7 +89,7 @@ final class StepNorms {
       SquaredNorms none = new SquaredNorms(item.key.parameter(), item.key.block(), 0, 0, 0);
       item.measured =
           new Measured(
-              scale, norms.getOrDefault(item.key, none), Map.of(), item.messages(), sessions);
+              scale, norms.getOrDefault(item.key, none), Map.of(), item.messages(), sources);
     }
   }
 
@@ -98,7 +98,7 @@ final class StepNorms {
    *
    * @param mean also has the rows of other slices that lie between them
    */
-  private void ofRows(List<Item> slices, RowPush mean, float scale, Map<Integer, Long> sessions) {
+  private void ofRows(List<Item> slices, RowPush mean, float scale, Map<Integer, Long> sources) {
     List<RowRange> ranges = slices.stream().map(StepBatch::rangeOf).toList();
     List<Map<Integer, Long>> sums = new ArrayList<>();
     slices.forEach(_ -> sums.add(new TreeMap<>()));
@@ -114,7 +114,7 @@ final class StepNorms {
     }
     List<Message> messages = slices.getFirst().messages();
     for (int i = 0; i < slices.size(); i++) {
-      slices.get(i).measured = new Measured(scale, null, sums.get(i), messages, sessions);
+      slices.get(i).measured = new Measured(scale, null, sums.get(i), messages, sources);
     }
   }
 
@@ -156,26 +156,26 @@ final class StepNorms {
     return new PushAck.Norms(scale, blocks, rows, madeOf(arrival));
   }
 
-  /** The sessions that something was measured with, but for those of excluded ranks. */
+  /** The sources that something was measured with, but for those of excluded ranks. */
   private static Map<Integer, Long> awaited(Measured measured, Set<Integer> excluded) {
     if (excluded.isEmpty()) {
-      return measured.sessions();
+      return measured.sources();
     }
-    Map<Integer, Long> sessions = new TreeMap<>(measured.sessions());
-    sessions.keySet().removeAll(excluded);
-    return sessions;
+    Map<Integer, Long> sources = new TreeMap<>(measured.sources());
+    sources.keySet().removeAll(excluded);
+    return sources;
   }
 
   private static long madeOf(Arrival arrival) {
-    Set<Long> sessions = new TreeSet<>();
+    Set<Long> sources = new TreeSet<>();
     for (Item item : arrival.items) {
       if (!item.isPresence() && item.measured != null) {
-        sessions.addAll(item.measured.sessions().values());
+        sources.addAll(item.measured.sources().values());
       }
     }
     long hash = 0;
-    for (long session : sessions) {
-      hash = (hash ^ session) * 0x9e37_79b9_7f4a_7c15L;
+    for (long source : sources) {
+      hash = (hash ^ source) * 0x9e37_79b9_7f4a_7c15L;
       hash ^= hash >>> 32;
     }
     return hash;

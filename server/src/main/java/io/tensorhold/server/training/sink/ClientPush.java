@@ -54,6 +54,7 @@ public record ClientPush(
   /**
    * The step that a push belongs to.
    *
+   * @param attempt of its session at the step; 0: the first
    * @param open the lowest step that its worker still takes part in; 0: not known
    * @param position number of blocks and pieces that the worker sends before, to any shard; 0: not
    *     known
@@ -67,6 +68,7 @@ public record ClientPush(
    */
   public record Step(
       long number,
+      long attempt,
       long open,
       int position,
       Message message,
@@ -139,6 +141,11 @@ public record ClientPush(
 
   public long session() {
     return tag().session();
+  }
+
+  /** Tells the gradients of one attempt at a step from all others, on every shard alike. */
+  public long source() {
+    return session() + ofStep().attempt() * 0x9e37_79b9_7f4a_7c15L;
   }
 
   /** The step; there must be one. */
@@ -219,6 +226,7 @@ public record ClientPush(
     Step bare =
         new Step(
             of.number(),
+            of.attempt(),
             of.open(),
             of.position(),
             of.message(),
@@ -238,6 +246,7 @@ public record ClientPush(
     Step less =
         new Step(
             of.number(),
+            of.attempt(),
             of.open(),
             of.position(),
             of.message(),
@@ -258,6 +267,7 @@ public record ClientPush(
     Step again =
         new Step(
             of.number(),
+            retry.ofStep().attempt(),
             retry.ofStep().open(),
             of.position(),
             of.message(),
