@@ -15,6 +15,7 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
+import java.util.function.BooleanSupplier;
 import java.util.function.LongSupplier;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -31,6 +32,7 @@ public final class RowEvictor implements AutoCloseable {
 
   private final ClusterLogs node;
   private final LongSupplier unixMillis;
+  private final BooleanSupplier diskFull;
   private volatile boolean closed;
   private final ScheduledExecutorService loop =
       Executors.newSingleThreadScheduledExecutor(
@@ -44,8 +46,11 @@ public final class RowEvictor implements AutoCloseable {
    * Starts the evictor.
    *
    * @param intervalMillis between the end of a pass and the next one
+   * @param diskFull whether writes are refused. Eviction is one: it copies rows for versions
    */
-  public RowEvictor(ClusterLogs node, int intervalMillis, LongSupplier unixMillis) {
+  public RowEvictor(
+      ClusterLogs node, int intervalMillis, LongSupplier unixMillis, BooleanSupplier diskFull) {
+    this.diskFull = diskFull;
     this.node = node;
     this.unixMillis = unixMillis;
     var _ =
@@ -115,7 +120,7 @@ public final class RowEvictor implements AutoCloseable {
   /** Whether a model's rows are no longer to be evicted; polled during a pass. */
   private boolean paused(long id) {
     StoredModel now = node.catalog().state().byId(id);
-    return now == null || now.evictionPaused();
+    return now == null || now.evictionPaused() || diskFull.getAsBoolean();
   }
 
   @Override

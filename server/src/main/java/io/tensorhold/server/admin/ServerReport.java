@@ -71,7 +71,7 @@ public final class ServerReport {
             .setUptimeSeconds((System.nanoTime() - started) / 1_000_000_000L)
             .setResidentBytes(residentBytes())
             .setMemoryTierBudget(memoryBudget)
-            .setDiskFreeBytes(files.directory().toFile().getUsableSpace())
+            .setDiskFreeBytes(files.freeBytes())
             .setLogBytes(logBytes())
             .setRocksdbBytes(node.storedBytes())
             .setDiskFull(diskFull.getAsBoolean())

@@ -131,7 +131,7 @@ public final class TensorholdServer implements AutoCloseable {
       TrafficCounters traffic = new TrafficCounters();
       PeerCalls calls = new PeerCalls(secret, tls, traffic);
       ReplicaClient others = new ReplicaClient(clusterId, far, calls);
-      LongSupplier free = data.files().directory().toFile()::getUsableSpace;
+      LongSupplier free = data.files()::freeBytes;
       LongSupplier available = () -> free.getAsLong() - reserve.bytes();
       final ClusterNode node =
           add(
@@ -175,9 +175,6 @@ public final class TensorholdServer implements AutoCloseable {
       finalCheckpoint = new FinalCheckpoint(node, writePath);
       traffic.watchMemory("gradients", bspBuffer.bytes(), writePath::waitingBytes);
       node.beforeHandOver(writePath::checkpointAll);
-      if (config.training().evictInterval() > 0) {
-        add(new RowEvictor(node, config.training().evictInterval(), System::currentTimeMillis));
-      }
       List<String> hosts = new ArrayList<>(List.of(api.host(), raft.host()));
       if (http != null) {
         hosts.add(http.getHostString());
@@ -202,6 +199,14 @@ public final class TensorholdServer implements AutoCloseable {
       ClusterSurvey survey = new ClusterSurvey(node, others::survey, secret, disk);
       FullDisk fullDisk =
           new FullDisk(node, survey, () -> available.getAsLong() + reserve.bytes() / 2);
+      if (config.training().evictInterval() > 0) {
+        add(
+            new RowEvictor(
+                node,
+                config.training().evictInterval(),
+                System::currentTimeMillis,
+                fullDisk::refusesWrites));
+      }
       ServerMetrics figures =
           new ServerMetrics(
               node,

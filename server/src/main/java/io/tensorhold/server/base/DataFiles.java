@@ -2,6 +2,7 @@ package io.tensorhold.server.base;
 
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.Locale;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
@@ -121,6 +122,17 @@ public record DataFiles(Path directory) {
 
   public Path removedLogs() {
     return logs().resolve("removed");
+  }
+
+  /** Bytes that are free on the fullest disk: databases and logs may be mounted by themselves. */
+  public long freeBytes() {
+    long free = directory().toFile().getUsableSpace();
+    for (Path part : List.of(shards(), logs())) {
+      if (Files.isDirectory(part)) {
+        free = Math.min(free, part.toFile().getUsableSpace());
+      }
+    }
+    return free;
   }
 
   /** The log of a group, by its UUID. */

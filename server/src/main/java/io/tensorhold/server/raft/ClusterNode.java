@@ -380,6 +380,12 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     }
   }
 
+  /** What the database of a shard takes once it is flushed. */
+  public long copyBytes(int shard) {
+    ShardStateMachine machine = shards.get(shard).stateMachine();
+    return machine.measure(ShardStore::bytes) + machine.unwrittenBytes();
+  }
+
   @Override
   public List<ShardStatus> held() {
     return shards.stream()

@@ -82,7 +82,7 @@ final class RaftNode implements AutoCloseable {
   private final RecipientInterceptor recipients;
   private final LeaderFailureDetector detector;
   private final RaftGroups groups = new RaftGroups(this);
-  private final LogPurger purger = new LogPurger(() -> server);
+  private final LogPurger purger;
   private final TermRecovery terms = new TermRecovery(() -> server);
   private final Duration noLeader;
   private volatile boolean closing;
@@ -98,6 +98,7 @@ final class RaftNode implements AutoCloseable {
     self = RaftPeerId.valueOf(serverId);
     this.properties = settings.properties(files, listen);
     this.noLeader = settings.noLeader();
+    this.purger = new LogPurger(() -> server, settings.keepEntries());
     this.machines = machines;
     AtomicFiles.correct();
     LogTruncation.correct();

@@ -159,7 +159,6 @@ public record RaftSettings(
     RaftServerConfigKeys.Log.setSegmentCacheSizeMax(p, entry);
     RaftServerConfigKeys.Log.setQueueByteLimit(p, SizeInBytes.valueOf("64MB"));
     RaftServerConfigKeys.Log.setPurgeUptoSnapshotIndex(p, true);
-    RaftServerConfigKeys.Log.setPurgePreservationLogNum(p, keepEntries);
     RaftServerConfigKeys.Log.setPurgeGap(p, 8);
     RaftServerConfigKeys.Log.setAppendEntriesComposeEnabled(p, false);
     RaftServerConfigKeys.Log.setLogMetadataEnabled(p, false);

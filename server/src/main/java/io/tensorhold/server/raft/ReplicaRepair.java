@@ -22,6 +22,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import org.apache.ratis.server.protocol.TermIndex;
@@ -40,7 +41,8 @@ import org.slf4j.LoggerFactory;
  * anywhere is committed.
  *
  * <p>A replica whose log could not be written leaves its group until the disk has space, and then
- * continues from what is on disk. One without others stays, so that reads go on.
+ * continues from what is on disk. One without others stays, so that reads go on. Deletions don't
+ * reach a replica that has left, so it is replaced by its leader's copy once that frees space.
  */
 final class ReplicaRepair implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ReplicaRepair.class);
@@ -53,6 +55,10 @@ final class ReplicaRepair implements AutoCloseable {
   /** Time in which a replica that was removed from its group leaves this server. */
   private static final Duration LEAVING = Duration.ofSeconds(5);
 
+  /** Checks between two questions of a stopped replica to its leader: five seconds. */
+  private static final int ASKING_CHECKS = 10;
+
+  private final AtomicLong checks = new AtomicLong();
   private final RaftNode raft;
   private final GroupLogs logs;
   private final List<ShardReplica> shards;
@@ -242,6 +248,7 @@ final class ReplicaRepair implements AutoCloseable {
     if (raft.hasEnded()) {
       return; // no replica is at fault, and none can be restarted in this process
     }
+    boolean asks = checks.incrementAndGet() % ASKING_CHECKS == 0;
     for (ShardReplica shard : shards) {
       if (!busy.contains(shard)) {
         try {
@@ -255,11 +262,34 @@ final class ReplicaRepair implements AutoCloseable {
           if (isDamaged(shard) || (isStopped(shard) && !awaitsSpace(shard))) {
             busy.add(shard);
             workers.execute(() -> work(shard));
+          } else if (asks && stopped.contains(shard)) {
+            busy.add(shard);
+            workers.execute(() -> replaceIfSmaller(shard));
           }
         } catch (IOException | RuntimeException e) {
           warn(shard, "shard %d: %s".formatted(shard.shard(), e.getMessage()), e);
         }
       }
+    }
+  }
+
+  /** Has a replica that waits for space repaired, if its leader's copy is much smaller. */
+  private void replaceIfSmaller(ShardReplica shard) {
+    ShardStateMachine machine = shard.stateMachine();
+    try {
+      for (String peer : catalog.peersOf(shard.shard())) {
+        try {
+          if (fetcher.freesSpace(shard.shard(), machine.files(), logs.bytes(shard.group()), peer)) {
+            leaders.put(shard, peer);
+            machine.markDamaged("its disk is full, and a copy of its leader's takes less space");
+            return;
+          }
+        } catch (IOException silent) {
+          log.debug("shard {}: server {}: {}", shard.shard(), peer, silent.getMessage());
+        }
+      }
+    } finally {
+      busy.remove(shard);
     }
   }
 

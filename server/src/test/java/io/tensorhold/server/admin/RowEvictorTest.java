@@ -1,5 +1,6 @@
 package io.tensorhold.server.admin;
 
+import java.util.concurrent.atomic.AtomicBoolean;
 import static java.util.concurrent.CompletableFuture.failedFuture;
 import static org.assertj.core.api.Assertions.assertThat;
 
@@ -118,7 +119,8 @@ class RowEvictorTest {
       for (PendingFlatten due : node.catalog().state().pendingFlattens()) {
         new FlattenTask(due, 1).work(shard, bytes -> {});
         AtomicLong minutes = new AtomicLong(); // one pass for each reading of the clock
-        try (RowEvictor _ = new RowEvictor(node, 1, () -> 60_000 * minutes.incrementAndGet())) {
+        try (RowEvictor _ =
+            new RowEvictor(node, 1, () -> 60_000 * minutes.incrementAndGet(), () -> false)) {
           SingleServerNode.until("some passes", () -> minutes.get() > 5);
         }
       }
@@ -177,7 +179,8 @@ class RowEvictorTest {
       push(node, model, 2, Operation.ASSIGN, 1);
       push(node, model, 1, Operation.EVICT);
       AtomicLong minutes = new AtomicLong();
-      try (RowEvictor _ = new RowEvictor(node, 1, () -> 60_000 * minutes.incrementAndGet())) {
+      try (RowEvictor _ =
+          new RowEvictor(node, 1, () -> 60_000 * minutes.incrementAndGet(), () -> false)) {
         SingleServerNode.until("some passes", () -> minutes.get() > 5);
       }
       try (RowScan stored = node.shard(0).state().rows().scanStored(table(model))) {
@@ -228,7 +231,7 @@ class RowEvictorTest {
             appends.set(0);
             return 1000;
           };
-      try (RowEvictor _ = new RowEvictor(logs, 1, clock)) {
+      try (RowEvictor _ = new RowEvictor(logs, 1, clock, () -> false)) {
         SingleServerNode.until("the later table is empty", () -> rows(shard, later) == 0);
       }
       assertThat(rows(shard, failing)).isOne();
@@ -250,5 +253,23 @@ class RowEvictorTest {
           return result == null ? method.invoke(real, arguments) : result;
         };
     return type.cast(Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, calls));
+  }
+
+  /** Rows of versions are copied as they are evicted, and no push could renew any. */
+  @Test
+  void nothingIsEvictedWhileTheDiskIsFull(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model model = create(node, "small", 0, 0);
+      push(node, model, Operation.ASSIGN, 0.01f);
+      AtomicLong passes = new AtomicLong();
+      AtomicBoolean full = new AtomicBoolean(true);
+      try (RowEvictor _ = new RowEvictor(node, 1, passes::incrementAndGet, full::get)) {
+        SingleServerNode.until("some passes", () -> passes.get() > 3);
+        assertThat(rows(node.shard(0), model)).isOne();
+        full.set(false);
+        SingleServerNode.until("the eviction", () -> rows(node.shard(0), model) == 0);
+      }
+    }
   }
 }

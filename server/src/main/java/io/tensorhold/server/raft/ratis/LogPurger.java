@@ -37,6 +37,7 @@ public final class LogPurger implements AutoCloseable {
   private static final long PERIOD_MILLIS = 1000;
 
   private final Supplier<@Nullable RaftServer> server;
+  private final int keptEntries;
 
   /** Index of the entry whose members are in each group's file. */
   private final Map<RaftGroupId, Long> written = new HashMap<>();
@@ -49,8 +50,11 @@ public final class LogPurger implements AutoCloseable {
    * A purger that is not started.
    *
    * @param server of Ratis; null before it has started
+   * @param keptEntries the last ones of each log, which stay unless its disk is short of space.
+   *     Ratis would keep them in any case, and they can have a hundred MiB
    */
-  public LogPurger(Supplier<@Nullable RaftServer> server) {
+  public LogPurger(Supplier<@Nullable RaftServer> server, int keptEntries) {
+    this.keptEntries = keptEntries;
     this.server = server;
   }
 
@@ -87,7 +91,9 @@ public final class LogPurger implements AutoCloseable {
       if (division.getInfo().getLifeCycleState() == LifeCycle.State.RUNNING
           && !isClosed(division.getRaftLog())
           && division.getStateMachine() instanceof ReplicaStateMachine machine) {
-        long index = machine.purgeableIndex();
+        long last = division.getRaftLog().getNextIndex() - 1;
+        long index =
+            Math.min(machine.purgeableIndex(), last - (machine.lacksSpace() ? 0 : keptEntries));
         if (index >= 0) {
           writeMembers(group, division, index);
           var _ = division.getRaftLog().purge(index);

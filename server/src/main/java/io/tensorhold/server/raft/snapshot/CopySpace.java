@@ -22,6 +22,9 @@ final class CopySpace {
   /** Time after which nobody wants a copy any more that was refused. */
   private static final long WANTED_NANOS = 4 * ASK_NANOS;
 
+  /** What even an empty database may take more than another. */
+  private static final long SLACK_BYTES = 1 << 20;
+
   /** Thrown if a copy does not fit. */
   static final class NoSpaceException extends IOException {
     private static final long serialVersionUID = 1;
@@ -71,6 +74,11 @@ final class CopySpace {
         || (failure.getCause() != null && causes(failure.getCause()));
   }
 
+  /** Whether a copy takes no more than the database that it replaces: it needs no reserve then. */
+  static boolean fitsInPlace(long bytes, long former) {
+    return bytes <= former + SLACK_BYTES;
+  }
+
   /** Bytes for more copies. */
   synchronized long free() {
     return Math.max(0, unreserved());
@@ -93,7 +101,10 @@ final class CopySpace {
   synchronized boolean hasPlace(int shard) {
     Refused copy = refused.get(shard);
     long free = unreserved();
-    return copy != null && copy.isRecent() && copy.bytes > free && copy.bytes <= free + copy.former;
+    return copy != null
+        && copy.isRecent()
+        && copy.bytes > free
+        && (copy.bytes <= free + copy.former || fitsInPlace(copy.bytes, copy.former));
   }
 
   /**
@@ -128,6 +139,10 @@ final class CopySpace {
     copies.remove(shard);
     long free = unreserved();
     boolean fits = shard == ReplicaSnapshot.CATALOG || copy.left() <= free;
+    if (!fits && replaces && fitsInPlace(copy.left(), former)) {
+      refused.remove(shard);
+      return true;
+    }
     if (!fits && !(replaces && copy.left() <= free + former)) {
       NoSpaceException failure = noSpace(shard, copy.bytes, Math.max(0, free + copy.written));
       if (refused.put(shard, new Refused(copy.bytes, former, System.nanoTime())) == null) {

@@ -24,6 +24,11 @@ public interface PeerReplicas {
   /** host:port of a server that this server's catalog does not have; null if it is unknown. */
   @Nullable String addressOf(String serverId);
 
+  /** What a copy of a shard would take, without making one; empty unless the server leads it. */
+  default OptionalLong copyBytes(String address, int shard) throws IOException {
+    return OptionalLong.empty();
+  }
+
   /**
    * Asks a server for a snapshot of its replica.
    *

@@ -122,6 +122,17 @@ public final class SnapshotFetcher implements AutoCloseable {
   }
 
   /**
+   * Whether a server leads a shard, and has a copy that needs no space but that of the database
+   * here, and less than half of what that and its log take.
+   */
+  public boolean freesSpace(int shard, DataFiles.Replica files, long logBytes, String serverId)
+      throws IOException {
+    long copy = peers.copyBytes(address(serverId, ""), shard).orElse(Long.MAX_VALUE);
+    long former = ownBytes(files.database());
+    return CopySpace.fitsInPlace(copy, former) && copy < (former + logBytes) / 2;
+  }
+
+  /**
    * Fetches a replica in the background. After a failure, call again to resume.
    *
    * @param fallback the server's address as its Raft group has it, for when it is not known

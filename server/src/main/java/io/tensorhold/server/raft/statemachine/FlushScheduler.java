@@ -71,6 +71,9 @@ final class FlushScheduler {
   /** Whether a flush that {@link #flushSoon} has asked for is to come. */
   private final AtomicBoolean freeing = new AtomicBoolean();
 
+  /** Whether a sweep waits for the background thread. */
+  private final AtomicBoolean sweeping = new AtomicBoolean();
+
   /** Index that is to be flushed soon: of the last entry that deletes something, for example. */
   private final AtomicLong wantedIndex = new AtomicLong(-1);
 
@@ -294,29 +297,34 @@ final class FlushScheduler {
     sweep();
   }
 
-  /** Frees rows of deleted versions in the background. */
+  /**
+   * Frees rows of deleted versions in the background. A sweep is chosen only when its turn has
+   * come: until then, each flush replaces that of a table by one that frees more.
+   */
   private void sweep() {
-    ShardState target = state.get();
-    try {
-      while (target != null) {
-        VersionSweep next = target.rows().nextSweep();
-        if (next == null) {
-          return;
-        }
-        background.execute(() -> run(next));
+    if (sweeping.compareAndSet(false, true)) {
+      try {
+        background.execute(this::sweepNext);
+      } catch (RejectedExecutionException stopping) {
+        // The next start begins anew.
       }
-    } catch (RejectedExecutionException stopping) {
-      // The next start begins anew.
     }
   }
 
-  private void run(VersionSweep sweep) {
+  private void sweepNext() {
+    sweeping.set(false);
+    ShardState target = state.get();
+    VersionSweep next = null;
     try {
-      while (sweep.step()) {
+      next = target == null ? null : target.rows().nextSweep();
+      while (next != null && next.step()) {
         LockSupport.parkNanos(SWEEP_PAUSE_NANOS);
       }
     } catch (Refusal | StoreException e) {
       log.info("rows of deleted versions of shard {} are not freed yet: {}", shard, e.getMessage());
+    }
+    if (next != null) {
+      sweep();
     }
   }
 

@@ -48,6 +48,12 @@ final class LogRetention {
     scarceSince = System.nanoTime();
   }
 
+  /** Whether the disk was short of space a moment ago. */
+  synchronized boolean isScarce() {
+    scarce = scarce && System.nanoTime() - scarceSince < SCARCE_NANOS;
+    return scarce;
+  }
+
   /** Keeps no entry up to an index once it is flushed, however few bytes follow it. */
   synchronized void releaseUpTo(long index) {
     purgeable = Math.max(purgeable, index);
@@ -64,8 +70,7 @@ final class LogRetention {
       flushes.add(new Flush(flushed, logged - existing));
       existing = 0;
     }
-    scarce = scarce && System.nanoTime() - scarceSince < SCARCE_NANOS;
-    while (!flushes.isEmpty() && (scarce || logged - flushes.getFirst().logged >= kept)) {
+    while (!flushes.isEmpty() && (isScarce() || logged - flushes.getFirst().logged >= kept)) {
       releaseUpTo(flushes.removeFirst().index);
     }
     return Math.min(purgeable, flushed); // a copy of the database may end before the former one

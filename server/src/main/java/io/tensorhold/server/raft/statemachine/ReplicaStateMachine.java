@@ -186,6 +186,11 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
     return at == null ? -1 : Math.min(at.getIndex(), snapshots.heldIndex());
   }
 
+  /** Whether the log is to keep nothing that it can do without. */
+  public boolean lacksSpace() {
+    return false;
+  }
+
   @Override
   public long takeSnapshot() throws IOException {
     return purgeableIndex();

@@ -379,6 +379,11 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     return retention.purgeable(flushed, kept);
   }
 
+  @Override
+  public boolean lacksSpace() {
+    return retention.isScarce();
+  }
+
   /** Whether other servers have the shard, which may be away. */
   private boolean hasOthers() throws IOException {
     RaftConfiguration members = getServer().join().getDivision(getGroupId()).getRaftConf();

@@ -191,6 +191,14 @@ public final class ReplicaClient implements PeerReplicas {
             answer.hasDiskFree() ? answer.getDiskFree() : Long.MAX_VALUE, answer.getDiskMissing()));
   }
 
+  @Override
+  public OptionalLong copyBytes(String address, int shard) throws IOException {
+    return survey(address, ByteString.EMPTY).getShardsList().stream()
+        .filter(held -> held.getShard() == shard && held.getLeads() && held.hasCopyBytes())
+        .mapToLong(held -> held.getCopyBytes())
+        .findFirst();
+  }
+
   /** The steps of a model on the shards that a server leads. */
   public List<ShardSteps> steps(Server server, long modelId) throws IOException {
     return call(

@@ -111,7 +111,8 @@ public final class ReplicationService extends ReplicationGrpc.ReplicationImplBas
                 .setLeads(held.leads())
                 .addAllMembers(held.members())
                 .addAllDone(held.done())
-                .setBytes(held.bytes());
+                .setBytes(held.bytes())
+                .setCopyBytes(node.copyBytes(held.shard()));
           }
           return answer.build();
         });

@@ -7,6 +7,7 @@ import io.tensorhold.server.store.KeptRows;
 import java.util.Map;
 import java.util.NavigableMap;
 import java.util.NavigableSet;
+import java.util.Objects;
 import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.ConcurrentSkipListMap;
@@ -31,6 +32,8 @@ final class VersionSweeps {
 
   /** Sweeps that go on after the next flush; they add themselves without the lock. */
   private final NavigableMap<Long, VersionSweep> failed = new ConcurrentSkipListMap<>();
+
+  private long lastTable;
 
   VersionSweeps(ShardMetadata metadata, KeptRows stored) {
     this.metadata = metadata;
@@ -85,9 +88,12 @@ final class VersionSweeps {
     prepared = new TreeMap<>();
   }
 
-  /** The next sweep that can begin; null if there is none. */
+  /** The next sweep that can begin, of the tables in turn; null if there is none. */
   @Nullable VersionSweep next() {
-    Map.Entry<Long, VersionSweep> next = ready.pollFirstEntry();
-    return next == null ? null : next.getValue();
+    if (ready.isEmpty()) {
+      return null;
+    }
+    lastTable = Objects.requireNonNullElse(ready.higherKey(lastTable), ready.firstKey());
+    return ready.remove(lastTable);
   }
 }

@@ -27,8 +27,10 @@ import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayDeque;
 import java.util.List;
 import java.util.Map;
+import java.util.Queue;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -139,26 +141,31 @@ class FlushSchedulerTest {
 
   @Test
   @Tag("long")
-  void deletedVersionIsSweptInEveryTableOfTheLargestModel(@TempDir Path directory) {
+  void deletedVersionsAreSweptOnceInEveryTableOfTheLargestModel(@TempDir Path directory) {
     try (RocksDbResources rocks = new RocksDbResources(1 << 20);
         ShardStore store =
             new ShardStore(directory.resolve("db"), directory.resolve("staging"), rocks);
         ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
         SnapshotFetcher fetches =
             new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
-      AtomicInteger sweeps = new AtomicInteger();
-      FlushScheduler flushes =
-          scheduler(rocks, fetches, state, task -> sweeps.incrementAndGet(), () -> {});
+      Queue<Runnable> background = new ArrayDeque<>();
+      FlushScheduler flushes = scheduler(rocks, fetches, state, background::add, () -> {});
       TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 1);
       for (int id = 1; id <= Limits.PARAMETERS; id++) {
         ParameterRecord table =
             new ParameterRecord(id, DType.F32, Codec.F32, 0, 256, null, rows, List.of());
         var _ = state.apply(1, id, entry(EntryFormat.register(table)));
       }
-      VersionChange deletion = VersionChange.delete(1, 1, Limits.PARAMETERS);
-      var _ = state.apply(1, state.appliedIndex() + 1, entry(EntryFormat.version(deletion)));
-      flushes.flush();
-      assertThat(sweeps).hasValue(Limits.PARAMETERS);
+      for (long version = 1; version <= 3; version++) { // faster than they are swept
+        VersionChange deletion = VersionChange.delete(version, 1, Limits.PARAMETERS);
+        var _ = state.apply(1, state.appliedIndex() + 1, entry(EntryFormat.version(deletion)));
+        flushes.flush();
+      }
+      int tasks = 0;
+      for (; !background.isEmpty(); tasks++) {
+        background.remove().run();
+      }
+      assertThat(tasks).as("one for each table, and the last").isEqualTo(Limits.PARAMETERS + 1);
     }
   }
 

@@ -1,0 +1,78 @@
+"""Servers on disks that really fill up. Mounting those takes root."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+
+import numpy as np
+import pytest
+from conftest import Server, until
+
+import tensorhold
+
+pytestmark = pytest.mark.long
+
+MIB = 1 << 20
+ROW = np.ones((1, MIB // 4), np.float32)
+Start = Callable[..., Server]
+
+
+@pytest.fixture
+def start() -> Iterator[Start]:
+    """Starts a server, with a disk of so many MiB at a folder of its data directory."""
+
+    def one(*flags: str, mebibytes: int = 0, folder: str = "") -> Server:
+        server = Server("--memory.budget=64MiB", "--disk.reserve=48MiB", *flags)
+        running.callback(server.stop)
+        if mebibytes:
+            disk = server.folder / "data" / folder
+            disk.mkdir(parents=True)
+            mount = ["mount", "-t", "tmpfs", "-o", f"size={mebibytes}m,mode=700", "none", str(disk)]
+            if subprocess.run(mount, check=False).returncode:
+                pytest.skip("no disk can be mounted")
+            running.callback(subprocess.run, ["umount", "-l", disk], check=True)
+        return server.start()
+
+    with contextlib.ExitStack() as running:
+        yield one
+
+
+def free(server: Server) -> int:
+    return shutil.disk_usage(server.folder / "data").free // MIB
+
+
+def push_mebibytes(client: tensorhold.Client, count: int, rows: int) -> None:
+    """Adds to the rows of a new model in turn."""
+    model = client.create_model("m", {"w": [rows, ROW.size]})
+    for row in range(count):
+        client.push(model, {"w": ROW}, "add", index={"w": np.s_[row % rows : row % rows + 1, :]})
+
+
+def test_follower_whose_disk_has_filled_comes_back_after_a_deletion(start: Start) -> None:
+    timeouts = ("--raft.election-timeout-min=1500", "--raft.election-timeout-max=3000")
+    first = start("--shards=1", *timeouts)
+    start("--join", first.address, *timeouts)
+    small = start("--join", first.address, *timeouts, mebibytes=150)
+    first.command("status", "--wait")
+    with tensorhold.connect(first.address, deadline=120) as client:
+        push_mebibytes(client, 200, 200)
+        until(lambda: "can't be written" in (small.folder / "log").read_text())
+        client.delete_model("m")
+    until(lambda: free(small) > 80)
+    first.command("status", "--wait")
+
+
+def test_full_disk_keeps_no_entries_for_followers(start: Start) -> None:
+    server = start("--shards=1", "--raft.keep-entries=1000", mebibytes=250)
+    with tensorhold.connect(server.address) as client:
+        with contextlib.suppress(tensorhold.TensorholdError):
+            push_mebibytes(client, 300, 1)
+        until(lambda: free(server) > 100)
+
+
+def test_disk_of_the_databases_alone_counts_as_full(start: Start) -> None:
+    server = start("--shards=1", mebibytes=32, folder="shards")
+    assert "disk is full" in server.run(("status",)).stdout
