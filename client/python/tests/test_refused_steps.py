@@ -203,7 +203,9 @@ def test_further_rows_of_a_table_are_refused_and_not_dropped(client, name, consi
         with pytest.raises(tensorhold.InvalidError, match="has other rows of t already"):
             step.add_rows({"t": (np.arange(20, 40), ones)})
         worker.finish(step, {"w": np.ones(4, np.float32)})
-    assert client.pull_rows(model.table("t"), np.arange(40)).ravel().tolist() == [-1] * 20 + [0] * 20
+    assert (
+        client.pull_rows(model.table("t"), np.arange(40)).ravel().tolist() == [-1] * 20 + [0] * 20
+    )
 
 
 def test_no_shard_keeps_the_gradients_of_a_step_that_another_has_refused(client, name):

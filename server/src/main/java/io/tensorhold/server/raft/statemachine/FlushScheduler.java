@@ -302,7 +302,8 @@ final class FlushScheduler {
    * come: until then, each flush replaces that of a table by one that frees more.
    */
   private void sweep() {
-    if (sweeping.compareAndSet(false, true)) {
+    ShardState target = state.get();
+    if (target != null && target.rows().hasSweep() && sweeping.compareAndSet(false, true)) {
       try {
         background.execute(this::sweepNext);
       } catch (RejectedExecutionException stopping) {

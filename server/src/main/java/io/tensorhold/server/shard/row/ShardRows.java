@@ -282,6 +282,13 @@ public final class ShardRows {
     }
   }
 
+  /** Whether {@link #nextSweep} has one. */
+  public boolean hasSweep() {
+    synchronized (lock) {
+      return caches.versions.sweeps.anyReady();
+    }
+  }
+
   /** Whether one of the versions with these seals has a row that is kept for a seal. */
   public static boolean isRead(NavigableSet<Long> seals, long keptFor, MemorySegment row) {
     return VersionedRows.isRead(seals, keptFor, row, 0);

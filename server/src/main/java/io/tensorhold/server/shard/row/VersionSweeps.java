@@ -88,6 +88,10 @@ final class VersionSweeps {
     prepared = new TreeMap<>();
   }
 
+  boolean anyReady() {
+    return !ready.isEmpty();
+  }
+
   /** The next sweep that can begin, of the tables in turn; null if there is none. */
   @Nullable VersionSweep next() {
     if (ready.isEmpty()) {

@@ -165,7 +165,7 @@ class FlushSchedulerTest {
       for (; !background.isEmpty(); tasks++) {
         background.remove().run();
       }
-      assertThat(tasks).as("one for each table, and the last").isEqualTo(Limits.PARAMETERS + 1);
+      assertThat(tasks).isEqualTo(Limits.PARAMETERS);
     }
   }
 
