@@ -6,6 +6,8 @@ import io.grpc.MethodDescriptor.MethodType;
 import io.grpc.ServerCall;
 import io.tensorhold.proto.v1.IdentityLimits;
 import io.tensorhold.server.admin.StoredRows;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.AccessTable;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.Principal;
@@ -89,7 +91,7 @@ public final class AccessControl implements AutoCloseable {
     this.audit = audit;
     this.storedRows = storedRows;
     this.swept = catalog.access();
-    remember(swept);
+    var _ = marker.follow(catalog);
     catchUp();
     var _ = sweeper.scheduleWithFixedDelay(this::trySweep, 0, SWEEP_MILLIS, TimeUnit.MILLISECONDS);
   }
@@ -231,9 +233,16 @@ public final class AccessControl implements AutoCloseable {
     return table().initialized() && catalog.appliedIndex() >= marker.index();
   }
 
-  private void remember(AccessTable now) {
-    if (now.initialized()) {
-      marker.raise(catalog.appliedIndex());
+  /**
+   * Makes sure that this server goes by the present grants after a restart, too, before it shows
+   * them: that confirms a change. The leader shows them in any case, or nobody could read them.
+   *
+   * @throws Refusal UNAVAILABLE if it can't
+   */
+  void confirm() {
+    if (!marker.follow(catalog) && !log.leadership().leads()) {
+      throw new Refusal(
+          Reason.UNAVAILABLE, "this server can't write to its disk that access has changed");
     }
   }
 
@@ -251,8 +260,8 @@ public final class AccessControl implements AutoCloseable {
     if (!current) {
       catchUp();
     }
+    var _ = marker.follow(catalog);
     if (now != swept) {
-      remember(now);
       updateUsages();
     }
     boolean due = now.enforced() && ++sweeps % EXPIRY_SWEEPS == 0;

@@ -5,6 +5,7 @@ import com.google.protobuf.Message;
 import com.google.rpc.ErrorInfo;
 import io.grpc.Context;
 import io.grpc.MethodDescriptor.MethodType;
+import io.tensorhold.proto.v1.AccessRules;
 import io.tensorhold.proto.v1.GetServerStatusRequest;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.Permission;
@@ -452,6 +453,9 @@ public final class CallAccess<Q, A> {
       } else {
         control.audit().done(name(table), caller.from(), method, model, detail);
       }
+    }
+    if (response instanceof AccessRules) {
+      control.confirm();
     }
     if (response instanceof ServerStatus status && control.awaitsGrants()) {
       return healthOf(status);

@@ -16,6 +16,8 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.wire.BearerToken;
+import java.io.IOException;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
@@ -154,5 +156,17 @@ class AccessAtStartTest {
     assertThat(servesWithoutLeader(new LocalCatalog())).isFalse();
     assertThat(servesWithoutLeader(initialized())).isFalse();
     assertThat(servesWithoutLeader(latest)).isTrue();
+  }
+
+  @Test
+  void aClosedServerStaysClosedAfterAFailedWrite() throws IOException {
+    Path obstacle = Files.createDirectories(data.resolve("ACCESS.new/full"));
+    try (AccessControl access = start(initialized())) {
+      assertThat(data.resolve("ACCESS")).doesNotExist();
+      Files.delete(obstacle);
+      Files.deleteIfExists(obstacle.getParent());
+      access.confirm();
+    }
+    assertThat(servesWithoutLeader(new LocalCatalog())).isFalse();
   }
 }
