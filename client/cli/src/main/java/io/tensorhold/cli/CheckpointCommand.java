@@ -2,7 +2,6 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdClient;
-import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.archive.Archive;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import java.io.IOException;
@@ -150,30 +149,20 @@ final class CheckpointCommand implements Callable<Integer> {
         .forEach(model -> Output.error("--except: no model has the name " + model));
   }
 
-  /** Begins again if that fails because one of the models is gone. */
   private void saveAll(TensorholdClient client, Archive archive) throws IOException {
-    List<String> models = all(client);
+    List<ListModelsResponse.Entry> models =
+        client.list("", false).stream().filter(model -> !except.contains(model.getName())).toList();
     if (models.isEmpty() && holdsModels(archive)) {
       throw new CliFailure(
           "--all finds no model, and the latest checkpoint of %s has some: check --servers and the token. An empty checkpoint would have prune --keep-last delete that one"
               .formatted(archive));
     }
-    try {
-      save(client, archive, models);
-    } catch (TensorholdException e) {
-      if (!e.reason().endsWith("_UNKNOWN") || all(client).containsAll(models)) {
-        throw e;
-      }
-      Output.error("a model was deleted or renamed meanwhile: the checkpoint begins again");
-      saveAll(client, archive);
+    long weights = models.stream().mapToLong(ListModelsResponse.Entry::getBytes).sum();
+    try (Progress progress = new Progress("checkpoint", weights)) {
+      Archive.Saved saved =
+          archive.saveListed(client, name, models, archiveOptions.lanes(), progress::add);
+      print(saved, archive.contents(name).stream().map(Archive.Held::model).toList(), progress);
     }
-  }
-
-  private List<String> all(TensorholdClient client) {
-    return client.list("", false).stream()
-        .map(ListModelsResponse.Entry::getName)
-        .filter(model -> !except.contains(model))
-        .toList();
   }
 
   private void save(TensorholdClient client, Archive archive, List<String> models)

@@ -234,4 +234,28 @@ class CopiesOfChangingModelsTest extends NextVersionFixture {
     assertThatThrownBy(() -> savedAfter("short-lived", () -> done("rm", "short-lived")))
         .hasMessageContaining("model \"short-lived\" was deleted");
   }
+
+  @Test
+  void backupOfListedModelsGoesOnWithoutThoseThatAreDeleted() throws IOException {
+    for (String name : List.of("listed a", "listed b", "listed c", "listed d")) {
+      done("load", file(1, 2), "--name=" + name);
+    }
+    var listed = client.list("listed ", false);
+    AtomicBoolean changed = new AtomicBoolean();
+    LongConsumer change =
+        bytes -> {
+          if (!changed.getAndSet(true)) { // while the first is written
+            client.delete("listed a", false);
+            client.delete("listed b", false);
+            var _ = client.rename(client.model("listed c"), "renamed c");
+          }
+        };
+    try (Archive archive = Archive.open(folder.resolve("archive").toString())) {
+      archive.saveListed(client, "all", listed, 1, change);
+      assertThat(archive.contents("all"))
+          .map(Archive.Held::model)
+          .containsExactly("listed c", "listed d");
+      archive.verify("all", 2, bytes -> {});
+    }
+  }
 }

@@ -4,6 +4,7 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.checkpoint.CheckpointException;
+import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.Manifest;
 import io.tensorhold.proto.v1.ManifestLayer;
 import io.tensorhold.proto.v1.ManifestModel;
@@ -220,17 +221,40 @@ public final class Archive implements Closeable {
   public Saved save(
       TensorholdClient client, String name, List<String> models, int lanes, LongConsumer progress)
       throws IOException {
+    ArchiveWriter writer = new ArchiveWriter(client, store, lanes, progress);
+    return save(name, writer, () -> writer.write(models));
+  }
+
+  /**
+   * The same of models as {@link TensorholdClient#list} has returned them. Those that are deleted
+   * meanwhile are left out, with a warning; {@link #contents} tells which it has.
+   */
+  public Saved saveListed(
+      TensorholdClient client,
+      String name,
+      List<ListModelsResponse.Entry> models,
+      int lanes,
+      LongConsumer progress)
+      throws IOException {
+    ArchiveWriter writer = new ArchiveWriter(client, store, lanes, progress);
+    return save(name, writer, () -> writer.writeExisting(models));
+  }
+
+  private interface Writing {
+    Manifest run() throws IOException;
+  }
+
+  private Saved save(String name, ArchiveWriter writer, Writing writing) throws IOException {
     checkName(name);
     if (unordered().contains(name)) {
       throw taken(name);
     }
     try (ArchiveLock lock = ArchiveLock.write(store)) {
-      ArchiveWriter writer = new ArchiveWriter(client, store, lanes, progress);
       Optional<Manifest> latest = latestReadable();
       if (latest.isPresent()) {
         writer.know(latest.get());
       }
-      Manifest manifest = writer.write(models);
+      Manifest manifest = writing.run();
       if (!store.create(FOLDER + name, ManifestFile.write(store + "/" + FOLDER + name, manifest))) {
         throw taken(name);
       }

@@ -13,6 +13,7 @@ import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.BlockRange;
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.InitializerSpec;
+import io.tensorhold.proto.v1.ListModelsResponse.Entry;
 import io.tensorhold.proto.v1.Manifest;
 import io.tensorhold.proto.v1.ManifestModel;
 import io.tensorhold.proto.v1.ManifestPack;
@@ -33,6 +34,8 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
@@ -56,6 +59,10 @@ final class ArchiveWriter {
   private static final long BATCH_ELEMENTS = 1 << 20;
 
   private static final int BATCH_BLOCKS = 1024;
+
+  /** At a model that is replaced, or loses its version, while it is written. */
+  private static final int ATTEMPTS = 3;
+
   private static final Logger logger = LoggerFactory.getLogger(ArchiveWriter.class);
 
   private final TensorholdClient client;
@@ -202,16 +209,84 @@ final class ArchiveWriter {
     return manifest(written);
   }
 
-  /** What the name of a model stands for when its turn comes; the model, if it was renamed. */
-  private ModelHandle now(ModelHandle model) {
+  /** The same of listed models, without those that are deleted before they are written. */
+  Manifest writeExisting(List<Entry> listed) throws IOException {
+    List<Written> written = new ArrayList<>();
+    for (Entry entry : listed) {
+      try {
+        ifExisting(entry)
+            .ifPresentOrElse(
+                written::add,
+                () ->
+                    logger.warn(
+                        "model {} was deleted meanwhile, and is left out", quote(entry.getName())));
+      } catch (TensorholdException e) {
+        logger.warn("no model is saved, since {} can't be", quote(entry.getName()));
+        throw e;
+      }
+    }
+    if (written.isEmpty() && !listed.isEmpty()) {
+      throw new TensorholdException(
+          "MODEL_UNKNOWN", "all models were deleted meanwhile: nothing is saved");
+    }
+    return manifest(written);
+  }
+
+  /** Writes a model, or the one that has taken its name; empty if none is left. */
+  private Optional<Written> ifExisting(Entry listed) throws IOException {
+    for (int attempt = 1; ; attempt++) {
+      long blocksBefore = blocks.get();
+      long bytesBefore = bytes.get();
+      ModelHandle model = find(listed);
+      try {
+        return model == null
+            ? Optional.empty()
+            : Optional.of(sealed(new SavedState(model, null, listed.getName())));
+      } catch (TensorholdException e) {
+        if (!e.reason().equals("MODEL_UNKNOWN") && !e.reason().equals("VERSION_UNKNOWN")) {
+          throw e;
+        }
+        known.values().removeIf(place -> !place.pack().isWritten()); // of lanes that failed
+        blocks.set(blocksBefore);
+        bytes.set(bytesBefore);
+        if (attempt == ATTEMPTS) {
+          if (nameOf(Objects.requireNonNull(model).id()).isPresent()) {
+            throw e;
+          }
+          return Optional.empty();
+        }
+      }
+    }
+  }
+
+  /** What a listed name stands for now, or else the model under its new name; null: neither. */
+  private @Nullable ModelHandle find(Entry listed) {
+    return named(listed.getName())
+        .or(() -> nameOf(listed.getId()).flatMap(this::named))
+        .orElse(null);
+  }
+
+  private Optional<ModelHandle> named(String name) {
     try {
-      return client.model(model.name());
+      return Optional.of(client.model(name));
     } catch (TensorholdException e) {
       if (e.reason().equals("MODEL_UNKNOWN")) {
-        return model;
+        return Optional.empty();
       }
       throw e;
     }
+  }
+
+  private Optional<String> nameOf(long id) {
+    return client.list("", false).stream()
+        .filter(one -> one.getId() == id)
+        .map(Entry::getName)
+        .findAny();
+  }
+
+  /** What the name of a model stands for when its turn comes; the model, if it was renamed. */
+  private ModelHandle now(ModelHandle model) {
+    return named(model.name()).orElse(model);
   }
 
   /** Writes a model as it is now, by way of a version that is gone afterwards. */

@@ -38,6 +38,10 @@ final class Pack {
     bytes = length;
   }
 
+  boolean isWritten() {
+    return id != null;
+  }
+
   long bytes() {
     return bytes;
   }
