@@ -71,7 +71,7 @@ tensorhold_run() {
 # TLS sessions are not resumed: that checks no certificate, which may have expired or lost its authority since.
 tensorhold_flags=(--add-exports=java.base/jdk.internal.module=ALL-UNNAMED --enable-native-access=ALL-UNNAMED --sun-misc-unsafe-memory-access=allow
   -XX:CompileCommand=quiet "-XX:OnOutOfMemoryError=kill -KILL %p" -XX:+ExitOnOutOfMemoryError
-  -XX:CompileCommand=dontinline,io.tensorhold.numerics.{Optimizer::step,Codec::*code*,Codec::firstNonFinite,VectorKernels::*}
+  -XX:CompileCommand=dontinline,io.tensorhold.numerics.{Optimizer::step,'Codec::*code*',Codec::firstNonFinite,'VectorKernels::*'}
   -XX:-UsePerfData -XX:+UseParallelGC -XX:MaxDirectMemorySize=256m
   -Djdk.tls.server.enableSessionTicketExtension=false {-Dio.,-Dorg.apache.ratis.thirdparty.io.}netty.handler.ssl.openssl.sessionCacheServer=false
   -Dio.netty.leakDetection.level=disabled {-Dio.,-Dorg.apache.ratis.thirdparty.io.}netty.jfr.enabled=false -Xlog:disable)

@@ -8,7 +8,10 @@ import socket
 import struct
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
+import grpc
 import hpack
 import numpy as np
 import pytest
@@ -334,6 +337,25 @@ def test_a_token_goes_to_no_socket_that_another_user_could_have_set_up(
         pool = Pool(Token(token))
         use_socket(pool, server.address, answer)
         assert bool(pool.local) == used
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it changes an owner")
+def test_a_remote_server_is_not_looked_for_at_the_socket_of_another_user(server, tmp_path):
+    path, shown = tmp_path / "api.sock", []
+
+    def note(details):
+        shown.append(dict(details.invocation_metadata).get("authorization"))
+
+    other = grpc.server(ThreadPoolExecutor(1), [SimpleNamespace(service=note)])
+    other.add_insecure_port(f"unix:{path}")
+    other.start()
+    os.chown(path, 65534, -1)
+    answer = cluster_pb2.ClusterMap(local_socket=str(path), answered_by="same")
+    use_socket(Pool(Token("secret")), "203.0.113.1:7070", answer)  # nothing is sent to an address
+    assert shown == []
+    use_socket(Pool(Token("secret")), server.address, answer)
+    other.stop(0)
+    assert shown == [None]
 
 
 def test_an_asyncio_client_can_be_used_in_the_next_event_loop(server, name):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 from pathlib import Path
 
 from tensorhold._http2 import Connection
@@ -21,14 +22,14 @@ def use_socket(pool: Pool, address: str, answer: cluster_pb2.ClusterMap) -> None
     """
     if address in pool.local or not answer.local_socket or not os.path.exists(answer.local_socket):
         return
-    if pool.token.header() and not _is_trusted(Path(answer.local_socket)):
+    if pool.token.header() and not _is_trusted(Path(answer.local_socket), address):
         return
     try:
         connection = Connection(address, answer.local_socket)
     except TensorholdError:
         return
     try:
-        if _answered_by(connection, pool) == answer.answered_by != "":
+        if _answered_by(connection) == answer.answered_by != "":
             pool.use_path(address, answer.local_socket)
     except TensorholdError:
         pass
@@ -36,13 +37,16 @@ def use_socket(pool: Pool, address: str, answer: cluster_pb2.ClusterMap) -> None
         connection.close()
 
 
-def _is_trusted(path: Path) -> bool:
+def _is_trusted(path: Path, address: str) -> bool:
     """Whether each part in a shared folder belongs to this user, root, or the folder's owner.
 
     If a remote server has its data below a folder such as /tmp, any user of this host can listen
-    at that path and claim the server's id.
+    at that path and claim the server's id. So can the user whose home it is here: another user's
+    socket counts only for a server whose address is of this host.
     """
     try:
+        if path.stat().st_uid not in (os.geteuid(), 0):
+            _require_this_host(address.rpartition(":")[0].strip("[]"))
         real = Path(os.path.realpath(path, strict=True))
         for part in (path, *path.parents, real, *real.parents):
             folder = part.parent.stat()
@@ -54,10 +58,17 @@ def _is_trusted(path: Path) -> bool:
     return True
 
 
-def _answered_by(connection: Connection, pool: Pool) -> str:
-    """Id of the server behind a connection."""
+def _require_this_host(host: str) -> None:
+    """Raises OSError unless a socket can be bound to the address of a host."""
+    family, kind, _, _, place = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
+    with socket.socket(family, kind) as probe:
+        probe.bind(place)
+
+
+def _answered_by(connection: Connection) -> str:
+    """Id of the server behind a connection. It may be another cluster's, so it gets no token."""
     connection.socket.settimeout(HELLO_SECONDS)
-    connection.begin("Cluster/GetClusterMap", pool.token.header())
+    connection.begin("Cluster/GetClusterMap", [])
     connection.message([cluster_pb2.GetClusterMapRequest().SerializeToString()])
     connection.half_close()
     return cluster_pb2.ClusterMap.FromString(next_answer(connection)).answered_by

@@ -270,4 +270,13 @@ class LauncherTest {
     assertThat(started.waitFor()).isZero();
     return said.strip();
   }
+
+  @Test
+  void noFileOfTheWorkingDirectoryBecomesAFlag() throws Exception {
+    Files.createFile(
+        folder.resolve("-XX:CompileCommand=dontinline,io.tensorhold.numerics.VectorKernels::x"));
+    String again =
+        "s=$PWD/../../deploy/bin/run.sh; cd \"$0\"; . \"$s\"; echo \"${tensorhold_flags[@]}\"";
+    assertThat(run(again, folder)).contains("VectorKernels::*");
+  }
 }

@@ -3,18 +3,27 @@ package io.tensorhold.cli;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import io.grpc.Metadata;
+import io.grpc.Server;
+import io.grpc.ServerCall;
+import io.grpc.ServerCallHandler;
+import io.grpc.ServerInterceptor;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.examples.LocalCluster;
+import io.tensorhold.proto.v1.ClusterGrpc;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.wire.BearerToken;
+import io.tensorhold.wire.channel.ChannelSettings;
+import io.tensorhold.wire.channel.TokenHeader;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -140,5 +149,35 @@ class LocalSocketTest {
         assertThat(without.localServers()).containsExactly(server.address());
       }
     }
+  }
+
+  @Test
+  void anotherServerAtThePathOfTheSocketSeesNoToken() throws Exception {
+    Path data = folder.resolve("data");
+    List<String> shown = new CopyOnWriteArrayList<>();
+    ServerInterceptor note =
+        new ServerInterceptor() {
+          @Override
+          public <Q, A> ServerCall.Listener<Q> interceptCall(
+              ServerCall<Q, A> call, Metadata headers, ServerCallHandler<Q, A> next) {
+            shown.add(String.valueOf(TokenHeader.in(headers)));
+            return next.startCall(call, headers);
+          }
+        };
+    try (LocalServer server = new LocalServer(data, "64MiB")) {
+      Files.delete(data.resolve("api.sock"));
+      Server other =
+          ChannelSettings.localServer(data.resolve("api.sock"))
+              .addService(new ClusterGrpc.ClusterImplBase() {})
+              .intercept(note)
+              .build()
+              .start();
+      try (TensorholdClient client = AccessTest.connect(server, BearerToken.of("secret"))) {
+        assertThat(client.localServers()).isEmpty();
+      } finally {
+        other.shutdownNow();
+      }
+    }
+    assertThat(shown).containsOnly("null");
   }
 }

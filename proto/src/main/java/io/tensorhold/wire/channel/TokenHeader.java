@@ -20,6 +20,10 @@ public record TokenHeader(BearerToken token) implements ClientInterceptor {
 
   private static final String SCHEME = "Bearer ";
 
+  /** Option of a call that shows no token. */
+  public static final CallOptions.Key<Boolean> WITHHELD =
+      CallOptions.Key.createWithDefault("token-withheld", false);
+
   /** The token in the metadata of a call; null if there is none. */
   public static @Nullable String in(Metadata headers) {
     String value = headers.get(AUTHORIZATION);
@@ -31,7 +35,7 @@ public record TokenHeader(BearerToken token) implements ClientInterceptor {
   @Override
   public <Q, A> ClientCall<Q, A> interceptCall(
       MethodDescriptor<Q, A> method, CallOptions options, Channel next) {
-    String text = token.text();
+    String text = options.getOption(WITHHELD) ? "" : token.text();
     String relayed = RelayedClient.present();
     if (text.isEmpty() && relayed == null) {
       return next.newCall(method, options);

@@ -35,6 +35,7 @@ public final class ServerConnection implements AutoCloseable {
   private static final long RECALL_NANOS = 1_000_000_000;
 
   private final String address;
+  private final String host;
   private final TokenHeader token;
   private final boolean secured;
   private final Sockets sockets = new Sockets();
@@ -57,6 +58,7 @@ public final class ServerConnection implements AutoCloseable {
   public ServerConnection(
       String address, String host, int port, @Nullable TlsIdentity tls, BearerToken token) {
     this.address = address;
+    this.host = host;
     this.token = new TokenHeader(token);
     this.secured = tls != null || !token.text().isEmpty();
     var builder =
@@ -133,6 +135,7 @@ public final class ServerConnection implements AutoCloseable {
     try {
       ClusterMap hello =
           ClusterGrpc.newBlockingStub(channel)
+              .withOption(TokenHeader.WITHHELD, true) // another cluster's server may answer
               .withDeadlineAfter(HELLO_SECONDS, TimeUnit.SECONDS)
               .getClusterMap(GetClusterMapRequest.getDefaultInstance());
       same =
@@ -151,7 +154,7 @@ public final class ServerConnection implements AutoCloseable {
       Path socket = Path.of(answer.getLocalSocket());
       return !answer.getLocalSocket().isEmpty()
           && Files.exists(socket)
-          && (!secured || SocketPaths.isTrusted(socket));
+          && (!secured || SocketPaths.isTrusted(socket, host));
     } catch (InvalidPathException ofAnotherSystem) {
       return false;
     }

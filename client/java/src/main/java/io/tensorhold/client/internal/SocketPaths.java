@@ -1,6 +1,8 @@
 package io.tensorhold.client.internal;
 
 import java.io.IOException;
+import java.net.InetAddress;
+import java.net.NetworkInterface;
 import java.nio.file.Files;
 import java.nio.file.LinkOption;
 import java.nio.file.Path;
@@ -17,14 +19,23 @@ final class SocketPaths {
 
   /**
    * Whether each part of a path that lies in a shared folder belongs to this user, root, or the
-   * folder's owner.
+   * folder's owner. Another user's socket counts only for a server whose address is of this host:
+   * the path that a remote one names may be in anybody's home here.
    */
-  static boolean isTrusted(Path socket) {
+  static boolean isTrusted(Path socket, String host) {
     try {
-      return hasTrustedParts(socket.toAbsolutePath()) && hasTrustedParts(socket.toRealPath());
+      List<String> own = List.of(System.getProperty("user.name"), "root");
+      return (own.contains(Files.getOwner(socket).getName()) || isThisHost(host))
+          && hasTrustedParts(socket.toAbsolutePath())
+          && hasTrustedParts(socket.toRealPath());
     } catch (IOException | UnsupportedOperationException unknown) {
       return false;
     }
+  }
+
+  private static boolean isThisHost(String host) throws IOException {
+    InetAddress address = InetAddress.getByName(host);
+    return address.isLoopbackAddress() || NetworkInterface.getByInetAddress(address) != null;
   }
 
   private static boolean hasTrustedParts(Path path) throws IOException {
