@@ -145,10 +145,15 @@ public final class BspBarrier implements GradientBuffer.Holder {
     return steps.giveBack(payload, answered);
   }
 
-  /** Refuses a push whose payload is held. */
+  /** Refuses a push, and frees its payload if that is held. */
   private void refuse(ClientPush push, Throwable why) {
     push.done().completeExceptionally(why);
-    buffer.release(push);
+    if (push.push().memory() != null) {
+      buffer.release(push);
+    }
+    if (why instanceof Refusal refusal && refusal.reason() == Reason.STEP_CLOSED) {
+      buffer.tooLate(push);
+    }
   }
 
   private void answer(BspStep.Key key, ClientPush push, Outcome objection) {
@@ -157,6 +162,9 @@ public final class BspBarrier implements GradientBuffer.Holder {
       push.done().complete(locked(() -> memory.repeated(key, ack)));
     } catch (Refusal refused) {
       push.done().completeExceptionally(refused);
+      if (objection == Outcome.CLOSED) {
+        buffer.tooLate(push);
+      }
     }
   }
 
@@ -230,7 +238,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
             : new BspStep(
                 key, memory.norms(key, push), push.modelId(), push.spec(), nanos.getAsLong());
     step.late.removeIf(other -> other.retriedBy(push) && replaced.add(other));
-    boolean late = step.underWay(push) || step.without.contains(push.rank());
+    step.leftOut.removeIf(other -> other.retriedBy(push) && replaced.add(other));
+    boolean late = step.underWay(push);
     if (!late) {
       Outcome objection = objection(key, push);
       if (objection == Outcome.DUPLICATE && memory.isUnlikeOthers(key, push)) {
@@ -245,6 +254,10 @@ public final class BspBarrier implements GradientBuffer.Holder {
       Set<Integer> members = sink.members(key.model(), key.number());
       if (members != null && !members.contains(push.rank())) {
         throw PushRefusals.of(Outcome.CLOSED);
+      }
+      if (step.without.contains(push.rank())) {
+        step.leftOut.add(push.withoutContent());
+        return () -> buffer.release(push);
       }
       List<Arrival> former = step.replacedBy(push);
       late = former.stream().anyMatch(Arrival::underWay);
@@ -468,6 +481,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
     List<Arrival> over = new ArrayList<>();
     List<Arrival> refused = new ArrayList<>();
     List<ClientPush> late;
+    List<ClientPush> leftOut;
     boolean again;
     synchronized (this) {
       batch.items().forEach(item -> item.sent = false);
@@ -491,6 +505,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
       }
       late = List.copyOf(step.late);
       step.late.clear();
+      leftOut = List.copyOf(step.leftOut);
+      step.leftOut.clear();
       again = step.deferred;
       step.deferred = false;
       steps.removeIfEmpty(step);
@@ -506,6 +522,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
       }
     }
     late.forEach(push -> admit(step.key, push));
+    leftOut.forEach(GradientBuffer::askFor); // they learn then what has become of the step
     if (again) {
       proceed(step, step.arrivals, null);
     }
@@ -575,7 +592,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
     Map<SendPosition, ClientPush> deferred = buffer.deferred(shard);
     long now = nanos.getAsLong();
     List<Stragglers> overdue = new ArrayList<>();
-    Map<ClientPush, BspStep.Key> reopened = new LinkedHashMap<>();
+    List<ClientPush> reopened = new ArrayList<>();
     List<BspStep> all;
     synchronized (this) {
       steps.setDropped(deferred.values());
@@ -586,7 +603,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
         }
       }
     }
-    reopened.forEach((push, key) -> admit(key, push));
+    reopened.forEach(GradientBuffer::askFor);
     for (Stragglers late : overdue) {
       late.report(roster).ifPresent(failed -> refuseAll(late.step()::equals, failed));
     }

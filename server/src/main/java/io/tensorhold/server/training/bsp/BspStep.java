@@ -174,11 +174,17 @@ final class BspStep {
   /** Of its norms, if it has two phases. */
   final KnownNorms known;
 
-  /** Pushes that can't be in it now, and are looked at again when it has changed. */
+  /** Pushes of which something is under way without them; they are looked at again after it. */
   final List<ClientPush> late = new ArrayList<>();
 
   /** Ranks that the straggler policy goes on without. */
   final Set<Integer> without = new TreeSet<>();
+
+  /**
+   * Pushes of those ranks, until a part is made without them, or the others give up. They are
+   * without content: the others may need all memory to get there.
+   */
+  final List<ClientPush> leftOut = new ArrayList<>();
 
   /** When something of it was last measured or applied, or it last waited for no rank. */
   long since;
@@ -197,7 +203,7 @@ final class BspStep {
   }
 
   boolean isEmpty() {
-    return arrivals.isEmpty() && late.isEmpty();
+    return arrivals.isEmpty() && late.isEmpty() && leftOut.isEmpty();
   }
 
   void progressed(long now) {

@@ -4,6 +4,7 @@ import io.tensorhold.server.training.sink.ClientPush;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -11,6 +12,7 @@ import java.util.NavigableMap;
 import java.util.NavigableSet;
 import java.util.Objects;
 import java.util.SequencedMap;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.TimeUnit;
@@ -23,7 +25,7 @@ import java.util.stream.Stream;
  *
  * <p>A push is first <em>unasked</em>. When its client was asked to send it again it is
  * <em>expected</em>, and memory is reserved for it. After some seconds it is neither: its client
- * may have given it up.
+ * may have given it up, and then the whole step, whose other pushes must not each take that long.
  *
  * <p>While one rank is late, the whole step of all others may be here. So no method that is called
  * for each push looks at all records.
@@ -49,6 +51,15 @@ final class DroppedPushes {
   private final SequencedMap<Long, Asked> asked = new LinkedHashMap<>();
 
   private record Asked(SendPosition place, long at) {}
+
+  private record Attempt(long session, long step) {
+    static Attempt of(ClientPush push) {
+      return new Attempt(push.session(), push.ofStep().number());
+    }
+  }
+
+  /** Steps that their clients have probably given up, until {@link #stopExpecting}. */
+  private final Set<Attempt> doubtful = new HashSet<>();
 
   private final Map<Long, Long> heapByModel = new HashMap<>();
   private long heap;
@@ -134,9 +145,33 @@ final class DroppedPushes {
   NavigableSet<SendPosition> expected() {
     long now = nanos.getAsLong();
     while (!asked.isEmpty() && now - asked.firstEntry().getValue().at >= EXPECTED_NANOS) {
-      expected.remove(asked.pollFirstEntry().getValue().place);
+      SendPosition silent = asked.pollFirstEntry().getValue().place;
+      expected.remove(silent);
+      doubt(get(silent).push);
     }
     return expected;
+  }
+
+  /** Notes that the client of a push has probably given its step up. */
+  void doubt(ClientPush push) {
+    doubtful.add(Attempt.of(push));
+  }
+
+  /** Makes the pushes of such steps neither unasked nor expected, and returns them. */
+  List<ClientPush> stopExpecting() {
+    var _ = expected();
+    List<ClientPush> pushes = new ArrayList<>();
+    for (SendPosition place : doubtful.isEmpty() ? Set.<SendPosition>of() : all) {
+      ClientPush push = get(place).push;
+      if (doubtful.contains(Attempt.of(push))) {
+        unasked.remove(place);
+        expected.remove(place);
+        asked.remove(place.id());
+        pushes.add(push);
+      }
+    }
+    doubtful.clear();
+    return pushes;
   }
 
   /** Notes that an unasked push is asked for. */

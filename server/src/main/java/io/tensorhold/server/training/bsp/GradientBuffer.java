@@ -464,11 +464,20 @@ public final class GradientBuffer {
     sendAgain();
   }
 
+  /** Notes that a push is too late: its client gives up the step, so nothing waits behind that. */
+  void tooLate(ClientPush push) {
+    synchronized (this) {
+      dropped.doubt(push);
+    }
+    sendAgain();
+  }
+
   /** Has dropped gradients sent again that get memory now. */
   public void sendAgain() {
     List<ClientPush> wanted = new ArrayList<>();
     synchronized (this) {
       progressed.keySet().removeIf(model -> next(model) != model);
+      wanted.addAll(dropped.stopExpecting()); // a client that still waits for them sends them
       long free = limit - taken + measuredBytes;
       long freeHeap = heapLimit - heap.taken() + measuredHeap;
       for (SendPosition place : dropped.expected()) {
@@ -492,7 +501,7 @@ public final class GradientBuffer {
     wanted.forEach(GradientBuffer::askFor);
   }
 
-  private static void askFor(ClientPush push) {
+  static void askFor(ClientPush push) {
     push.done()
         .completeExceptionally(
             new Refusal(

@@ -43,6 +43,7 @@ final class StepStatus {
     BitSet ofStep = bits(step.missing(excluded));
     ofStep.or(earlier);
     step.late.forEach(push -> status.add(push, ofStep));
+    step.leftOut.forEach(push -> status.add(push, ofStep));
     return status.byPart.entrySet().stream()
         .map(
             part ->

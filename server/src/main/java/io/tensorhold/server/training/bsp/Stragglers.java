@@ -5,7 +5,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.worker.Roster;
-import java.util.Map;
+import java.util.List;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
@@ -26,7 +26,7 @@ record Stragglers(BspStep step, Set<Integer> ranks, StragglerPolicy policy) {
    * Advances the clock of a model's first step; under PROCEED, leaves late ranks out of it.
    *
    * @param deferred gradients that have come, and that the server had no memory for
-   * @param reopened receives pushes that were too late, and are to be admitted after all
+   * @param reopened receives pushes that were too late, and are to be sent again
    * @return empty unless ranks have just become late
    */
   static Optional<Stragglers> of(
@@ -34,13 +34,13 @@ record Stragglers(BspStep step, Set<Integer> ranks, StragglerPolicy policy) {
       WaitingSteps steps,
       Set<SendPosition> deferred,
       long now,
-      Map<ClientPush, BspStep.Key> reopened) {
+      List<ClientPush> reopened) {
     Set<Integer> excluded = steps.excluded(step);
     Set<Integer> before = steps.unfinished(step);
     Set<Integer> missing = step.stragglers(before, excluded, deferred);
     boolean timedOut = now - step.since >= Roster.patience(step.spec);
     if (missing.isEmpty()
-        && (step.late.isEmpty() || !step.stragglers(before, excluded, Set.of()).isEmpty())) {
+        && (step.leftOut.isEmpty() || !step.stragglers(before, excluded, Set.of()).isEmpty())) {
       step.progressed(now); // it waits for memory or for other shards, and for no rank
     } else if (timedOut && !missing.isEmpty() && !step.reported) {
       step.reported = true;
@@ -60,8 +60,9 @@ record Stragglers(BspStep step, Set<Integer> ranks, StragglerPolicy policy) {
     } else if (timedOut && missing.isEmpty()) {
       // Nobody brings the factors: the ranks in it may be dead, those that are late are not.
       step.without.clear();
-      step.late.forEach(push -> reopened.put(push, step.key));
-      step.late.clear();
+      reopened.addAll(step.leftOut);
+      step.leftOut.clear();
+      steps.removeIfEmpty(step);
       step.progressed(now);
     }
     return Optional.empty();
@@ -76,7 +77,7 @@ record Stragglers(BspStep step, Set<Integer> ranks, StragglerPolicy policy) {
     Set<Integer> excluded = steps.excluded(step);
     return IntStream.range(0, step.spec.getWorkers())
             .anyMatch(rank -> !late.contains(rank) && !excluded.contains(rank))
-        || !step.late.isEmpty()
+        || !step.leftOut.isEmpty()
         || !steps.givenUpBy(step.key).isEmpty();
   }
 

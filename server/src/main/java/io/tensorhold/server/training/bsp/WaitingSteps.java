@@ -209,6 +209,7 @@ final class WaitingSteps {
           }
         }
         step.late.removeIf(push -> which.test(push) && removed.add(push));
+        step.leftOut.removeIf(push -> which.test(push) && removed.add(push));
         removeIfEmpty(step);
       }
     }

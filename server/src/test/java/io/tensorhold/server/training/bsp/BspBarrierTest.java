@@ -207,6 +207,7 @@ class BspBarrierTest {
   void stepsAreMadeWithMemoryForTheirLowestBlocksAlone() {
     memoryIsShort = true;
     run(StragglerPolicy.WAIT);
+    run(StragglerPolicy.PROCEED);
   }
 
   private void run(StragglerPolicy policy) {

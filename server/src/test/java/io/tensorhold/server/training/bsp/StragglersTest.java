@@ -11,7 +11,9 @@ import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.StragglerPolicy;
 import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -21,11 +23,14 @@ import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.training.ClientPushes;
 import io.tensorhold.server.training.SimulatedShard;
+import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.wire.StepNeeds;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -51,18 +56,23 @@ class StragglersTest {
 
   private final List<Integer> madeOf = new ArrayList<>();
   private SimulatedShard shard;
+  private GradientBuffer buffer;
   private BspBarrier barrier;
 
   @BeforeEach
   void start(@TempDir Path folder) {
     shard = new SimulatedShard(folder, (part, _) -> madeOf.add(part.members().size()));
-    GradientBuffer buffer = new GradientBuffer(1 << 20, () -> shard.nanos);
-    barrier =
-        new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> shard.nanos, () -> false);
+    start(1 << 20);
     for (int rank = 0; rank < 3; rank++) {
       shard.live.put(rank, WorkerSession.newBuilder().setSession(rank + 1).build());
       shard.command(EntryFormat.claim(1, rank, rank + 1, true, 0));
     }
+  }
+
+  private void start(int bufferBytes) {
+    buffer = new GradientBuffer(bufferBytes, () -> shard.nanos);
+    barrier =
+        new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> shard.nanos, () -> false);
   }
 
   @AfterEach
@@ -114,6 +124,40 @@ class StragglersTest {
     assertThat(shard.closedStep(1)).isEqualTo(2);
   }
 
+  @Test
+  void rankThatIsLeftOutHoldsNoMemory() {
+    send(0, 0);
+    send(1, 0);
+    shard.nanos += 10 * SECOND;
+    barrier.sweep(); // block 0 is on its way to the log
+    CompletableFuture<PushAck> late = push(1, 2, 1);
+    assertThat(buffer.taken()).isEqualTo(2 * BYTES);
+
+    pass(0);
+    assertThat(late).isCompletedExceptionally();
+    assertThat(push(1, 2, 1).exceptionNow())
+        .isInstanceOfSatisfying(
+            Refusal.class, why -> assertThat(why.reason()).isEqualTo(Reason.STEP_CLOSED));
+  }
+
+  @Test
+  void droppedPushesOfARankThatWasTooLateHoldNobodyUp() {
+    start(3 * BYTES);
+    send(0, 0);
+    send(1, 0);
+    send(0, 1);
+    CompletableFuture<PushAck> given = push(1, 2, 1);
+    CompletableFuture<PushAck> dropped = push(1, 1, 1);
+    shard.nanos += 10 * SECOND;
+    barrier.sweep();
+    pass(0);
+    assertThat(List.of(given, dropped)).allMatch(CompletableFuture::isCompletedExceptionally);
+    assertThat(buffer.deferred(0).values()).extracting(ClientPush::rank).contains(2);
+
+    send(2, 0);
+    assertThat(buffer.deferred(0).values()).extracting(ClientPush::rank).containsOnly(1);
+  }
+
   private void leaveOutAllButRankZero() {
     send(0, 0);
     pass(9);
@@ -137,12 +181,17 @@ class StragglersTest {
   }
 
   private void send(long step, int rank, int block) {
+    var _ = push(step, rank, block);
+  }
+
+  private CompletableFuture<PushAck> push(long step, int rank, int block) {
     RefCountedMemory zeros = RefCountedMemory.allocate(0, BYTES);
     zeros.content().fill((byte) 0);
     List<Part> parts = List.of(new Part(1, block, Codec.F32, BYTES, new int[0]));
     var push =
         new BlockPush(List.of(new Tag(rank + 1, block + 1, 1)), Operation.GRADIENT, parts, zeros);
-    var _ = barrier.contribute(pushes.of(push, step, new Message(rank, block, 2, block)), 1);
+    var answer = barrier.contribute(pushes.of(push, step, new Message(rank, block, 2, block)), 1);
     push.release();
+    return answer;
   }
 }
