@@ -17,7 +17,9 @@ import java.util.Map;
 import java.util.Set;
 import java.util.SortedSet;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.Consumer;
 import java.util.function.Function;
@@ -228,11 +230,15 @@ public final class Session implements AutoCloseable {
                 Step step = worker.describe(number, attempt, values);
                 return make(worker, step, gradients, rows, memory);
               };
+          AtomicReference<Future<?>> told = new AtomicReference<>(new CompletableFuture<>());
           CompletableFuture<PushResult> made =
               progress
-                  .make(number, memory, send)
+                  .make(number, memory, () -> told.get().isDone(), send)
                   .whenComplete((done, failure) -> sender.renewSteps(progress.afterGap()));
-          return sender.track(worker.explained(number, made), memory);
+          CompletableFuture<PushResult> result =
+              sender.track(worker.explained(number, made), memory);
+          told.set(result);
+          return result;
         });
   }
 

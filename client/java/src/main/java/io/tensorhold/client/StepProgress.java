@@ -1,10 +1,13 @@
 package io.tensorhold.client;
 
 import io.tensorhold.client.internal.CallerMemory;
+import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
@@ -19,6 +22,7 @@ final class StepProgress {
   final class Attempt {
     private final long number;
     private final CallerMemory memory;
+    private final BooleanSupplier reported;
 
     /** Its position among all attempts of the worker. */
     private final long position = ++attempts;
@@ -30,8 +34,9 @@ final class StepProgress {
     private @Nullable Consumer<Throwable> messages;
     private @Nullable Throwable givenUp;
 
-    private Attempt(long number, CallerMemory memory) {
+    private Attempt(long number, CallerMemory memory, BooleanSupplier reported) {
       this.number = number;
+      this.reported = reported;
       this.memory = memory;
       this.repetition =
           number > sent
@@ -85,19 +90,24 @@ final class StepProgress {
                 "CANCELLED",
                 "step %d, which is before this one, has failed: send that again, or this one to go on without it (%s)"
                     .formatted(number, known.getMessage()));
-        ahead().reversed().forEach(other -> other.giveUp(last));
+        List<Attempt> ahead;
+        synchronized (StepProgress.this) {
+          if (givenUp == null && underWay.contains(this) && !memory.closed()) {
+            unreported.put(this, last);
+          }
+          ahead = ahead();
+        }
+        ahead.reversed().forEach(other -> other.giveUp(last));
       }
       end();
     }
 
     /** The attempts that depend on this one and are not given up, in the order of sending. */
     private List<Attempt> ahead() {
-      synchronized (StepProgress.this) {
-        return underWay.stream()
-            .filter(other -> other.position > position && other.position <= lastAhead)
-            .filter(other -> other.givenUp == null)
-            .toList();
-      }
+      return underWay.stream()
+          .filter(other -> other.position > position && other.position <= lastAhead)
+          .filter(other -> other.givenUp == null)
+          .toList();
     }
 
     private void end() {
@@ -116,6 +126,13 @@ final class StepProgress {
   }
 
   private final Set<Attempt> underWay = new LinkedHashSet<>();
+
+  /**
+   * Attempts that have failed before their caller can know, and what ends later steps meanwhile:
+   * these are still sent ahead, and don't mean that the worker goes on.
+   */
+  private final Map<Attempt, Throwable> unreported = new LinkedHashMap<>();
+
   private long attempts;
 
   /** The highest step that has had an attempt. */
@@ -131,13 +148,19 @@ final class StepProgress {
    * Does the work of a step.
    *
    * @param memory of its gradients, which the caller takes back when it cancels the step
+   * @param reported whether the caller's future has ended
    */
   CompletableFuture<PushResult> make(
-      long number, CallerMemory memory, Function<Attempt, CompletableFuture<PushResult>> work) {
+      long number,
+      CallerMemory memory,
+      BooleanSupplier reported,
+      Function<Attempt, CompletableFuture<PushResult>> work) {
     cancelled(number).forEach(former -> former.giveUp(PushStream.cancelled()));
     Attempt attempt;
     synchronized (this) {
-      attempt = new Attempt(number, memory);
+      attempt = new Attempt(number, memory, reported);
+      unreported.keySet().removeIf(one -> one.number >= number || one.reported.getAsBoolean());
+      attempt.givenUp = unreported.values().stream().findFirst().orElse(null);
       underWay.forEach(earlier -> earlier.precede(attempt));
       underWay.add(attempt);
     }
@@ -146,6 +169,9 @@ final class StepProgress {
       result = work.apply(attempt);
     } catch (RuntimeException | Error e) {
       ended(attempt, e);
+      synchronized (this) {
+        unreported.remove(attempt);
+      }
       throw e;
     }
     return result.whenComplete((done, failure) -> ended(attempt, failure));

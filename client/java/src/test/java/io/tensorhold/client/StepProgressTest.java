@@ -12,6 +12,7 @@ import org.junit.jupiter.api.Test;
 class StepProgressTest {
   private final StepProgress progress = new StepProgress();
   private final List<Long> givenUp = new ArrayList<>();
+  private boolean reported = true;
 
   @Test
   void stepsFailWithAnEarlierOneAlthoughOneBetweenHasEnded() {
@@ -36,12 +37,25 @@ class StepProgressTest {
     assertThat(givenUp).containsExactly(2L);
   }
 
+  @Test
+  void stepThatIsSentBeforeTheCallerCanKnowOfAFailureIsGivenUp() {
+    reported = false;
+    fail(send(1), "STEP_FAILED");
+    var _ = send(2);
+    assertThat(givenUp).containsExactly(2L);
+
+    var _ = send(1);
+    var _ = send(2);
+    assertThat(givenUp).containsExactly(2L);
+  }
+
   private CompletableFuture<?> send(long step) {
     CompletableFuture<PushResult> answer = new CompletableFuture<>();
     var _ =
         progress.make(
             step,
             new CallerMemory(),
+            () -> reported && answer.isDone(),
             attempt -> {
               attempt.attend(_ -> givenUp.add(step));
               return answer;
