@@ -217,10 +217,22 @@ final class Exchange {
     return await(shares, what);
   }
 
+  /** The same with the share of an identity: a proxy has one address for all. */
+  Taken take(Shares shares, String identity, String what) {
+    rest();
+    return await(shares, identity, what);
+  }
+
   private Taken await(Shares shares, String what) {
+    return await(shares, client, what);
+  }
+
+  private static Taken await(Shares shares, Object client, String what) {
     if (!shares.await(client, 1, PATIENCE_SECONDS)) {
       throw new TensorholdException(
-          "UNAVAILABLE", "too many %s for this address: try again later".formatted(what));
+          "UNAVAILABLE",
+          "too many %s for this %s: try again later"
+              .formatted(what, client instanceof String ? "identity" : "address"));
     }
     return () -> shares.free(client, 1);
   }

@@ -177,7 +177,7 @@ final class HubUploads {
   private Change writing(Exchange exchange, String id, OfModel change) {
     return client -> {
       String name = writable(client, id).name();
-      try (var _ = turn(exchange)) {
+      try (var _ = turn(client, exchange)) {
         var _ = exchange.wholeBody(LIST_BYTES);
         exchange.lookUp(() -> change.answer(client, revisions.model(client, name)));
       }
@@ -194,8 +194,12 @@ final class HubUploads {
     return model;
   }
 
-  private Exchange.Taken turn(Exchange exchange) {
-    return exchange.take(limits.changes, "uploads are being prepared or committed");
+  private Exchange.Taken turn(TensorholdClient client, Exchange exchange) {
+    String what = "uploads are being prepared or committed";
+    var who = client.access().whoAmI();
+    return who.getEnforced()
+        ? exchange.take(limits.changes, who.getIdentity().getName(), what)
+        : exchange.take(limits.changes, what);
   }
 
   /** A check that the token of a request still allows uploads; it may outlive the request. */
@@ -437,7 +441,7 @@ final class HubUploads {
 
   private void commit(TensorholdClient client, Exchange exchange, String name) throws IOException {
     requireJson(exchange);
-    try (var _ = turn(exchange);
+    try (var _ = turn(client, exchange);
         CommitRequest request = new CommitRequest(spool, name)) {
       Runnable check = stillWritable(exchange, name);
       request.read(new PermittedBody(exchange.body(Long.MAX_VALUE), check, System::nanoTime));

@@ -242,6 +242,12 @@ final class Revisions {
    * all pushes that were acknowledged by then.
    */
   Revision find(TensorholdClient client, ModelHandle model, String name, long arrived) {
+    return find(client, model, name, false, arrived);
+  }
+
+  /** With {@code tag}, the name stood behind {@code refs/tags/}. */
+  private Revision find(
+      TensorholdClient client, ModelHandle model, String name, boolean tag, long arrived) {
     if (!model.tables().isEmpty()) {
       throw new TensorholdException(
           "REQUEST_INVALID",
@@ -258,8 +264,9 @@ final class Revisions {
       Revision pinned = of(client, model, named);
       return new Revision(name, pinned.snapshot(), pinned.reader(), named);
     }
-    named = tagged(client, model, name);
-    if (named == null && !name.equals(MAIN)) {
+    boolean digits = name.matches("[0-9a-f]{40}"); // nor for those of one that was deleted
+    named = digits && !tag ? null : tagged(client, model, name);
+    if (named == null && !name.equals(MAIN) && (tag || !digits)) {
       named =
           all.values().stream().filter(one -> one.getName().equals(name)).findAny().orElse(null);
     }
@@ -271,9 +278,9 @@ final class Revisions {
       return of(client, model, named);
     }
     if (name.matches("refs/tags/(?!refs/).+")) {
-      return find(client, model, name.split("/", 3)[2], arrived);
+      return find(client, model, name.split("/", 3)[2], true, arrived);
     }
-    if (name.equals(MAIN) || name.matches("[0-9a-f]{40}")) {
+    if (name.equals(MAIN) || digits) {
       Revision present = measured(client, model, name, arrived);
       if (name.equals(MAIN) || name.equals(present.commit())) {
         return present;
