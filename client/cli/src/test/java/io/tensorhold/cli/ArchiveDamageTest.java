@@ -2,6 +2,7 @@ package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
@@ -13,6 +14,7 @@ import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
+import java.nio.file.LinkOption;
 import java.nio.file.Path;
 import java.nio.file.attribute.FileTime;
 import java.security.MessageDigest;
@@ -257,6 +259,22 @@ class ArchiveDamageTest {
     Path key = Files.writeString(folder.resolve("key"), "0".repeat(64));
     try (Archive encrypted = Archive.open(folder.toString(), key)) {
       saveAndVerify(encrypted, "a");
+    }
+  }
+
+  @Test
+  void pruneDeletesNothingThroughTheLinkOfAnotherUser(@TempDir Path other) throws IOException {
+    assumeTrue(System.getProperty("user.name").equals("root"), "it changes an owner");
+    try (Archive archive = Archive.open(folder.toString())) {
+      saveAndVerify(archive, "a");
+      String free = Files.exists(folder.resolve("packs/ff")) ? "ee" : "ff";
+      Path pack = Files.writeString(other.resolve(free.repeat(32)), "of another archive");
+      Files.setLastModifiedTime(pack, FileTime.fromMillis(0));
+      Path link = Files.createSymbolicLink(folder.resolve("packs/" + free), other);
+      Files.setAttribute(link, "unix:uid", 65534, LinkOption.NOFOLLOW_LINKS);
+      assertThatThrownBy(() -> archive.prune(List.of(), false, 1))
+          .hasMessageContaining("is a link of the user");
+      assertThat(pack).exists();
     }
   }
 }

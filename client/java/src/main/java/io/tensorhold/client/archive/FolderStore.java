@@ -144,7 +144,26 @@ final class FolderStore implements ObjectStore {
 
   @Override
   public void delete(String name) throws IOException {
-    Files.deleteIfExists(folder.resolve(name));
+    Path file = folder.resolve(name);
+    for (Path part = file.getParent();
+        part != null && !part.equals(folder);
+        part = part.getParent()) {
+      requireNoForeignLink(part);
+    }
+    Files.deleteIfExists(file);
+  }
+
+  /** Whoever may write here could have somebody with more rights delete another archive's packs. */
+  private void requireNoForeignLink(Path part) throws IOException {
+    if (Files.isSymbolicLink(part)) {
+      String owner = Files.getOwner(part, LinkOption.NOFOLLOW_LINKS).getName();
+      if (!owner.equals("root") && !owner.equals(System.getProperty("user.name"))) {
+        throw new ArchiveException(
+            folder.toString(),
+            "%s is a link of the user %s, and nothing is deleted through it: if it is meant, make it yours (chown -h)"
+                .formatted(folder.relativize(part), owner));
+      }
+    }
   }
 
   @Override
