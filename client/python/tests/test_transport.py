@@ -309,6 +309,11 @@ def test_a_server_on_this_host_is_reached_over_its_socket_and_without_it_over_tc
         assert pool.local == {}
 
 
+def test_the_socket_is_used_under_another_name_of_the_server_too(server):
+    with tensorhold.connect(server.address.replace("127.0.0.1", "localhost")) as client:
+        assert server.address in client.core.cluster.transport.pool.local
+
+
 def test_the_socket_of_another_server_is_not_used(server):
     with tensorhold.connect(server.address) as client:
         path = client.core.cluster.transport.pool.local[server.address]
@@ -337,6 +342,9 @@ def test_a_token_goes_to_no_socket_that_another_user_could_have_set_up(
         pool = Pool(Token(token))
         use_socket(pool, server.address, answer)
         assert bool(pool.local) == used
+    pool.use_path(server.address, str(link))  # as before the folder changed
+    pool.connect(server.address).close()
+    assert pool.local == {}
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="it changes an owner")

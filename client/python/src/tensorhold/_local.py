@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
-from pathlib import Path
 
 from tensorhold._http2 import Connection
 from tensorhold._pool import Pool
@@ -15,14 +13,22 @@ HELLO_SECONDS = 1.0
 
 
 def use_socket(pool: Pool, address: str, answer: cluster_pb2.ClusterMap) -> None:
-    """Has a pool use the socket that a server names in its map, if the server runs on this host.
+    """Has a pool use the socket that a server names in its map, if the server runs on this host."""
+    _try_socket(pool, address, answer)
+    for server in answer.servers:  # calls go to the advertised address, whatever the caller wrote
+        if server.id == answer.answered_by and address in pool.local:
+            _try_socket(pool, server.address, answer)
+
+
+def _try_socket(pool: Pool, address: str, answer: cluster_pb2.ClusterMap) -> None:
+    """Uses the socket for one address.
 
     On another host the path leads nowhere, or to another server with its data at the same place:
     only the server's id tells. Ids are random and never reused. TCP remains if anything fails.
     """
     if address in pool.local or not answer.local_socket or not os.path.exists(answer.local_socket):
         return
-    if pool.token.header() and not _is_trusted(Path(answer.local_socket), address):
+    if not pool.trusts(address, answer.local_socket):
         return
     try:
         connection = Connection(address, answer.local_socket)
@@ -35,34 +41,6 @@ def use_socket(pool: Pool, address: str, answer: cluster_pb2.ClusterMap) -> None
         pass
     finally:
         connection.close()
-
-
-def _is_trusted(path: Path, address: str) -> bool:
-    """Whether each part in a shared folder belongs to this user, root, or the folder's owner.
-
-    If a remote server has its data below a folder such as /tmp, any user of this host can listen
-    at that path and claim the server's id. So can the user whose home it is here: another user's
-    socket counts only for a server whose address is of this host.
-    """
-    try:
-        if path.stat().st_uid not in (os.geteuid(), 0):
-            _require_this_host(address.rpartition(":")[0].strip("[]"))
-        real = Path(os.path.realpath(path, strict=True))
-        for part in (path, *path.parents, real, *real.parents):
-            folder = part.parent.stat()
-            trusted = (os.geteuid(), 0, folder.st_uid)
-            if folder.st_mode & 0o022 and part.lstat().st_uid not in trusted:
-                return False
-    except OSError:
-        return False
-    return True
-
-
-def _require_this_host(host: str) -> None:
-    """Raises OSError unless a socket can be bound to the address of a host."""
-    family, kind, _, _, place = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
-    with socket.socket(family, kind) as probe:
-        probe.bind(place)
 
 
 def _answered_by(connection: Connection) -> str:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
+from pathlib import Path
 from typing import TypeVar
 
 from tensorhold._http2 import Connection
+from tensorhold._socket_paths import is_trusted
 from tensorhold._token import Token
-from tensorhold.errors import TensorholdError
+from tensorhold.errors import TensorholdError, error
 
 IDLE_CONNECTIONS = 16
 """Connections to one server that wait for their next call."""
@@ -47,10 +49,20 @@ class Pool:
         path = self.local.get(address)
         if path is not None:
             try:
-                return kind(address, path)
+                return self.open_local(kind, address, path)
             except TensorholdError:
                 self.local.pop(address, None)
         return kind(address)
+
+    def open_local(self, kind: type[C], address: str, path: str) -> C:
+        """A connection to a socket, which may have been replaced since the last one."""
+        if not self.trusts(address, path):
+            raise error("UNAVAILABLE", f"another user may be listening at {path}")
+        return kind(address, path)
+
+    def trusts(self, address: str, path: str) -> bool:
+        """Whether the token, if there is one, may be shown at the socket of a server."""
+        return not self.token.header() or is_trusted(Path(path), address)
 
     def use_path(self, address: str, path: str) -> None:
         """Has new connections to a server use its Unix domain socket."""

@@ -86,7 +86,8 @@ class Transport:
         if path is None or self.through_grpcio:
             return None
         if path not in self._slots:
-            self._slots[path] = SharedSlots(partial(Connection, address, path), self._token)
+            connect = partial(self.pool.open_local, Connection, address, path)
+            self._slots[path] = SharedSlots(connect, self._token)
         return self._slots[path]
 
     def _channel(self, address: str) -> grpc.aio.Channel:

@@ -8,6 +8,7 @@ import io.grpc.Server;
 import io.grpc.ServerCall;
 import io.grpc.ServerCallHandler;
 import io.grpc.ServerInterceptor;
+import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
@@ -21,6 +22,7 @@ import io.tensorhold.wire.channel.ChannelSettings;
 import io.tensorhold.wire.channel.TokenHeader;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -56,6 +58,15 @@ class LocalSocketTest {
         TensorholdClient client = server.connect()) {
       assertThat(client.localServers()).containsExactly(server.address());
       serves(client);
+    }
+  }
+
+  @Test
+  void socketIsUsedUnderAnotherNameOfTheServerToo() throws Exception {
+    try (LocalServer server = new LocalServer(folder, "64MiB");
+        TensorholdClient client =
+            TensorholdClient.connect(server.address().replace("127.0.0.1", "localhost"))) {
+      assertThat(client.localServers()).contains(server.address());
     }
   }
 
@@ -179,5 +190,27 @@ class LocalSocketTest {
       }
     }
     assertThat(shown).containsOnly("null");
+  }
+
+  @Test
+  void socketThatBecomesAnotherUsersIsLeftAtTheNextConnection() throws Exception {
+    assumeTrue(System.getProperty("user.name").equals("root"), "it changes an owner");
+    try (LocalCluster processes = Replicas.processes()) {
+      processes.startServers(1, "--shards=1", "--memory.budget=64MiB");
+      ClientOptions options =
+          new ClientOptions(List.of(processes.address(0)))
+              .withDeadline(Duration.ofMinutes(3))
+              .withToken(BearerToken.of("secret"));
+      try (TensorholdClient client = TensorholdClient.connect(options)) {
+        assertThat(client.localServers()).containsExactly(processes.address(0));
+        processes.kill(0);
+        processes.restart(0, "--memory.budget=64MiB");
+        Replicas.connect(processes).close();
+        Files.setAttribute(processes.directory(), "unix:mode", 01777);
+        Files.setAttribute(processes.directory().resolve("server-0"), "unix:uid", 65534);
+        serves(client);
+        assertThat(client.localServers()).isEmpty();
+      }
+    }
   }
 }

@@ -246,6 +246,10 @@ final class CachedMap {
       try {
         ClusterMap answer = answer(server.channel());
         server.tryLocal(answer, sharesMemory);
+        String advertised = address(answer, answer.getAnsweredBy());
+        if (server.isLocal() && advertised != null) { // calls go there, whatever the caller wrote
+          servers.apply(advertised).tryLocal(answer, sharesMemory);
+        }
         return new Answer(address, answer, null);
       } catch (StatusRuntimeException e) {
         if (server.dropLocal()) { // nothing answers on the local socket any more

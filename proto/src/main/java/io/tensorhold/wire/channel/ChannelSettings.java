@@ -9,6 +9,8 @@ import io.netty.channel.Channel;
 import io.netty.channel.ChannelFuture;
 import io.netty.channel.ChannelHandlerContext;
 import io.netty.channel.ChannelOption;
+import io.netty.channel.ChannelOutboundHandlerAdapter;
+import io.netty.channel.ChannelPromise;
 import io.netty.channel.EventLoopGroup;
 import io.netty.channel.RecvByteBufAllocator;
 import io.netty.channel.WriteBufferWaterMark;
@@ -20,10 +22,13 @@ import io.netty.handler.codec.http2.Http2ConnectionHandler;
 import io.tensorhold.wire.WireLimits;
 import io.tensorhold.wire.frame.ReadBuffers;
 import io.tensorhold.wire.frame.WireAllocator;
+import java.net.ConnectException;
 import java.net.InetSocketAddress;
+import java.net.SocketAddress;
 import java.net.UnixDomainSocketAddress;
 import java.nio.file.Path;
 import java.util.concurrent.TimeUnit;
+import java.util.function.BooleanSupplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -162,11 +167,19 @@ public final class ChannelSettings {
 
   /** A channel to a server on this host; {@code sockets} gets those of the channel. */
   public static NettyChannelBuilder local(Path socket, Sockets sockets) {
+    return local(socket, sockets, () -> true);
+  }
+
+  /**
+   * The same; {@code trusted} is asked before each connection, since the socket can be replaced.
+   */
+  public static NettyChannelBuilder local(Path socket, Sockets sockets, BooleanSupplier trusted) {
     return shared(
         NettyChannelBuilder.forAddress(UnixDomainSocketAddress.of(socket))
             .overrideAuthority("localhost")
             .usePlaintext()
-            .channelFactory(() -> sockets.add(LargeFrames.on(new NioDomainSocketChannel())))
+            .channelFactory(
+                () -> sockets.add(guarded(LargeFrames.on(new NioDomainSocketChannel()), trusted)))
             .withOption(ChannelOption.SO_SNDBUF, LOCAL_SEND_BYTES)
             // Null removes what gRPC sets, of which this kind of channel would warn.
             .withOption(ChannelOption.SO_KEEPALIVE, null));
@@ -213,5 +226,27 @@ public final class ChannelSettings {
   public static NettyServerBuilder server(
       InetSocketAddress listen, TlsIdentity tls, boolean requiresCertificates) {
     return server(listen).sslContext(TlsContexts.server(tls, requiresCertificates));
+  }
+
+  /** Has a channel fail as if nobody listened, unless its socket is trusted when it connects. */
+  private static Channel guarded(Channel channel, BooleanSupplier trusted) {
+    channel
+        .pipeline()
+        .addFirst(
+            new ChannelOutboundHandlerAdapter() {
+              @Override
+              public void connect(
+                  ChannelHandlerContext context,
+                  SocketAddress remote,
+                  @Nullable SocketAddress own,
+                  ChannelPromise promise) {
+                var _ =
+                    trusted.getAsBoolean()
+                        ? context.connect(remote, own, promise)
+                        : promise.setFailure(
+                            new ConnectException("another user may be listening at " + remote));
+              }
+            });
+    return channel;
   }
 }

@@ -127,7 +127,7 @@ public final class ServerConnection implements AutoCloseable {
       return;
     }
     ManagedChannel channel =
-        ChannelSettings.local(Path.of(answer.getLocalSocket()), sockets)
+        ChannelSettings.local(Path.of(answer.getLocalSocket()), sockets, () -> mayUseSocket(answer))
             .intercept(token, AnswerGate.INTERCEPTOR)
             .disableRetry() // see the constructor
             .build();
