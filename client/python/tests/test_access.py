@@ -12,6 +12,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -285,3 +286,35 @@ def test_http_takes_absolute_urls_and_their_host(server: Server) -> None:
 
     assert status(f"http://{server.http_address}/api/models?limit=1") == 200
     assert status("http://foreign.example.org/api/models") == 403
+
+
+def test_no_tag_takes_the_place_of_a_pinned_commit(server: Server, name: str) -> None:
+    hub, repository = huggingface_hub.HfApi(f"http://{server.http_address}", False), f"team/{name}"
+    hub.create_repo(repository, token="any")
+    upload = partial(hub.upload_file, path_in_repo="code.py", repo_id=repository, token="any")
+    pinned = upload(path_or_fileobj=b"reviewed").oid
+    latest = upload(path_or_fileobj=b"other").oid
+    server.command("rm", f"{repository}@commit-1")
+    server.command("tag", f"{repository}@commit-2", pinned)
+    with pytest.raises(huggingface_hub.errors.RevisionNotFoundError):
+        hub.model_info(repository, revision=pinned)
+    assert hub.model_info(repository, revision=f"refs/tags/{pinned}").sha == latest
+
+
+def test_slow_commits_of_one_identity_leave_turns_for_others(closed: tuple[Server, str]) -> None:
+    server, operator = closed
+    slow = server.command("access", "token", "create", "slow", "--manage=slow/*").strip()
+    hub = huggingface_hub.HfApi(f"http://{server.http_address}", operator.strip())
+    for repository in "slow/m", "quick/m":
+        hub.create_repo(repository)
+    headers = {"Authorization": f"Bearer {slow}", "Content-Type": "application/x-ndjson"}
+    with contextlib.ExitStack() as begun:
+        for _ in range(8):
+            connection = http.client.HTTPConnection(server.http_address)
+            begun.callback(connection.close)
+            length = {"Content-Length": str(1 << 30)}
+            connection.request("POST", "/api/models/slow/m/commit/main", headers=headers | length)
+            connection.sock.settimeout(0.5)
+            with contextlib.suppress(TimeoutError):  # those without a turn are not read
+                connection.sock.sendall(b"\n" * (8 << 20))
+        hub.upload_file(path_or_fileobj=b"x", path_in_repo="x", repo_id="quick/m")

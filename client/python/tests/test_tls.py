@@ -28,11 +28,15 @@ class Certificates:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
 
-    def authority(self, name: str) -> None:
-        self._openssl("req", "-x509", *self._key(name), "-out", f"{name}.pem")
+    def authority(self, name: str, *flags: str) -> None:
+        self._openssl("req", "-x509", *self._key(name), *flags, "-out", f"{name}.pem")
 
-    def signed(self, authority: str, name: str) -> None:
-        names = ("-addext", "subjectAltName=IP:127.0.0.1")
+    def expire(self, authority: str) -> None:
+        file = f"{authority}.pem"
+        self._openssl("x509", "-in", file, "-key", f"{authority}.key", "-days", "-1", "-out", file)
+
+    def signed(self, authority: str, name: str, alternative: str = "IP:127.0.0.1") -> None:
+        names = ("-addext", f"subjectAltName={alternative}")
         self._openssl("req", *self._key(name), *names, "-out", f"{name}.csr")
         self._openssl(
             "x509", "-req", "-in", f"{name}.csr", "-CA", f"{authority}.pem",
@@ -213,3 +217,34 @@ def test_the_environment_names_the_files(
     monkeypatch.setenv("TENSORHOLD_TLS_CERTIFICATE", str(files.certificate))
     monkeypatch.setenv("TENSORHOLD_TLS_KEY", str(files.key))
     tensorhold.connect(secure.address).close()
+
+
+def test_authorities_count_within_their_dates_and_name_constraints(tmp_path: Path) -> None:
+    made = Certificates(tmp_path)
+    made.authority("servers")
+    made.signed("servers", "worker")
+    for name in "near", "far":
+        made.authority(name, "-addext", f"nameConstraints=critical,permitted;DNS:{name}.test")
+    made.authority("expired")
+    for name in "near", "far", "expired":
+        made.signed(name, f"of-{name}", "DNS:a.near.test")
+    made.expire("expired")
+    authorities = ((tmp_path / f"{name}.pem").read_text() for name in ("near", "far", "expired"))
+    (tmp_path / "clients.pem").write_text("".join(authorities))
+    server = made.server("worker", "clients").start()
+
+    def command(name: str, *args: str) -> subprocess.CompletedProcess[str]:
+        files = made.files("servers", name)
+        flags = f"--tls-ca={files.authority}", f"--tls-certificate={files.certificate}"
+        return server.run((*args, *flags, f"--tls-key={files.key}", "--timeout=20"))
+
+    try:
+        assert command("of-far", "ls").returncode == command("of-expired", "ls").returncode == 1
+        token = tmp_path / "token"
+        token.write_text(command("worker", "access", "init").stdout)
+        for name in "worker", "of-near":
+            command(name, "access", "grant", f"cert:{name}", "read", "*", f"--token-file={token}")
+        assert command("worker", "ls").returncode == 0
+        assert "cert:a.near.test has no grants" in command("of-near", "ls").stderr
+    finally:
+        server.stop()

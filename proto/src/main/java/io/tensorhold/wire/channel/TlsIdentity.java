@@ -7,8 +7,6 @@ import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.attribute.FileTime;
-import java.security.GeneralSecurityException;
-import java.security.KeyStore;
 import java.security.Principal;
 import java.security.PrivateKey;
 import java.security.cert.CertificateException;
@@ -24,10 +22,10 @@ import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.logging.Level;
 import java.util.logging.Logger;
+import java.util.stream.Stream;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.SSLEngine;
 import javax.net.ssl.TrustManager;
-import javax.net.ssl.TrustManagerFactory;
 import javax.net.ssl.X509ExtendedKeyManager;
 import javax.net.ssl.X509ExtendedTrustManager;
 import org.jspecify.annotations.Nullable;
@@ -65,7 +63,7 @@ public final class TlsIdentity {
       Map<Path, FileTime> times,
       List<X509Certificate> chain,
       @Nullable PrivateKey key,
-      X509ExtendedTrustManager trust) {
+      Authorities authorities) {
     String alias() {
       return "state-" + number;
     }
@@ -134,9 +132,15 @@ public final class TlsIdentity {
     return !state.chain().isEmpty();
   }
 
-  /** When the first certificate of this end's chain ends; null if it has none. */
+  /** Whether an authority of a trusted chain may issue certificates for some names only. */
+  public boolean isConstrained(X509Certificate[] chain) {
+    return state.authorities().constrain(chain);
+  }
+
+  /** When the first certificate of this end's chain or its authority ends; null if it has none. */
   public @Nullable Instant certificateEnd() {
-    return current().chain().stream()
+    State now = current();
+    return Stream.concat(now.chain().stream(), now.authorities().issuerOf(now.chain()).stream())
         .map(certificate -> certificate.getNotAfter().toInstant())
         .min(Comparator.naturalOrder())
         .orElse(null);
@@ -170,7 +174,7 @@ public final class TlsIdentity {
         trusted.addAll(PemFiles.certificates("certificate authority", some.authority()));
       }
     }
-    X509ExtendedTrustManager trust = trust(trusted);
+    Authorities trust = new Authorities(trusted);
     if (own.certificate() == null || own.key() == null) {
       return new State(number, times, List.of(), null, trust);
     }
@@ -184,8 +188,12 @@ public final class TlsIdentity {
 
   private static void requireIssued(TlsFiles own, List<X509Certificate> chain) {
     try {
-      trust(PemFiles.certificates("certificate authority", Objects.requireNonNull(own.authority())))
-          .checkServerTrusted(chain.toArray(X509Certificate[]::new), ANY_KEY_EXCHANGE);
+      X509Certificate[] shown = chain.toArray(X509Certificate[]::new);
+      new Authorities(
+              PemFiles.certificates(
+                  "certificate authority", Objects.requireNonNull(own.authority())))
+          .of(shown)
+          .checkServerTrusted(shown, ANY_KEY_EXCHANGE);
     } catch (CertificateException e) {
       throw new IllegalArgumentException(
           ("TLS: the certificate %s, issued by %s, is not trusted by the authorities in %s, and so"
@@ -197,27 +205,6 @@ public final class TlsIdentity {
                   own.authority(),
                   e.getMessage()),
           e);
-    }
-  }
-
-  private static X509ExtendedTrustManager trust(List<X509Certificate> authorities) {
-    try {
-      KeyStore store = KeyStore.getInstance("PKCS12");
-      store.load(null, null);
-      for (int i = 0; i < authorities.size(); i++) {
-        store.setCertificateEntry("authority-" + i, authorities.get(i));
-      }
-      TrustManagerFactory factory =
-          TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
-      factory.init(store);
-      for (TrustManager manager : factory.getTrustManagers()) {
-        if (manager instanceof X509ExtendedTrustManager extended) {
-          return extended;
-        }
-      }
-      throw new IllegalStateException("the JDK has no X.509 trust manager");
-    } catch (GeneralSecurityException | IOException e) {
-      throw new IllegalStateException(e); // an empty store in memory, the JDK's own algorithms
     }
   }
 
@@ -314,42 +301,42 @@ public final class TlsIdentity {
     @Override
     public void checkClientTrusted(X509Certificate[] chain, String type)
         throws CertificateException {
-      current().trust().checkClientTrusted(chain, type);
+      current().authorities().of(chain).checkClientTrusted(chain, type);
     }
 
     @Override
     public void checkClientTrusted(X509Certificate[] chain, String type, Socket socket)
         throws CertificateException {
-      current().trust().checkClientTrusted(chain, type, socket);
+      current().authorities().of(chain).checkClientTrusted(chain, type, socket);
     }
 
     @Override
     public void checkClientTrusted(X509Certificate[] chain, String type, SSLEngine engine)
         throws CertificateException {
-      current().trust().checkClientTrusted(chain, type, engine);
+      current().authorities().of(chain).checkClientTrusted(chain, type, engine);
     }
 
     @Override
     public void checkServerTrusted(X509Certificate[] chain, String type)
         throws CertificateException {
-      current().trust().checkServerTrusted(chain, type);
+      current().authorities().of(chain).checkServerTrusted(chain, type);
     }
 
     @Override
     public void checkServerTrusted(X509Certificate[] chain, String type, Socket socket)
         throws CertificateException {
-      current().trust().checkServerTrusted(chain, type, socket);
+      current().authorities().of(chain).checkServerTrusted(chain, type, socket);
     }
 
     @Override
     public void checkServerTrusted(X509Certificate[] chain, String type, SSLEngine engine)
         throws CertificateException {
-      current().trust().checkServerTrusted(chain, type, engine);
+      current().authorities().of(chain).checkServerTrusted(chain, type, engine);
     }
 
     @Override
     public X509Certificate[] getAcceptedIssuers() {
-      return state.trust().getAcceptedIssuers();
+      return state.authorities().all();
     }
   }
 }

@@ -88,7 +88,11 @@ final class ConfigSource {
         source.set(key, value);
       }
     }
+    boolean had = source.hasClientAuthority();
     flags.forEach(source::set);
+    if (had && !source.hasClientAuthority()) {
+      log.warn("--{} is empty, so clients need no certificates", CLIENT_AUTHORITY);
+    }
     source.refuseMisspelledClientAuthority();
     return source.section("", ServerConfig.class);
   }
@@ -317,6 +321,8 @@ final class ConfigSource {
                     keys.stream().filter(k -> k.startsWith(key + ".")).findFirst().orElseThrow()));
       } else if (!section && !keys.contains(key)) {
         throw unknown("key %s in %s".formatted(key, file), key, "");
+      } else if (value.isNull() && key.equals(CLIENT_AUTHORITY)) {
+        log.warn("{} in {} has no value: without one, clients need no certificates", key, file);
       } else if (!value.isNull()) {
         if (!found.add(key)) {
           throw new StartFailure("%s is set twice in %s: keep one".formatted(key, file));

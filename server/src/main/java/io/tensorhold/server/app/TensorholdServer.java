@@ -303,6 +303,10 @@ public final class TensorholdServer implements AutoCloseable {
       Path local = config.localSocket() ? ApiEndpoint.localSocket(Path.of(config.dataDir())) : null;
       return new ApiEndpoint(address, tls, false, local);
     }
+    if (files.clientCa().equals(files.ca())) {
+      log.warn(
+          "tls.client-ca is tls.ca, so every client can take part in the replicated log: docs/tls.md");
+    }
     return new ApiEndpoint(
         address, TlsIdentity.ofServer(files.files(), Path.of(files.clientCa())), true, null);
   }

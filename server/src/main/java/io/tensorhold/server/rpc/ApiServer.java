@@ -50,6 +50,7 @@ import io.tensorhold.server.rpc.peer.SealingService;
 import io.tensorhold.server.rpc.pull.LocalPull;
 import io.tensorhold.server.training.WritePath;
 import io.tensorhold.wire.channel.ChannelSettings;
+import io.tensorhold.wire.channel.TlsIdentity;
 import io.tensorhold.wire.frame.DataMethods;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -76,6 +77,7 @@ public final class ApiServer implements AutoCloseable {
 
   private final List<Server> servers = new ArrayList<>();
   private final @Nullable Path local;
+  private final @Nullable TlsIdentity tls;
   private final ExecutorService executor;
   private final HealthStatusManager health = new HealthStatusManager();
   private final OpenStreams openStreams = new OpenStreams();
@@ -109,6 +111,7 @@ public final class ApiServer implements AutoCloseable {
       Supplier<ClusterMap> remoteMap) {
     this.calls = calls;
     local = endpoint.local();
+    tls = endpoint.tls();
     executor =
         Executors.newCachedThreadPool(Thread.ofPlatform().name("rpc-", 0).daemon().factory());
     threads = new FairExecutor(executor, Limits.CLIENT_THREADS, Limits.CALL_THREADS);
@@ -181,7 +184,8 @@ public final class ApiServer implements AutoCloseable {
 
   private Server server(
       NettyServerBuilder builder, List<ServerServiceDefinition> services, TrafficCounters traffic) {
-    Connections.install(builder, threads, traffic, openCalls);
+    Connections.install(
+        builder, threads, traffic, openCalls, chain -> tls != null && tls.isConstrained(chain));
     builder.executor(executor).callExecutor(new CallThreads());
     builder.intercept(openStreams).intercept(unaryResponses).intercept(calls);
     services.forEach(builder::addService);

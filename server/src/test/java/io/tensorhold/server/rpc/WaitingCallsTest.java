@@ -93,7 +93,8 @@ class WaitingCallsTest {
         builder,
         new FairExecutor(Thread::startVirtualThread, 1, 1),
         traffic,
-        new OpenCalls(1200 << 10));
+        new OpenCalls(1200 << 10),
+        chain -> false);
     builder.callExecutor(
         new ServerCallExecutorSupplier() {
           @Override

@@ -17,10 +17,12 @@ import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.wire.BearerToken;
 import java.net.InetSocketAddress;
+import java.security.cert.X509Certificate;
 import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Predicate;
 import java.util.function.Supplier;
 import javax.net.ssl.SSLPeerUnverifiedException;
 import javax.net.ssl.SSLSession;
@@ -43,9 +45,14 @@ public final class Connections {
    * the calls.
    *
    * @param open counts those of all the process's servers
+   * @param constrained whether a client's chain of certificates has name constraints
    */
   public static void install(
-      ServerBuilder<?> server, FairExecutor threads, TrafficCounters traffic, OpenCalls open) {
+      ServerBuilder<?> server,
+      FairExecutor threads,
+      TrafficCounters traffic,
+      OpenCalls open,
+      Predicate<X509Certificate[]> constrained) {
     server.addTransportFilter(
         new ServerTransportFilter() {
           @Override
@@ -55,7 +62,7 @@ public final class Connections {
                     threads.share(),
                     threads.nextClient(),
                     nameOf(transport),
-                    TransportIdentities.of(transport));
+                    TransportIdentities.of(transport, constrained));
             return transport.toBuilder().set(OF_TRANSPORT, connection).build();
           }
 

@@ -71,7 +71,8 @@ class SendWindowTest {
         builder,
         new FairExecutor(Thread::startVirtualThread, 8, 8),
         new TrafficCounters(),
-        new OpenCalls(1 << 30));
+        new OpenCalls(1 << 30),
+        chain -> false);
     server =
         builder
             .directExecutor()
