@@ -21,7 +21,9 @@ import java.security.MessageDigest;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArraySet;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -155,15 +157,22 @@ class ArchiveDamageTest {
     }
   }
 
-  /** A store whose rules have moved the checkpoint "a" to cold storage. */
+  /** A store whose rules have moved some objects to cold storage. */
   private static final class ColdStore implements ObjectStore {
     private final Map<String, byte[]> objects = new ConcurrentHashMap<>();
+    private final Set<String> cold = new CopyOnWriteArraySet<>(Set.of("checkpoints/a"));
 
     @Override
     public List<Entry> list(String prefix) {
       return objects.entrySet().stream()
           .filter(one -> one.getKey().startsWith(prefix))
-          .map(one -> new Entry(one.getKey(), one.getValue().length, Instant.now()))
+          .map(
+              one ->
+                  new Entry(
+                      one.getKey(),
+                      one.getValue().length,
+                      Instant.now(),
+                      cold.contains(one.getKey())))
           .toList();
     }
 
@@ -176,7 +185,7 @@ class ArchiveDamageTest {
 
     @Override
     public void read(String name, long offset, ByteBuffer target) throws IOException {
-      if (name.equals("checkpoints/a")) {
+      if (cold.contains(name)) {
         throw new IOException("InvalidObjectState");
       }
       target.put(objects.get(name), Math.toIntExact(offset), target.remaining());
@@ -197,6 +206,17 @@ class ArchiveDamageTest {
       archive.save(client, "a", List.of("m"), 1, bytes -> {});
       saveAndVerify(archive, "b");
       assertThatThrownBy(archive::checkpoints).hasMessageContaining("InvalidObjectState");
+    }
+  }
+
+  @Test
+  void packsInColdStorageAreWrittenAgain() throws IOException {
+    ColdStore store = new ColdStore();
+    try (Archive archive = new Archive(store)) {
+      saveAndVerify(archive, "b");
+      store.list("packs/").forEach(pack -> store.cold.add(pack.name()));
+      assertThat(store.cold).hasSizeGreaterThan(1);
+      saveAndVerify(archive, "c");
     }
   }
 

@@ -213,7 +213,7 @@ class ContainerTest {
 
   @Test
   void serversFindEachOtherOverIpv6AndNeedNoPortForMetrics() throws Exception {
-    assumeTrue(NetworkInterface.getByInetAddress(InetAddress.getByName("::1")) != null, "no IPv6");
+    assumeTrue(NetworkInterface.getByInetAddress(InetAddress.ofLiteral("::1")) != null, "no IPv6");
     ProcessBuilder first = null;
     for (int server = 1; server >= 0; server--) {
       first = container(server, "server");

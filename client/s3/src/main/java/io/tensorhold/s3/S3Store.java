@@ -20,6 +20,7 @@ import software.amazon.awssdk.services.s3.model.GetObjectRequest;
 import software.amazon.awssdk.services.s3.model.ListObjectsV2Request;
 import software.amazon.awssdk.services.s3.model.ListObjectsV2Response;
 import software.amazon.awssdk.services.s3.model.NoSuchKeyException;
+import software.amazon.awssdk.services.s3.model.ObjectStorageClass;
 import software.amazon.awssdk.services.s3.model.PutObjectRequest;
 import software.amazon.awssdk.services.s3.model.S3Exception;
 import software.amazon.awssdk.services.s3.model.S3Object;
@@ -228,7 +229,10 @@ final class S3Store implements ObjectStore {
         for (S3Object object : page.contents()) {
           String name = object.key().substring(folder.length());
           if (!name.isEmpty() && !name.endsWith("/")) { // folders, as web consoles make them
-            entries.add(new Entry(name, object.size(), object.lastModified()));
+            boolean cold =
+                object.storageClass() == ObjectStorageClass.GLACIER
+                    || object.storageClass() == ObjectStorageClass.DEEP_ARCHIVE;
+            entries.add(new Entry(name, object.size(), object.lastModified(), cold));
           }
         }
         if (Boolean.TRUE.equals(page.isTruncated()) && page.nextContinuationToken() == null) {

@@ -27,6 +27,8 @@ import java.util.Map;
 import java.util.Random;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
 import org.gaul.s3proxy.junit.S3ProxyExtension;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
@@ -353,6 +355,36 @@ class S3StoreTest {
           .hasMessageContaining("s3://bucket/none");
       assertThat(conditional).hasValue(1);
       assertThat(plain).hasValue(1);
+    } finally {
+      server.stop(0);
+    }
+  }
+
+  @Test
+  void aListTellsWhatIsInColdStorage() throws IOException {
+    byte[] page =
+        Stream.of("STANDARD", "GLACIER", "GLACIER_IR", "DEEP_ARCHIVE", "OF_A_VENDOR")
+            .map(
+                "<Contents><Key>%1$s</Key><Size>1</Size><StorageClass>%1$s</StorageClass></Contents>"
+                    ::formatted)
+            .collect(Collectors.joining("", "<ListBucketResult>", "</ListBucketResult>"))
+            .getBytes(StandardCharsets.UTF_8);
+    HttpServer server =
+        HttpServer.create(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0), 0);
+    server.createContext(
+        "/",
+        exchange -> {
+          exchange.sendResponseHeaders(200, page.length);
+          exchange.getResponseBody().write(page);
+          exchange.close();
+        });
+    server.start();
+    URI address = URI.create("http://127.0.0.1:" + server.getAddress().getPort());
+    try (ObjectStore far = open("s3://bucket", address)) {
+      assertThat(far.list(""))
+          .filteredOn(ObjectStore.Entry::cold)
+          .extracting(ObjectStore.Entry::name)
+          .containsExactly("GLACIER", "DEEP_ARCHIVE");
     } finally {
       server.stop(0);
     }

@@ -166,15 +166,15 @@ final class ArchiveWriter {
         .allMatch(replicas -> 2 * replicas.stream().filter(ranSince).count() > replicas.size());
   }
 
-  /** The packs that the store does not have in their full length. */
+  /** The packs that the store does not have in their full length, ready to be read. */
   private Set<Pack> lost(List<Pack> packs) throws IOException {
     Map<String, Long> stored = new HashMap<>();
-    Pack.list(store).forEach(pack -> stored.put(pack.name(), pack.bytes()));
+    Pack.list(store).forEach(pack -> stored.put(pack.name(), pack.cold() ? 0 : pack.bytes()));
     Set<Pack> lost = new HashSet<>(packs);
     lost.removeIf(pack -> stored.getOrDefault(Pack.name(pack.entry().getId()), 0L) >= pack.bytes());
     if (!lost.isEmpty()) {
       logger.warn(
-          "{}: {} packs of the latest checkpoint are missing or cut; what is needed of them is written again. Verify the earlier checkpoints",
+          "{}: {} packs of the latest checkpoint are missing, cut or in cold storage; what is needed of them is written again. Verify the earlier checkpoints",
           store,
           lost.size());
     }

@@ -231,7 +231,8 @@ final class EncryptedStore implements ObjectStore {
             entry -> {
               long segments = Math.max(0, entry.bytes() - HEADER_BYTES);
               long tags = Math.ceilDiv(segments, SEGMENT_BYTES + TAG_BYTES) * TAG_BYTES;
-              return new Entry(entry.name(), Math.max(0, segments - tags), entry.written());
+              return new Entry(
+                  entry.name(), Math.max(0, segments - tags), entry.written(), entry.cold());
             })
         .toList();
   }

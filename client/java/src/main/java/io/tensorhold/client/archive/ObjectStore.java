@@ -12,8 +12,17 @@ import java.util.List;
  * <p>Names are ASCII letters, digits, {@code . _ -} and slashes between parts. Thread-safe.
  */
 public interface ObjectStore extends Closeable {
-  /** An object as a listing shows it. */
-  record Entry(String name, long bytes, Instant written) {}
+  /**
+   * An object as a listing shows it.
+   *
+   * @param cold whether it can't be read until somebody has had it brought back, as from Glacier
+   */
+  record Entry(String name, long bytes, Instant written, boolean cold) {
+    /** One that can be read. */
+    public Entry(String name, long bytes, Instant written) {
+      this(name, bytes, written, false);
+    }
+  }
 
   /**
    * Writes an object, durably when this returns.

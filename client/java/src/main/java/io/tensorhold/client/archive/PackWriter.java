@@ -62,11 +62,14 @@ final class PackWriter implements Closeable {
     return ByteString.copyFrom(Sha256.of(ByteBuffer.wrap(digests.toByteArray())).toBytes());
   }
 
-  /** Writes the pack unless it is there; false if an object of that name has other bytes. */
+  /** Writes the pack unless it is there; false if an object of that name is of no use. */
   private boolean store(String name) throws IOException {
     if (store.create(name, memory.asSlice(0, used).asByteBuffer())) {
       written.addAndGet(used);
       return true;
+    }
+    if (store.list(name).stream().anyMatch(ObjectStore.Entry::cold)) {
+      return false;
     }
     ByteBuffer part = ByteBuffer.allocate(Math.min(used, COMPARED_BYTES));
     try {
