@@ -274,22 +274,34 @@ class SnapshotFetcherTest {
   }
 
   @Test
-  void formerDatabaseIsDeletedIfTheDiskCanNotHoldBoth() throws IOException {
+  void copyThatIsNoLargerThanTheFormerDatabaseNeedsNoReserve() throws IOException {
     Path former = Files.createDirectories(files().database()).resolve("000007.sst");
     Files.write(former, new byte[BYTES]);
+    try (SnapshotFetcher fetcher =
+        new SnapshotFetcher(line(random(BYTES)), id -> id, () -> -BYTES, Duration.ofMinutes(1))) {
+      fetcher.replace(0, files(), "s1", 90);
+    }
+    assertThat(former).doesNotExist();
+    assertThat(folder.resolve("received/000001.sst")).hasSize(BYTES);
+  }
+
+  @Test
+  void formerDatabaseIsDeletedIfTheDiskCanNotHoldBoth() throws IOException {
+    Path former = Files.createDirectories(files().database()).resolve("000007.sst");
+    Files.write(former, new byte[BYTES / 2]);
     Line line = line(random(BYTES));
-    AtomicLong space = new AtomicLong(-1);
+    AtomicLong space = new AtomicLong(BYTES / 2 - 1);
     try (SnapshotFetcher fetcher =
         new SnapshotFetcher(
             line,
             id -> id,
-            () -> space.get() + (Files.exists(former) ? 0 : BYTES),
+            () -> space.get() + (Files.exists(former) ? 0 : BYTES / 2),
             Duration.ofMinutes(1))) {
       assertThatThrownBy(() -> fetcher.replace(0, files(), "s1", 90)).hasMessageContaining("6 MiB");
       assertThat(fetcher.mustReplace(0)).as("there is no space in its place").isFalse();
       space.set(BYTES);
       assertThat(fetcher.mustReplace(0)).as("there is space beside it").isFalse();
-      space.set(0);
+      space.set(BYTES / 2);
       assertThat(fetcher.mustReplace(0)).isTrue();
       assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90)).hasMessageContaining("6 MiB");
       assertThat(former).exists();
