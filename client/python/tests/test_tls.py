@@ -221,16 +221,33 @@ def test_the_environment_names_the_files(
 
 def test_authorities_count_within_their_dates_and_name_constraints(tmp_path: Path) -> None:
     made = Certificates(tmp_path)
-    made.authority("servers")
-    made.signed("servers", "worker")
-    for name in "near", "far":
-        made.authority(name, "-addext", f"nameConstraints=critical,permitted;DNS:{name}.test")
+    made.authority(
+        "servers",
+        "-addext",
+        "nameConstraints=permitted;DNS:own.test",
+    )
+    made.signed("servers", "worker", "IP:127.0.0.1,DNS:*.own.test")
+    permitted = {"near": "DNS:near.test", "mail": "email:near.test", "uri": "URI:near.test"}
+    for name, names in permitted.items():
+        made.authority(name, "-addext", f"nameConstraints=critical,permitted;{names}")
+    made.authority("free")
     made.authority("expired")
-    for name in "near", "far", "expired":
-        made.signed(name, f"of-{name}", "DNS:a.near.test")
+    # By common name: the authority, the alternative names, and who it is; None: it is refused.
+    clients = {
+        "host": ("near", "DNS:a.near.test", "cert:a.near.test"),
+        "far": ("near", "DNS:a.far.test", None),
+        "b.near.test": ("near", "IP:10.0.0.1", "cert:b.near.test"),
+        "b.far.test": ("near", "IP:10.0.0.1", None),
+        "admin": ("mail", "DNS:boss@far.test,email:job@near.test", "cert:job@near.test"),
+        "job": ("uri", "DNS:admin,URI:spiffe://near.test/job", "cert:spiffe://near.test/job"),
+        "urn": ("free", "URI:urn:uuid:1", "cert:urn:uuid:1"),
+        "old": ("expired", "DNS:a.near.test", None),
+    }
+    for name, (authority, names, _) in clients.items():
+        made.signed(authority, f"{name}", names)
     made.expire("expired")
-    authorities = ((tmp_path / f"{name}.pem").read_text() for name in ("near", "far", "expired"))
-    (tmp_path / "clients.pem").write_text("".join(authorities))
+    authorities = (tmp_path / f"{name}.pem" for name in (*permitted, "free", "expired"))
+    (tmp_path / "clients.pem").write_text("".join(file.read_text() for file in authorities))
     server = made.server("worker", "clients").start()
 
     def command(name: str, *args: str) -> subprocess.CompletedProcess[str]:
@@ -239,12 +256,13 @@ def test_authorities_count_within_their_dates_and_name_constraints(tmp_path: Pat
         return server.run((*args, *flags, f"--tls-key={files.key}", "--timeout=20"))
 
     try:
-        assert command("of-far", "ls").returncode == command("of-expired", "ls").returncode == 1
         token = tmp_path / "token"
         token.write_text(command("worker", "access", "init").stdout)
-        for name in "worker", "of-near":
-            command(name, "access", "grant", f"cert:{name}", "read", "*", f"--token-file={token}")
-        assert command("worker", "ls").returncode == 0
-        assert "cert:a.near.test has no grants" in command("of-near", "ls").stderr
+        for name in "admin", "host", "boss@far.test":
+            grant = "access", "grant", f"cert:{name}", "read", "*", f"--token-file={token}"
+            assert command("worker", *grant).returncode == 0
+        for name, (_, _, who) in clients.items():
+            said = command(name, "ls").stderr
+            assert (f"; {who} has no grants" if who else "TLS") in said, name
     finally:
         server.stop()

@@ -4,12 +4,14 @@ import java.io.IOException;
 import java.security.GeneralSecurityException;
 import java.security.KeyStore;
 import java.security.cert.CertificateException;
-import java.security.cert.X509CertSelector;
 import java.security.cert.X509Certificate;
 import java.util.Arrays;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.logging.Logger;
 import java.util.stream.Stream;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
@@ -23,9 +25,10 @@ import org.jspecify.annotations.Nullable;
  * Thread-safe.
  */
 final class Authorities {
-  private static final String NAME_CONSTRAINTS = "2.5.29.30";
+  private static final Logger log = Logger.getLogger(Authorities.class.getName());
 
   private final List<X509Certificate> all;
+  private final Set<X509Certificate> reported = ConcurrentHashMap.newKeySet();
   private volatile @Nullable Chosen last;
 
   private record Chosen(List<X509Certificate> authorities, X509ExtendedTrustManager trust) {}
@@ -44,9 +47,18 @@ final class Authorities {
    * @throws CertificateException if its authority has expired, or may not issue its names
    */
   X509ExtendedTrustManager of(X509Certificate[] chain) throws CertificateException {
-    List<X509Certificate> usable = all.stream().filter(one -> mayIssue(one, chain[0])).toList();
-    if (usable.isEmpty()
-        || (issuers(all, chain).count() > 0 && issuers(usable, chain).count() == 0)) {
+    List<X509Certificate> named = issuers(all, chain).toList();
+    List<X509Certificate> usable =
+        all.stream().filter(one -> !named.contains(one) || mayIssue(one, chain[0])).toList();
+    if (!named.isEmpty() && named.stream().noneMatch(usable::contains)) {
+      if (reported.add(named.getFirst())) {
+        log.warning(
+            "TLS: a certificate is refused, since its authority %s is valid from %s to %s, or may not issue its names"
+                .formatted(
+                    named.getFirst().getSubjectX500Principal(),
+                    named.getFirst().getNotBefore().toInstant(),
+                    named.getFirst().getNotAfter().toInstant()));
+      }
       throw new CertificateException(
           "no authority of %s is valid now, and may issue certificates for its names"
               .formatted(chain[0].getSubjectX500Principal()));
@@ -59,10 +71,17 @@ final class Authorities {
     return known.trust;
   }
 
-  /** Whether a chain, or one of the authorities that it names, has name constraints. */
-  boolean constrain(X509Certificate[] chain) {
-    return Stream.concat(Arrays.stream(chain), issuers(all, chain))
-        .anyMatch(one -> one.getExtensionValue(NAME_CONSTRAINTS) != null);
+  /** The names of a trusted chain that all of its authorities vouch for. */
+  List<String> names(X509Certificate[] chain) {
+    List<NameConstraints> constraints =
+        Stream.concat(Arrays.stream(chain).skip(1), issuers(all, chain))
+            .map(NameConstraints::of)
+            .toList();
+    return CertificateName.all(chain[0])
+        .filter(name -> constraints.stream().allMatch(one -> one.vouchFor(name)))
+        .map(CertificateName::text)
+        .distinct()
+        .toList();
   }
 
   /** Of the authorities that a chain names, the one that ends last. */
@@ -85,23 +104,11 @@ final class Authorities {
   private static boolean mayIssue(X509Certificate authority, X509Certificate certificate) {
     try {
       authority.checkValidity();
-      byte[] wrapped = authority.getExtensionValue(NAME_CONSTRAINTS);
-      if (wrapped == null) {
-        return true;
-      }
-      // Without a host name, the JDK checks the common name as one, and adds it to the object.
-      X509CertSelector names = new X509CertSelector();
-      names.setNameConstraints(content(wrapped));
-      return names.match(certificate);
-    } catch (CertificateException | IOException unusable) {
+      return CertificateName.constrained(certificate)
+          .allMatch(NameConstraints.of(authority)::allow);
+    } catch (CertificateException unusable) {
       return false;
     }
-  }
-
-  /** The content of a DER OCTET STRING: behind its tag, and a length of one byte or more. */
-  private static byte[] content(byte[] string) {
-    int lengthBytes = string[1] < 0 ? string[1] & 0x7f : 0;
-    return Arrays.copyOfRange(string, 2 + lengthBytes, string.length);
   }
 
   private static X509ExtendedTrustManager trust(List<X509Certificate> authorities) {

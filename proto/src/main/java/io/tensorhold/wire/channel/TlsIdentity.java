@@ -132,9 +132,9 @@ public final class TlsIdentity {
     return !state.chain().isEmpty();
   }
 
-  /** Whether an authority of a trusted chain may issue certificates for some names only. */
-  public boolean isConstrained(X509Certificate[] chain) {
-    return state.authorities().constrain(chain);
+  /** The names that a trusted chain proves, alternative ones first. */
+  public List<String> namesOf(X509Certificate[] chain) {
+    return state.authorities().names(chain);
   }
 
   /** When the first certificate of this end's chain or its authority ends; null if it has none. */

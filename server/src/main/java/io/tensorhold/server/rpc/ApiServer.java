@@ -184,8 +184,7 @@ public final class ApiServer implements AutoCloseable {
 
   private Server server(
       NettyServerBuilder builder, List<ServerServiceDefinition> services, TrafficCounters traffic) {
-    Connections.install(
-        builder, threads, traffic, openCalls, chain -> tls != null && tls.isConstrained(chain));
+    Connections.install(builder, threads, traffic, openCalls, tls);
     builder.executor(executor).callExecutor(new CallThreads());
     builder.intercept(openStreams).intercept(unaryResponses).intercept(calls);
     services.forEach(builder::addService);

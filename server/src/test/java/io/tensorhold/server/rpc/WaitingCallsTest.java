@@ -94,7 +94,7 @@ class WaitingCallsTest {
         new FairExecutor(Thread::startVirtualThread, 1, 1),
         traffic,
         new OpenCalls(1200 << 10),
-        chain -> false);
+        null);
     builder.callExecutor(
         new ServerCallExecutorSupplier() {
           @Override

@@ -16,13 +16,12 @@ import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.wire.BearerToken;
+import io.tensorhold.wire.channel.TlsIdentity;
 import java.net.InetSocketAddress;
-import java.security.cert.X509Certificate;
 import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.function.Predicate;
 import java.util.function.Supplier;
 import javax.net.ssl.SSLPeerUnverifiedException;
 import javax.net.ssl.SSLSession;
@@ -45,14 +44,14 @@ public final class Connections {
    * the calls.
    *
    * @param open counts those of all the process's servers
-   * @param constrained whether a client's chain of certificates has name constraints
+   * @param tls of this server; null: none
    */
   public static void install(
       ServerBuilder<?> server,
       FairExecutor threads,
       TrafficCounters traffic,
       OpenCalls open,
-      Predicate<X509Certificate[]> constrained) {
+      @Nullable TlsIdentity tls) {
     server.addTransportFilter(
         new ServerTransportFilter() {
           @Override
@@ -62,7 +61,7 @@ public final class Connections {
                     threads.share(),
                     threads.nextClient(),
                     nameOf(transport),
-                    TransportIdentities.of(transport, constrained));
+                    TransportIdentities.of(transport, tls));
             return transport.toBuilder().set(OF_TRANSPORT, connection).build();
           }
 

@@ -72,7 +72,7 @@ class SendWindowTest {
         new FairExecutor(Thread::startVirtualThread, 8, 8),
         new TrafficCounters(),
         new OpenCalls(1 << 30),
-        chain -> false);
+        null);
     server =
         builder
             .directExecutor()
