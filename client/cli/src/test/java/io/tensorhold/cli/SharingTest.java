@@ -117,7 +117,11 @@ class SharingTest {
     long block = whole / blocks;
     ModelVersions versions = client.versions(model);
     for (int i = 0; i < 20; i++) {
+      String during = i == 5 ? versions.seal(BackupVersion.name()).getName() : null;
       versions.seal("v" + i);
+      if (during != null) { // which every tenth version is does not depend on backups
+        versions.delete(during);
+      }
       change(model, i * 3 % blocks, 1);
     }
     assertThat(stored(others)).isEqualTo(whole + 20 * block);

@@ -318,7 +318,7 @@ final class CatalogCommands {
     return former == null
         ? new Plan(
             ModelVersions.bytesOf(seal.getName()) + 2L * seal.getCommit().getSerializedSize(),
-            reply -> reply.setVersion(versions.begin(seal)))
+            reply -> reply.setVersion(versions.begin(seal, members.formatLevel())))
         : Plan.of(reply -> reply.setVersion(former));
   }
 

@@ -55,8 +55,11 @@ public final class FormatLevel {
   /** All servers know seals that keep only the counters of a model's steps. */
   public static final int SEALED_COUNTERS = 7;
 
+  /** The versions of backups take no number, by which users choose those that they keep. */
+  public static final int BACKUP_NUMBERS = 8;
+
   /** The highest that this release knows. */
-  public static final int LATEST = SEALED_COUNTERS;
+  public static final int LATEST = BACKUP_NUMBERS;
 
   private FormatLevel() {}
 

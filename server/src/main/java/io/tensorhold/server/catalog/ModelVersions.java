@@ -105,7 +105,8 @@ public final class ModelVersions {
   }
 
   /** Begins a version, and abandons one of the same name that was never sealed. */
-  Version begin(CatalogCommand.Seal seal) {
+  Version begin(CatalogCommand.Seal seal, int formatLevel) {
+    boolean counts = formatLevel < FormatLevel.BACKUP_NUMBERS || !BackupVersion.is(seal.getName());
     Version former = find(seal.getModelId(), seal.getName());
     if (former != null) {
       put(former, VersionState.VERSION_DELETING);
@@ -117,7 +118,7 @@ public final class ModelVersions {
             .setName(seal.getName())
             .setSealedUnixMs(seal.getUnixMs())
             .setNonce(seal.getNonce())
-            .setNumber(nextNumber(seal.getModelId()));
+            .setNumber(nextNumber(seal.getModelId()) - (counts ? 0 : 1));
     if (seal.hasCommit()) {
       version.setCommit(seal.getCommit());
     }
