@@ -212,6 +212,14 @@ class ContainerTest {
   }
 
   @Test
+  void serverWhoseVolumeCanNotBeReadEndsBeforeItAsksTheOthers() throws Exception {
+    Files.createSymbolicLink(volume(1), machine.directory().resolve("unmounted/data"));
+    start(1);
+    assertThat(servers[1].waitFor()).isEqualTo(1);
+    assertThat(log(1)).content().contains("can't read and write").doesNotContain("no data yet");
+  }
+
+  @Test
   void serversFindEachOtherOverIpv6AndNeedNoPortForMetrics() throws Exception {
     assumeTrue(NetworkInterface.getByInetAddress(InetAddress.ofLiteral("::1")) != null, "no IPv6");
     ProcessBuilder first = null;
