@@ -309,6 +309,21 @@ class UploadRequestsTest extends Uploading {
   }
 
   @Test
+  void filesOfSeveralEarlierCommitsAreFoundForAllTheirPaths() throws Exception {
+    String name = created("team/gathered");
+    byte[] one = random(11 * MIB, 3);
+    byte[] two = random(11 * MIB, 4);
+    for (byte[] content : List.of(one, two, new byte[1])) {
+      hub.commit(name, Map.of("large", content)).json();
+    }
+    var copies =
+        List.of(
+            HubClient.large("a", two), HubClient.large("b", one), HubClient.large("large", two));
+    hub.commit(name, Map.of("summary", "Back"), copies).json();
+    assertSame("main", hub.download(name, "main"), Map.of("a", two, "b", one, "large", two));
+  }
+
+  @Test
   void revisionsCanBeNamedAsGitNamesThem() throws Exception {
     String name = created("team/git-names");
     String first = hub.commit(name, model(1)).json().get("commitOid").asText();

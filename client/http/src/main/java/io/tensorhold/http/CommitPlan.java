@@ -59,14 +59,8 @@ final class CommitPlan {
   /** In a file of the spool. */
   record Spooled(Path file, long begin) implements Source {}
 
-  /** The commits of the repository. */
-  interface History {
-    /** One with a large file of this SHA-256; null if there is none. */
-    @Nullable Revision with(ByteString sha256);
-  }
-
   private final Revision before;
-  private final History history;
+  private final CommitHistory history;
   private final CommitRequest request;
   private final CommitHashes hashes;
   private final Spool spool;
@@ -97,7 +91,7 @@ final class CommitPlan {
    */
   CommitPlan(
       Revision before,
-      History history,
+      CommitHistory history,
       CommitRequest request,
       CommitHashes hashes,
       Spool spool,
@@ -224,6 +218,12 @@ final class CommitPlan {
           sent.put(path, file.file());
         }
       }
+      case Known known
+          when copiesByHash.containsKey(known.sha256())
+              && before.withSha256(known.sha256(), path) == null -> {
+        kept.remove(path);
+        sent.put(path, copiesByHash.get(known.sha256()));
+      }
       case Known known -> {
         ByteString sha256 = known.sha256();
         Revision from = before.withSha256(sha256, path) == null ? history.with(sha256) : before;
@@ -288,7 +288,7 @@ final class CommitPlan {
   }
 
   /** Asks for the hashes of all changes at once, before any file is copied in vain. */
-  private void requireHashes() {
+  private void requireHashes() throws IOException {
     SortedMap<String, ModelFile> missing = new TreeMap<>();
     Set<ByteString> sought = new HashSet<>();
     for (Change change : request.changes()) {
@@ -299,7 +299,7 @@ final class CommitPlan {
                 .toList();
         if (!files.isEmpty()
             && before.withSha256(known.sha256(), known.path()) == null
-            && history.with(known.sha256()) == null) {
+            && !history.has(known.sha256())) {
           files.forEach(file -> missing.put(file.name(), file));
           sought.add(known.sha256());
         }

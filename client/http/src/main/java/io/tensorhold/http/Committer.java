@@ -177,14 +177,12 @@ final class Committer {
       CommitHashes hashes)
       throws IOException {
     Lookup.countHeap(before.snapshot().heapBytes()); // it may have come from the cache
-    CommitPlan.History history =
-        sha256 ->
-            client.versions(model).list().reversed().stream()
-                .filter(Version::hasCommit)
-                .map(version -> revisions.of(client, model, version))
-                .filter(commit -> commit.withSha256(sha256, "") != null)
-                .findFirst()
-                .orElse(null);
+    CommitHistory history =
+        new CommitHistory(
+            request,
+            before,
+            () -> client.versions(model).list(),
+            version -> revisions.of(client, model, version));
     return new CommitPlan(before, history, request, hashes, spool, model.name());
   }
 

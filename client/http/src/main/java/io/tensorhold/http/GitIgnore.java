@@ -35,7 +35,7 @@ final class GitIgnore {
 
   /** An escaped character, a set in brackets, or a single character. */
   private static final Pattern TOKEN =
-      Pattern.compile("\\\\.|\\[[!^]?+.[^\\]]{0,256}+]|.", Pattern.DOTALL);
+      Pattern.compile("\\\\.|\\[[!^]?+\\\\?+.(?:\\\\.|[^\\]]){0,256}+]|.", Pattern.DOTALL);
 
   private static final List<String> ANY_FOLDERS = List.of("*", "*");
 
@@ -130,11 +130,18 @@ final class GitIgnore {
     boolean found = false;
     int at = negated ? 2 : 1;
     while (at < set.length - 1) {
-      int last = set[at + 1] == '-' && at + 3 < set.length ? at + 2 : at;
-      found |= set[at] <= character && character <= set[last];
+      int first = unescaped(set, at);
+      int last =
+          set[first + 1] == '-' && first + 3 < set.length ? unescaped(set, first + 2) : first;
+      found |= set[first] <= character && character <= set[last];
       at = last + 1;
     }
     return found != negated;
+  }
+
+  /** The position of a set's character that may be written with a backslash. */
+  private static int unescaped(int[] set, int at) {
+    return set[at] == '\\' && at + 2 < set.length ? at + 1 : at;
   }
 
   private void spend(int more) {
