@@ -24,6 +24,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArraySet;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -162,10 +163,14 @@ class ArchiveDamageTest {
     private final Map<String, byte[]> objects = new ConcurrentHashMap<>();
     private final Set<String> cold = new CopyOnWriteArraySet<>(Set.of("checkpoints/a"));
 
+    /** So many listings lack a new checkpoint. */
+    private final AtomicInteger lag = new AtomicInteger();
+
     @Override
     public List<Entry> list(String prefix) {
       return objects.entrySet().stream()
           .filter(one -> one.getKey().startsWith(prefix))
+          .filter(one -> !one.getKey().startsWith("checkpoints/") || lag.getAndDecrement() <= 0)
           .map(
               one ->
                   new Entry(
@@ -206,6 +211,16 @@ class ArchiveDamageTest {
       archive.save(client, "a", List.of("m"), 1, bytes -> {});
       saveAndVerify(archive, "b");
       assertThatThrownBy(archive::checkpoints).hasMessageContaining("InvalidObjectState");
+    }
+  }
+
+  @Test
+  void checkpointEndsOnlyWhenAPruneWouldSeeIt() throws IOException {
+    ColdStore store = new ColdStore();
+    store.lag.set(3);
+    try (Archive archive = new Archive(store)) {
+      archive.save(client, "b", List.of("m"), 1, bytes -> {});
+      assertThat(archive.checkpoints()).containsExactly("b");
     }
   }
 

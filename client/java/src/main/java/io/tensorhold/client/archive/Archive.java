@@ -13,6 +13,7 @@ import java.io.Closeable;
 import java.io.EOFException;
 import java.io.FileNotFoundException;
 import java.io.IOException;
+import java.io.InterruptedIOException;
 import java.lang.foreign.MemorySegment;
 import java.net.URI;
 import java.net.URISyntaxException;
@@ -52,6 +53,7 @@ import org.slf4j.LoggerFactory;
  */
 public final class Archive implements Closeable {
   private static final String FOLDER = "checkpoints/";
+  private static final long LONGEST_PAUSE_MILLIS = 120_000;
   private static final Pattern NAME = Pattern.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,127}");
   private static final int LISTING_LANES = 8;
   private static final Logger logger = LoggerFactory.getLogger(Archive.class);
@@ -259,12 +261,30 @@ public final class Archive implements Closeable {
         throw taken(name);
       }
       try {
+        awaitListed(name);
         lock.requireHeld();
       } catch (IOException e) {
         store.delete(FOLDER + name);
         throw e;
       }
       return writer.saved(name);
+    }
+  }
+
+  /** Some stores list an object late. To a prune, its packs would be nobody's until then. */
+  private void awaitListed(String name) throws IOException {
+    for (long pause = 50; !unordered().contains(name); pause *= 2) {
+      if (pause > LONGEST_PAUSE_MILLIS) {
+        throw new IOException(
+            "%s does not list the checkpoint %s minutes after it was written: an archive needs consistent listings"
+                .formatted(store, name));
+      }
+      try {
+        Thread.sleep(pause);
+      } catch (InterruptedException e) {
+        Thread.currentThread().interrupt();
+        throw new InterruptedIOException("interrupted");
+      }
     }
   }
 
