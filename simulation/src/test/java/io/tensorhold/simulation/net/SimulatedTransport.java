@@ -3,6 +3,7 @@ package io.tensorhold.simulation.net;
 import io.tensorhold.wire.channel.TlsIdentity;
 import java.net.InetSocketAddress;
 import java.nio.file.Path;
+import java.util.function.BooleanSupplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -30,11 +31,12 @@ public final class SimulatedTransport {
 
   /** A channel to a server on this host. */
   public static SimulatedChannelBuilder local(Path socket) {
-    return local(socket, new SimulatedSockets());
+    return local(socket, new SimulatedSockets(), () -> true);
   }
 
-  /** A channel to a server on this host. */
-  public static SimulatedChannelBuilder local(Path socket, SimulatedSockets sockets) {
+  /** The same; simulated sockets never change their owners. */
+  public static SimulatedChannelBuilder local(
+      Path socket, SimulatedSockets sockets, BooleanSupplier trusted) {
     return new SimulatedChannelBuilder(socket.toString(), sockets);
   }
 
