@@ -91,11 +91,13 @@ public final class LogPurger implements AutoCloseable {
       if (division.getInfo().getLifeCycleState() == LifeCycle.State.RUNNING
           && !isClosed(division.getRaftLog())
           && division.getStateMachine() instanceof ReplicaStateMachine machine) {
+        long flushed = machine.purgeableIndex();
+        if (flushed >= 0) {
+          writeMembers(group, division, flushed);
+        }
         long last = division.getRaftLog().getNextIndex() - 1;
-        long index =
-            Math.min(machine.purgeableIndex(), last - (machine.lacksSpace() ? 0 : keptEntries));
+        long index = Math.min(flushed, last - (machine.lacksSpace() ? 0 : keptEntries));
         if (index >= 0) {
-          writeMembers(group, division, index);
           var _ = division.getRaftLog().purge(index);
         }
       }
