@@ -1,10 +1,10 @@
 package io.tensorhold.wire.channel;
 
+import com.google.protobuf.ByteString;
 import java.io.IOException;
 import java.security.cert.X509CertSelector;
 import java.security.cert.X509Certificate;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.List;
 import java.util.Set;
 import java.util.stream.Collectors;
@@ -18,9 +18,9 @@ record NameConstraints(X509Certificate authority, Set<Integer> kinds) {
   private static final String EXTENSION = "2.5.29.30";
 
   /** A DER value; the tag is without its class. */
-  private record Value(int tag, byte[] content) {
+  private record Value(int tag, ByteString content) {
     List<Value> children() {
-      return values(content);
+      return values(content.toByteArray());
     }
   }
 
@@ -47,7 +47,7 @@ record NameConstraints(X509Certificate authority, Set<Integer> kinds) {
         length = length << 8 | (der[at++] & 0xff);
       }
       int end = at + Math.clamp(length, 0, der.length - at);
-      values.add(new Value(tag, Arrays.copyOfRange(der, at, end)));
+      values.add(new Value(tag, ByteString.copyFrom(der, at, end - at)));
       at = end;
     }
     return values;
