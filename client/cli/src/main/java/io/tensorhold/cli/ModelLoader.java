@@ -129,7 +129,9 @@ final class ModelLoader {
   /** Pushes the checkpoint's tensors and files to a model that has them all. */
   void load(Checkpoint checkpoint, ModelHandle model, Session session) throws IOException {
     FileSource file = FileSource.shaped(model, checkpoint);
-    try (ModelWriter writer = new ModelWriter(session, model, BUFFERS, BUFFER_BYTES, progress)) {
+    int shards = client.map().getShardCount();
+    try (ModelWriter writer =
+        new ModelWriter(session, model, shards, BUFFERS, BUFFER_BYTES, progress)) {
       for (Parameter parameter : model.parameters()) {
         writer.write(parameter, counted(file, parameter));
       }
@@ -160,7 +162,7 @@ final class ModelLoader {
   /** Copies files of a version to a model that has files of their names and lengths. */
   static void copy(Reader version, List<Parameter> files, ModelHandle model, Session session)
       throws IOException {
-    try (ModelWriter writer = new ModelWriter(session, model, 1, BUFFER_BYTES, _ -> {})) {
+    try (ModelWriter writer = new ModelWriter(session, model, 1, 1, BUFFER_BYTES, _ -> {})) {
       for (Parameter file : files) {
         writer.copy(model.attachments().get(file.name()), version.source(file.model()), file);
       }

@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.checkpoint.Checkpoint;
@@ -13,15 +14,19 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Shape;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import java.lang.foreign.MemorySegment;
+import java.lang.foreign.ValueLayout;
 import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
-/** Loads that fail. */
+/** How loads reach the shards, and loads that fail. */
 @ExtendWith(SharedServer.class)
 class ModelLoaderTest {
   private static final long BYTES = 256 << 20;
@@ -87,5 +92,41 @@ class ModelLoaderTest {
     assertThat(client.list("starved", true))
         .extracting(ListModelsResponse.Entry::getName)
         .isEmpty();
+  }
+
+  /** Each message costs the shards more than a MiB of its bytes. */
+  @Test
+  void blocksOfAShardTravelTogetherAndArriveInTheirPlaces() throws Exception {
+    AtomicLong blocks = new AtomicLong();
+    Checkpoint checkpoint =
+        new Generated(
+            block ->
+                block
+                    .order(ByteOrder.LITTLE_ENDIAN)
+                    .putFloat(block.position(), blocks.incrementAndGet()));
+    ModelHandle model =
+        client.recreateLoading(
+            ModelLoader.spec("whole", checkpoint, List.of(), null, null).build());
+    Parameter w = model.parameter("w");
+    int shards = client.map().getShardCount();
+
+    ModelHandle loaded =
+        ModelWriter.fill(
+            client, model, () -> new ModelLoader(client, _ -> {}).load(checkpoint, model));
+
+    Map<Integer, Float> first = new ConcurrentHashMap<>();
+    Set<List<Long>> entries = ConcurrentHashMap.newKeySet();
+    client.pullBlocks(
+        loaded,
+        List.of(TensorholdClient.range(loaded.parameter("w"), 0, w.blocks())),
+        null,
+        (header, payload) -> {
+          first.put(header.getBlock(), payload.get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0));
+          entries.add(List.of((long) w.shard(header.getBlock(), shards), header.getLogIndex()));
+        });
+    assertThat(first)
+        .hasSize(w.blocks())
+        .allSatisfy((at, value) -> assertThat(value).isEqualTo(at + 1f));
+    assertThat(entries).hasSizeLessThanOrEqualTo(w.blocks() / 4 + shards);
   }
 }

@@ -295,7 +295,7 @@ final class Committer {
       throws IOException {
     try (Session session = client.openSession("upload");
         ModelWriter writer =
-            new ModelWriter(session, next.model(), BATCHES, BATCH_BYTES, _ -> {})) {
+            new ModelWriter(session, next.model(), 1, BATCHES, BATCH_BYTES, _ -> {})) {
       for (Parameter parameter : Snapshot.tensorsAndAttachments(next.model())) {
         switch (plan.source(parameter)) {
           case CommitPlan.Spooled spooled ->

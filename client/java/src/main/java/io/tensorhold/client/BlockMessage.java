@@ -71,7 +71,7 @@ final class BlockMessage extends PushMessage {
         (shard, all) -> {
           int from = 0;
           do {
-            int to = end(all, from);
+            int to = end(all, from, operation != Operation.GRADIENT && model.loading());
             List<BlockPart> some = all.subList(from, to);
             List<MemorySegment> payload = new ArrayList<>();
             some.forEach(block -> payload.addAll(block.pieces()));
@@ -104,8 +104,13 @@ final class BlockMessage extends PushMessage {
   /**
    * Where a message ends that begins at {@code from}: as full as allowed, at least one block. An
    * absent gradient counts as if it were there, since all ranks cut a step alike.
+   *
+   * @param load whether it is as large as servers allow: a load is over before Java has compiled
+   *     the way of a message, which costs more than a MiB of payload until then
    */
-  private static int end(List<BlockPart> blocks, int from) {
+  private static int end(List<BlockPart> blocks, int from, boolean load) {
+    long mostBytes = load ? WireLimits.PUSH_BYTES : WireLimits.BATCH_BYTES;
+    long mostF32Bytes = load ? WireLimits.PUSH_DECODED_BYTES : WireLimits.PUSH_BATCH_DECODED_BYTES;
     long bytes = 0;
     long f32Bytes = 0;
     int to = from;
@@ -113,8 +118,10 @@ final class BlockMessage extends PushMessage {
       bytes += blocks.get(to).bytes() + blocks.get(to).absentBytes();
       bytes += (long) Integer.BYTES * blocks.get(to).runs().size(); // as the log has them
       f32Bytes += blocks.get(to).touchedBytes();
-      if (to > from
-          && (bytes > WireLimits.BATCH_BYTES || f32Bytes > WireLimits.PUSH_BATCH_DECODED_BYTES)) {
+      if (blocks.get(to).parameter().trained()) { // its optimizer state counts for the server
+        mostF32Bytes = WireLimits.PUSH_BATCH_DECODED_BYTES;
+      }
+      if (to > from && (bytes > mostBytes || f32Bytes > mostF32Bytes)) {
         break;
       }
       to++;

@@ -147,7 +147,7 @@ public final class Parameter {
   }
 
   /** The shard of a block, in a cluster of so many shards. */
-  int shard(int block, int shards) {
+  public int shard(int block, int shards) {
     return ShardHash.shard(spec.getPlacedAs() == 0 ? id() : spec.getPlacedAs(), block, shards);
   }
 

@@ -6,7 +6,9 @@ import io.tensorhold.client.internal.CallerMemory;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Model;
+import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.ParameterSpec;
 import java.lang.foreign.MemorySegment;
 import java.util.List;
 import java.util.stream.IntStream;
@@ -45,5 +47,39 @@ class BlockMessageTest {
             List.of(),
             new CallerMemory());
     assertThat(messages).extracting(BlockMessage::contents).hasSize(25).containsOnly(4);
+  }
+
+  /**
+   * Blocks of each message with which a tensor of 64 blocks of 512 KiB is assigned to one shard.
+   */
+  private static List<Integer> cut(ModelState state, boolean trained) {
+    Model.Builder described = Model.newBuilder().setId(1).setState(state);
+    ParameterSpec.Builder spec = described.getSpecBuilder().addParametersBuilder().setId(1);
+    spec.setName("w").setDtype(DType.BF16).addDims(64 << 18).setBlockElements(1 << 18);
+    if (trained) {
+      spec.getOptimizerBuilder().setKind("adam");
+    }
+    ModelHandle model = new ModelHandle(described.build());
+    MemorySegment values = MemorySegment.ofArray(new byte[32 << 20]);
+    List<BlockPart> blocks = BlockPart.ofTensor(model.parameter("w"), Codec.BF16, values);
+    return BlockMessage.of(
+            model,
+            Operation.ASSIGN,
+            PushMessage.Step.NONE,
+            null,
+            blocks,
+            1,
+            List.of(),
+            new CallerMemory())
+        .stream()
+        .map(BlockMessage::contents)
+        .toList();
+  }
+
+  @Test
+  void loadsFillMessagesAsFarAsServersAllow() {
+    assertThat(cut(ModelState.LOADING, false)).as("4 MiB").containsOnly(8);
+    assertThat(cut(ModelState.LOADING, true)).as("4 MiB as f32").containsOnly(4);
+    assertThat(cut(ModelState.READY, false)).as("1 MiB").containsOnly(2);
   }
 }

@@ -24,13 +24,15 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.function.LongConsumer;
+import java.util.stream.Stream;
 
 /**
  * A sink that assigns whole parameters of a model, in their stored codecs.
  *
  * <p>Blocks are read straight into batches, of which a fixed number are in flight. The next batch
- * reuses the memory of the oldest, so a refused push ends the copy within one window. For one
- * thread; the session remains the caller's.
+ * reuses the memory of the oldest, so a refused push ends the copy within one window. Several
+ * batches can be filled side by side, each for other shards, so that a batch makes few messages.
+ * For one thread; the session remains the caller's.
  */
 public final class ModelWriter implements AutoCloseable {
   private static final int BATCH_BLOCKS = 512;
@@ -47,7 +49,18 @@ public final class ModelWriter implements AutoCloseable {
     void run() throws IOException;
   }
 
-  private record Batch(MemorySegment memory, CompletableFuture<PushResult> pushed) {}
+  /** Most batches that are filled side by side. */
+  private static final int MOST_OPEN = 8;
+
+  /** A batch that is being filled; it has no memory before its first block. */
+  private static final class OpenBatch {
+    final List<BlockPayload> blocks = new ArrayList<>();
+    MemorySegment memory = MemorySegment.NULL;
+    long used;
+    long read;
+  }
+
+  private record SentBatch(MemorySegment memory, CompletableFuture<PushResult> pushed) {}
 
   private final Session session;
   private final ModelHandle model;
@@ -55,22 +68,29 @@ public final class ModelWriter implements AutoCloseable {
   private final int batchBytes;
   private final LongConsumer progress;
   private final Arena arena = Arena.ofShared();
-  private final Deque<Batch> inFlight = new ArrayDeque<>();
-  private final List<BlockPayload> blocks = new ArrayList<>();
-  private MemorySegment memory = MemorySegment.NULL;
-  private long used;
-  private long read;
+  private final Deque<SentBatch> inFlight = new ArrayDeque<>();
+  private final int shards;
+  private final List<OpenBatch> open;
 
   /**
    * A writer that allocates its batches when it first needs them.
    *
+   * @param shards of the cluster, to fill batches by shard; 1 for a single batch at a time
+   * @param batches in flight, with one that is being filled
    * @param batchBytes at least 4 MiB, the largest block
    * @param progress takes what the sources have counted for a batch, when its push ends
    */
   public ModelWriter(
-      Session session, ModelHandle model, int batches, int batchBytes, LongConsumer progress) {
+      Session session,
+      ModelHandle model,
+      int shards,
+      int batches,
+      int batchBytes,
+      LongConsumer progress) {
     this.session = session;
     this.model = model;
+    this.shards = shards;
+    this.open = Stream.generate(OpenBatch::new).limit(Math.min(shards, MOST_OPEN)).toList();
     this.batches = batches;
     this.batchBytes = batchBytes;
     this.progress = progress;
@@ -92,14 +112,15 @@ public final class ModelWriter implements AutoCloseable {
   public void write(Parameter parameter, Source source) throws IOException {
     for (int block = 0; block < parameter.blocks(); block++) {
       long bytes = parameter.codec().bytes(parameter.dtype(), parameter.elementsIn(block));
-      if (used + bytes > memory.byteSize() || blocks.size() == BATCH_BLOCKS) {
-        send();
-        memory = inFlight.size() < batches ? arena.allocate(batchBytes) : awaitOldest();
+      OpenBatch batch = open.get(parameter.shard(block, shards) % open.size());
+      if (batch.used + bytes > batch.memory.byteSize() || batch.blocks.size() == BATCH_BLOCKS) {
+        send(batch);
+        batch.memory = inFlight.size() < batches ? arena.allocate(batchBytes) : awaitOldest();
       }
-      MemorySegment target = memory.asSlice(used, bytes);
-      read += source.read(block, target);
-      blocks.add(new BlockPayload(parameter, block, parameter.codec(), target));
-      used += (bytes + 7) & ~7L;
+      MemorySegment target = batch.memory.asSlice(batch.used, bytes);
+      batch.read += source.read(block, target);
+      batch.blocks.add(new BlockPayload(parameter, block, parameter.codec(), target));
+      batch.used += (bytes + 7) & ~7L;
     }
   }
 
@@ -138,21 +159,21 @@ public final class ModelWriter implements AutoCloseable {
     }
   }
 
-  private void send() {
-    if (!blocks.isEmpty()) {
-      long bytes = read;
-      var pushed = session.pushBlocks(model, Operation.ASSIGN, List.copyOf(blocks));
-      inFlight.add(new Batch(memory, pushed));
+  private void send(OpenBatch batch) {
+    if (!batch.blocks.isEmpty()) {
+      long bytes = batch.read;
+      var pushed = session.pushBlocks(model, Operation.ASSIGN, List.copyOf(batch.blocks));
+      inFlight.add(new SentBatch(batch.memory, pushed));
       var _ = pushed.whenComplete((_, _) -> progress.accept(bytes));
-      blocks.clear();
-      used = 0;
-      read = 0;
+      batch.blocks.clear();
+      batch.used = 0;
+      batch.read = 0;
     }
   }
 
   /** Waits for the oldest batch; returns its memory. */
   private MemorySegment awaitOldest() {
-    Batch oldest = inFlight.removeFirst();
+    SentBatch oldest = inFlight.removeFirst();
     try {
       var _ = oldest.pushed().join();
     } catch (CompletionException e) {
@@ -163,7 +184,7 @@ public final class ModelWriter implements AutoCloseable {
 
   /** Waits until all is stored. Nothing is written afterwards. */
   public void finish() {
-    send();
+    open.forEach(this::send);
     session.flush();
   }
 
