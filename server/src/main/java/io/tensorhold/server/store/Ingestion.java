@@ -39,7 +39,7 @@ final class Ingestion {
   void run(FlushBatch writes, boolean apart, Runnable before, Predicate<RocksDBException> continues)
       throws RocksDBException {
     List<String> files = new ArrayList<>();
-    try (EnvOptions env = new EnvOptions();
+    try (EnvOptions env = fileOptions();
         IngestExternalFileOptions ingest = new IngestExternalFileOptions().setMoveFiles(true)) {
       if (apart) {
         try (SstFileWriter writer = stage(env, files)) {
@@ -76,7 +76,7 @@ final class Ingestion {
   void delete(List<byte[]> keys) throws RocksDBException {
     database.requireOpen();
     List<String> files = new ArrayList<>();
-    try (EnvOptions env = new EnvOptions();
+    try (EnvOptions env = fileOptions();
         IngestExternalFileOptions ingest = new IngestExternalFileOptions().setMoveFiles(true)) {
       try (SstFileWriter writer = stage(env, files)) {
         for (byte[] key : keys) {
@@ -89,6 +89,11 @@ final class Ingestion {
     } finally {
       deleteFiles(files);
     }
+  }
+
+  /** Files that are written for ingestion do not take this from the database's options. */
+  private EnvOptions fileOptions() {
+    return new EnvOptions().setUseDirectWrites(options.useDirectIoForFlushAndCompaction());
   }
 
   private void ingest(List<String> files, IngestExternalFileOptions options)
