@@ -76,6 +76,9 @@ public final class OffHeap {
 
   private static final int LINE_BYTES = 64;
 
+  /** Beyond these, the processor follows a reader by itself. */
+  private static final int TOUCHED_BYTES = 1024;
+
   /**
    * Size of a huge page. Memory of a multiple of this size uses such pages, which halves the cost
    * of random reads: the processor's cache of page addresses covers more of it.
@@ -190,24 +193,28 @@ public final class OffHeap {
   }
 
   /**
-   * Prefetches allocated memory, at least one byte, by reading a byte of each of its cache lines.
-   * The caller has to use the returned sum, so that the reads are not optimized away.
+   * Prefetches pieces of allocated memory, of one size and at least one byte, by reading a byte of
+   * each cache line in their first {@value #TOUCHED_BYTES} bytes. The caller has to use the
+   * returned sum, so that the reads are not optimized away.
+   *
+   * <p>It reads the first line of all pieces, then the second of all: a loop this short keeps many
+   * reads under way, and the later lines find their pages translated.
    */
-  public static long touch(long address, long bytes) {
-    long end = address + bytes;
-    long at = address;
+  public static long touch(long[] addresses, int count, long bytes) {
+    long last = Math.min(bytes, TOUCHED_BYTES) - 1;
     long sum = 0;
-    for (; at + 3 * LINE_BYTES < end; at += 4 * LINE_BYTES) { // the reads are more than the loop
-      sum +=
-          ALL.get(ValueLayout.JAVA_BYTE, at)
-              + ALL.get(ValueLayout.JAVA_BYTE, at + LINE_BYTES)
-              + ALL.get(ValueLayout.JAVA_BYTE, at + 2 * LINE_BYTES)
-              + ALL.get(ValueLayout.JAVA_BYTE, at + 3 * LINE_BYTES);
+    for (long line = 0; line < last + LINE_BYTES; line += LINE_BYTES) {
+      sum += sum(addresses, count, Math.min(line, last)); // unaligned, they end in one more line
     }
-    for (; at < end; at += LINE_BYTES) {
-      sum += ALL.get(ValueLayout.JAVA_BYTE, at);
+    return sum;
+  }
+
+  private static long sum(long[] addresses, int count, long offset) {
+    long sum = 0;
+    for (int i = 0; i < count; i++) {
+      sum += ALL.get(ValueLayout.JAVA_BYTE, addresses[i] + offset);
     }
-    return sum + ALL.get(ValueLayout.JAVA_BYTE, end - 1); // unaligned, it may end in one more line
+    return sum;
   }
 
   private static void giveToSystem(MemorySegment memory) {

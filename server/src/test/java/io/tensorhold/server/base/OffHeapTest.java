@@ -65,4 +65,18 @@ class OffHeapTest {
     }
     return bytes;
   }
+
+  /** It reads raw addresses: a byte too far may lie in a page that is not mapped. */
+  @Test
+  void touchReadsEachLineOfAPieceAndNothingBesideIt() {
+    MemorySegment memory = OffHeap.allocate(4096);
+    long[] addresses = {memory.address() + 1000, -1};
+    for (int bytes = 1; bytes <= 1024; bytes++) {
+      memory.fill((byte) 1).asSlice(1000, bytes).fill((byte) 0);
+      assertThat(OffHeap.touch(addresses, 1, bytes)).as("beside %d bytes", bytes).isZero();
+      memory.asSlice(1000, bytes).fill((byte) 1);
+      assertThat(OffHeap.touch(addresses, 1, bytes)).isEqualTo(Math.ceilDiv(bytes - 1, 64) + 1);
+    }
+    OffHeap.free(memory);
+  }
 }

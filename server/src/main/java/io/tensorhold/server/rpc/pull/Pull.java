@@ -17,6 +17,9 @@ interface Pull<H extends Message> {
   /** Whether it is little work to check and answer it, as far as can be seen at once. */
   boolean small();
 
+  /** Has one thread read it: waking a second one costs more than a quick response. */
+  default void readInOneThread() {}
+
   /** Completes when this server's catalog has caught up to the request. */
   CompletableFuture<Void> caughtUp();
 

@@ -153,6 +153,7 @@ public final class PullStream<Q, H extends Message> implements StreamObserver<Q>
       var _ = caughtUp.whenCompleteAsync((done, failure) -> check(pull, failure, false), threads);
     } else if (here && pull.small()) {
       long started = System.nanoTime();
+      pull.readInOneThread();
       check(pull, null, true);
       if (System.nanoTime() - started > QUICK_NANOS) {
         synchronized (this) {

@@ -34,7 +34,7 @@ final class RowPull implements Pull<PullRowsHeader> {
   private final ServiceContext server;
   private final RowChecks checks;
   private final PullRowsRequest request;
-  private final boolean alone;
+  private boolean helped;
 
   /** Replicas of the request's shards, in their order. */
   private final List<ShardState> replicas;
@@ -50,7 +50,7 @@ final class RowPull implements Pull<PullRowsHeader> {
     this.server = server;
     this.checks = checks;
     this.request = request;
-    this.alone = alone;
+    this.helped = alone;
     this.replicas = new ArrayList<>(request.getShardsCount());
   }
 
@@ -62,6 +62,11 @@ final class RowPull implements Pull<PullRowsHeader> {
   @Override
   public boolean small() {
     return request.getKeysCount() <= SMALL_ROWS;
+  }
+
+  @Override
+  public void readInOneThread() {
+    helped = false;
   }
 
   @Override
@@ -140,7 +145,7 @@ final class RowPull implements Pull<PullRowsHeader> {
     for (int i = 0; i < half; i++) {
       firstKeys += request.getShards(i).getCount();
     }
-    if (!alone || firstKeys < ALONE_ROWS) {
+    if (!helped || firstKeys < ALONE_ROWS) {
       readAll(pull, rows, 0, replicas.size(), 0);
     } else { // half of the shards for another thread: rows are waited for, from memory or disk
       int middle = firstKeys;

@@ -117,17 +117,20 @@ final class RowCache {
   }
 
   /**
-   * Prefetches the first {@code bytes} bytes of some rows. The processor loads several of them at
-   * once, where one after another would cost the memory's latency each.
+   * Prefetches the flags and the first {@code bytes} bytes of some rows. The processor loads
+   * several of them at once, where one after another would cost the memory's latency each.
    */
   void touch(int[] slots, int from, int to, long bytes) {
+    long[] addresses = new long[to - from];
+    int count = 0;
     long sum = 0;
     for (int i = from; i < to; i++) {
       if (slots[i] != ABSENT) {
-        sum += OffHeap.touch(page(slots[i]).address() + offset(slots[i]), bytes);
+        addresses[count++] = page(slots[i]).address() + offset(slots[i]);
+        sum += flags.get(slots[i]);
       }
     }
-    touched += sum;
+    touched += sum + OffHeap.touch(addresses, count, bytes);
   }
 
   /** Records a use of a row, for eviction. */

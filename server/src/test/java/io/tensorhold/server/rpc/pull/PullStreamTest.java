@@ -31,6 +31,7 @@ class PullStreamTest {
 
   private final Queue<Runnable> others = new ArrayDeque<>();
   private final List<Long> answered = new ArrayList<>();
+  private final List<Long> inOneThread = new ArrayList<>();
   private final CompletableFuture<Void> news = new CompletableFuture<>();
   private final DurationHistogram durations = new DurationHistogram();
   private final PullStream<Long, PullHeader> stream =
@@ -53,6 +54,7 @@ class PullStreamTest {
     stream.onNext(0L);
     assertThat(answered).hasSize(PullStream.BACKOFF + 2).endsWith(0L);
     assertThat(others).isEmpty();
+    assertThat(inOneThread).as("those that don't follow a slow one").containsExactly(1L, 0L);
     assertThat(durations.counts())
         .satisfies(all -> assertThat(LongStream.of(all).sum()).isEqualTo(PullStream.BACKOFF + 2));
   }
@@ -99,6 +101,11 @@ class PullStreamTest {
     @Override
     public boolean small() {
       return true;
+    }
+
+    @Override
+    public void readInOneThread() {
+      inOneThread.add(id);
     }
 
     @Override
