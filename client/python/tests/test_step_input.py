@@ -299,3 +299,17 @@ def test_the_step_after_a_lost_answer_and_a_refused_resend_counts(client, name, 
                 worker.step({"w": ONES[:1]})
         worker.step({"w": 10 * ONES[:1]})
     assert client.pull(model)["w"] == -11
+
+
+@pytest.mark.parametrize("codec", ["f16", "q8_0"])
+@pytest.mark.parametrize("bad", [np.nan, -np.inf, 1e30, -1e30])
+def test_a_bad_value_anywhere_in_a_large_gradient_is_refused(client, name, codec, bad):
+    size = (1 << 19) + 5
+    client.create_model(name, {"w": Tensor((size,))}, optimizer=SGD)
+    with client.join(name, gradients=codec) as worker:
+        for at in 0, (1 << 17) - 1, 1 << 17, size - 1:
+            gradient = np.ones(size, np.float32)
+            gradient[at] = bad
+            with pytest.raises(tensorhold.InvalidError, match=f"value {at} of the gradient of w"):
+                worker.step({"w": gradient})
+    assert not client.pull(name)["w"].any()

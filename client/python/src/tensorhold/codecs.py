@@ -189,19 +189,20 @@ def _encode(codec: Codec, x: Floats, fraction: float) -> Bytes:
     if codec is Codec.TOPK:
         return _topk(x, fraction)
     groups = _groups(x, codec.group)
-    magnitudes = np.abs(groups)
-    absmax = magnitudes.max(axis=1)
     if codec is Codec.Q8_0:
-        d = absmax / np.float32(127)
+        d = _largest(np.abs(groups)) / np.float32(127)
         scaled = groups * _inverse(d)[:, None]
         codes = np.trunc(scaled + np.copysign(np.float32(0.5), scaled)).astype(np.int8)
         return _pack(codec, "<f2", d, codes.view(np.uint8))
     if codec is Codec.Q8_LINEAR:
+        magnitudes = np.abs(groups)
+        absmax = _largest(magnitudes)
         factor = np.float32(127) / absmax
         absmax = np.where(np.isinf(factor), np.float32(0), absmax)
         factor = np.where(np.isinf(factor), np.float32(0), factor)
         # In the memory of the magnitudes: fresh pages would cost more than the arithmetic.
-        scaled = np.multiply(groups, factor[:, None], out=magnitudes)
+        # `multiply` would first copy each factor once for every element.
+        scaled = np.einsum("ij,i->ij", groups, factor, out=magnitudes)
         return _pack(codec, "<f4", absmax, np.rint(scaled, out=scaled))
     if codec is Codec.Q4_0:
         first = np.take_along_axis(groups, np.abs(groups).argmax(axis=1)[:, None], axis=1)[:, 0]
@@ -217,6 +218,12 @@ def _encode(codec: Codec, x: Floats, fraction: float) -> Bytes:
         bits = np.packbits(np.signbit(groups), axis=1, bitorder="little")
         return _pack(codec, "<f4", (sums / counts).astype(np.float32), bits)
     raise ValueError(f"this client does not encode {codec.label}: the server does")
+
+
+def _largest(magnitudes: Floats) -> Floats:
+    """The maximum of each group. Magnitudes compare like their bits, which is much faster."""
+    bits = magnitudes.reshape(-1).view(np.int32)
+    return np.maximum.reduceat(bits, np.arange(0, len(bits), magnitudes.shape[1])).view(np.float32)
 
 
 def _inverse(d: Floats) -> Floats:

@@ -18,6 +18,8 @@ from tensorhold.errors import error
 
 _IN_ALL_RANGES = float(np.finfo(np.float16).max)
 """The largest magnitude that every codec holds."""
+_CACHED = 1 << 17
+"""Elements that fit the processor's second-level cache."""
 
 
 @dataclass(frozen=True)
@@ -100,22 +102,28 @@ class Encoder:
         flat = values.reshape(-1)
         if source is not Codec.F32:
             flat = decode(source, flat.view(np.uint8), len(flat))
-        kept = self.codec.error_feedback or not parameter.model.spec.allow_nonfinite
-        if kept and (bad := first_nonfinite(flat)) is not None:
+        finite = not parameter.model.spec.allow_nonfinite
+        ranged = finite and self.codec != GradientCodec()
+        if ranged and self._surely_in_range(parameter, flat):
+            return flat
+        if (finite or self.codec.error_feedback) and (bad := first_nonfinite(flat)) is not None:
             raise error(
                 "NONFINITE",
                 f"value {bad} of the gradient of {parameter.name} is NaN or infinite: no bucket "
                 f"that holds it was sent",
             )
-        if not parameter.model.spec.allow_nonfinite and self.codec != GradientCodec():
+        if ranged:
             self._require_in_range(parameter, flat)
         return flat
+
+    def _surely_in_range(self, parameter: Parameter, flat: NDArray[np.float32]) -> bool:
+        """Whether the largest magnitudes of gradient and residual prove all values finite."""
+        residual = self.residuals.get(parameter.id)
+        return self._holds(_peak(flat) + (0 if residual is None else _peak(residual)))
 
     def _require_in_range(self, parameter: Parameter, flat: NDArray[np.float32]) -> None:
         """Refuses what encoding makes infinite: one shard would, and others make the step."""
         residual = self.residuals.get(parameter.id)
-        if self._holds(_peak(flat) + (0 if residual is None else _peak(residual))):
-            return
         with np.errstate(over="ignore"):
             sent = flat if residual is None else flat + residual
         if not self._holds(_peak(sent)):
@@ -159,8 +167,9 @@ class Encoder:
 
 
 def _peak(values: NDArray[np.float32]) -> float:
-    """The largest magnitude, without a copy."""
-    return float(max(values.max(initial=0), -values.min(initial=0)))
+    """The largest magnitude, or NaN, without a copy; each chunk comes from memory once."""
+    chunks = (values[at : at + _CACHED] for at in range(0, len(values), _CACHED))
+    return float(np.abs([(chunk.max(), chunk.min()) for chunk in chunks]).max(initial=0))
 
 
 class StepPlan:
