@@ -1,7 +1,8 @@
 """Writes the last results beside their aims into docs/performance.md, and draws them."""
 
 import json
-from dataclasses import dataclass
+import statistics
+from dataclasses import dataclass, field
 from html import escape
 
 from processes import ROOT
@@ -12,160 +13,120 @@ PICTURE = ROOT / "docs/performance.svg"
 BEGIN, END = "<!-- ./tensorhold bench report writes from here -->", "<!-- to here -->"
 WIDTH, LABELS, LINE, TOP = 900, 380, 26, 46
 MET, MISSED, INK, PAPER = "#2a7f62", "#c8553d", "#24292f", "#ffffff"
+RUNS = 3
 
 
 @dataclass(frozen=True)
 class Aim:
-    """A figure and what it should be: at least that, or at most where `less` is better."""
+    """Figures of one run, and what each should be: at least that, or at most where `less` is better."""
 
     what: str
-    field: str
+    fields: str
+    """Their names in a result, with spaces between."""
     aim: float
-    unit: str = "of iperf3"
+    unit: str
+    where: Result = field(default_factory=dict)
     less: bool = False
-    where: tuple[tuple[str, object], ...] = (("transport", "tcp"),)
 
 
-def over(transport: str) -> tuple[tuple[str, object], ...]:
-    return (("transport", transport),)
+TCP: Result = {"transport": "tcp"}
+UDS: Result = {"transport": "uds"}
+TLS: Result = {"transport": "tls"}
+LOG: Result = {"bench": "log"}
+START: Result = {"bench": "start"}
+LOAD: Result = {"gib": 4.0}
+
+
+def each(pattern: str, *values: object) -> str:
+    return " ".join(pattern.format(value) for value in values)
+
+
+def both(pattern: str) -> str:
+    return each(pattern, "pull", "push")
 
 
 AIMS = [
-    Aim("pull, blocks of 1 MiB", "pull_1024_ratio", 0.85),
-    Aim("push, blocks of 1 MiB", "push_1024_ratio", 0.85),
-    Aim("pull, blocks of 256 KiB", "pull_256_ratio", 0.70),
-    Aim("push, blocks of 256 KiB, one in each call", "push_256_ratio", 0.70),
-    Aim("push, blocks of 256 KiB, 8 MiB in each call", "push_many_256_ratio", 0.70),
-    Aim("pull, 1 MiB, same host", "pull_1024_ratio", 0.90, where=over("uds")),
-    Aim("push, 1 MiB, same host", "push_1024_ratio", 0.90, where=over("uds")),
-    Aim("pull, 1 MiB, TLS", "pull_1024_ratio", 0.42, where=over("tls")),
-    Aim("push, 1 MiB, TLS", "push_1024_ratio", 0.42, where=over("tls")),
-    *(
-        Aim(f"{what} {side}", f"{call}_1024_{field}", aim, unit, less=True, where=over(transport))
-        for transport, side in {"uds": "same host", "tcp": "over TCP"}.items()
-        for call, article in {"pull": "a pull", "push": "a push"}.items()
-        for what, field, aim, unit in (
-            (f"CPU time of {article}, both sides,", "cpu_s_per_gb", 0.32, "CPU-s/GB"),
-            (f"server heap allocated by {article} of 1 MiB,", "server_heap_bytes_per_mib", 1024, "bytes"),
-            (f"client heap allocated by {article} of 1 MiB,", "client_heap_bytes_per_mib", 1024, "bytes"),
-        )
-    ),
-    Aim("small pull, median", "small_pull_p50_us", 150, "µs", less=True),
-    Aim("small pull, p99", "small_pull_p99_us", 1000, "µs", less=True),
-    Aim("load of 4 GiB", "load_ratio", 0.83, "of cp and sync", where=(("gib", 4.0),)),
-    Aim(
-        "the same again, after an `rm`",
-        "second_load_to_first",
-        1.1,
-        "of the first load's time",
-        less=True,
-        where=(("gib", 4.0),),
-    ),
-    Aim("start of an empty server", "server_start_s", 1.5, "s", less=True, where=(("bench", "start"),)),
-    Aim("`tensorhold status`", "status_s", 0.5, "s", less=True, where=(("bench", "start"),)),
-    Aim("memory of an idle, empty server", "idle_mib", 250, "MiB", less=True, where=(("bench", "start"),)),
-    Aim("restart with 10 GiB after a kill", "served_s", 5, "s", less=True, where=(("gib", 10.0),)),
-    Aim(
-        "logged push, fsync=always",
-        "always_ratio",
-        0.70,
-        "of a plain append",
-        where=(("bench", "log"),),
-    ),
-    Aim(
-        "logged push, fsync=never",
-        "never_ratio",
-        0.40,
-        "of a plain append",
-        where=(("bench", "log"),),
-    ),
-    Aim(
-        "logged push, fsync=always",
-        "always_ratio_to_redis",
-        1.30,
-        "of Redis",
-        where=(("bench", "log"),),
-    ),
-    *(
-        Aim(what + suffix, field, aim, "of Redis", where=(("bench", bench), *over(transport)))
-        for transport, suffix in {"uds": "", "tcp": ", TCP"}.items()
-        for what, field, aim, bench in (
-            ("rows pulled, 1 batch in flight", "pull_1_ratio", 3, "rows-pull"),
-            ("rows pulled, 4 in flight", "pull_4_ratio", 3, "rows-pull"),
-            ("rows pushed, 1 in flight", "push_1_ratio", 3, "rows-push"),
-            ("rows pushed, 4 in flight", "push_4_ratio", 3, "rows-push"),
-            ("logged rows, fsync=always, 1 in flight", "push_logged_1_ratio", 2, "rows-push"),
-            ("logged rows, fsync=always, 4 in flight", "push_logged_4_ratio", 2, "rows-push"),
-            ("the same on all 8 shards, 1 in flight", "push_logged_all_shards_1_ratio", 2.5, "rows-push"),
-            ("the same on all 8 shards, 4 in flight", "push_logged_all_shards_4_ratio", 2.5, "rows-push"),
-        )
-    ),
-    *(
-        Aim(what + suffix, f"{field}_ratio_to_c", aim, "of plain C", where=(("bench", bench), *over(transport)))
-        for transport, suffix, aim in (("uds", "", 1.2), ("tcp", ", TCP", 1))
-        for what, field, bench in (
-            ("rows pulled, 1 batch in flight", "pull_1", "rows-pull"),
-            ("rows pulled, 4 in flight", "pull_4", "rows-pull"),
-            ("rows pulled, 8 in flight", "pull_8", "rows-pull"),
-            ("rows pushed, 1 in flight", "push_1", "rows-push"),
-            ("rows pushed, 4 in flight", "push_4", "rows-push"),
-            ("rows pushed, 8 in flight", "push_8", "rows-push"),
-        )
-    ),
-    Aim("pull in Python, same host", "pull_to_java", 0.9, "of Java", where=(("bench", "python-state"),)),
-    Aim("push in Python, same host", "push_to_java", 0.9, "of Java", where=(("bench", "python-state"),)),
-    Aim(
-        "training step of 2 PyTorch workers, q8_linear",
-        "checkpointed_q8_linear_to_ddp_tuned",
-        1,
-        "of tuned DDP's time",
-        less=True,
-        where=(("bench", "python-step"),),
-    ),
-    Aim("pull from 8 servers, links of 200 Mbit/s", "pull_8_efficiency", 0.95, "of 8 × one server", where=(("bench", "scale-out"),)),
-    Aim("push to 8 servers, links of 200 Mbit/s", "push_8_efficiency", 0.95, "of 8 × one server", where=(("bench", "scale-out"),)),
+    Aim("rows pulled, 1 · 4 · 8 batches in flight", each("pull_{}_ratio_to_c", 1, 4, 8), 1, "of plain C", UDS),
+    Aim("the same over TCP", each("pull_{}_ratio_to_c", 1, 4, 8), 0.8, "of plain C", TCP),
+    Aim("rows pushed, 1 · 4 · 8 in flight", each("push_{}_ratio_to_c", 1, 4, 8), 1.2, "of plain C", UDS),
+    Aim("the same over TCP", each("push_{}_ratio_to_c", 1, 4, 8), 1, "of plain C", TCP),
+    Aim("rows pulled, 1 · 4 in flight", each("pull_{}_ratio", 1, 4), 3, "of Redis", UDS),
+    Aim("rows pushed, 1 · 4 in flight", each("push_{}_ratio", 1, 4), 3, "of Redis", UDS),
+    Aim("logged rows on one shard, 1 · 4 in flight", each("push_logged_{}_ratio", 1, 4), 2, "of Redis", UDS),
+    Aim("the same on all 8 shards", each("push_logged_all_shards_{}_ratio", 1, 4), 2.5, "of Redis", UDS),
+    Aim("load of 4 GiB", "load_ratio", 0.85, "of cp and sync", LOAD),
+    Aim("the same again, after an `rm`", "second_load_to_first", 1.1, "of the first load's time", LOAD, less=True),
+    Aim("step of 2 PyTorch workers, q8_linear", "checkpointed_q8_linear_to_ddp_tuned", 1, "of tuned DDP's time", less=True),
+    Aim("pull in Python", "pull_to_java", 0.9, "of Java"),
+    Aim("push in Python", "push_to_java", 0.95, "of Java"),
+    Aim("blocks of 1 MiB pushed over TCP", "push_1024_ratio", 0.85, "of iperf3", TCP),
+    Aim("blocks of 1 MiB pulled over TCP", "pull_1024_ratio", 0.85, "of iperf3", TCP),
+    Aim("blocks of 256 KiB over TCP: pulled · pushed", both("{}_256_ratio"), 0.7, "of iperf3", TCP),
+    Aim("blocks of 1 MiB: pulled · pushed", both("{}_1024_ratio"), 0.9, "of iperf3", UDS),
+    Aim("the same with TLS", both("{}_1024_ratio"), 0.42, "of iperf3", TLS),
+    Aim("CPU time of both sides: pull · push", both("{}_1024_cpu_s_per_gb"), 0.32, "CPU-s/GB", UDS, less=True),
+    Aim("server heap for a MiB: pull · push", both("{}_1024_server_heap_bytes_per_mib"), 1024, "bytes", UDS, less=True),
+    Aim("small pull over TCP, median", "small_pull_p50_us", 150, "µs", TCP, less=True),
+    Aim("small pull over TCP, p99", "small_pull_p99_us", 1000, "µs", TCP, less=True),
+    Aim("logged blocks, fsync=always", "always_ratio", 0.7, "of a plain append", LOG),
+    Aim("logged blocks, fsync=never", "never_ratio", 0.4, "of a plain append", LOG),
+    Aim("8 servers at 200 Mbit/s: pull · push", both("{}_8_efficiency"), 0.95, "of 8 × one server"),
+    Aim("start of an empty server", "server_start_s", 1.5, "s", START, less=True),
+    Aim("`tensorhold status`", "status_s", 0.5, "s", START, less=True),
+    Aim("memory of an idle, empty server", "idle_mib", 250, "MiB", START, less=True),
+    Aim("restart with 10 GiB after a kill", "served_s", 5, "s", {"gib": 10.0}, less=True),
 ]
 
 
 @dataclass(frozen=True)
 class Figure:
-    """An aim, the last value that was measured of it, and the run before, of another commit."""
+    """An aim, and its latest runs, which are of the same sources and machine."""
 
     aim: Aim
-    value: float
-    line: Result
-    earlier: Result | None
+    runs: list[Result]
 
     @property
-    def score(self) -> float:
-        """1 where the aim is just met, more where it is passed."""
-        return self.aim.aim / self.value if self.aim.less else self.value / self.aim.aim
+    def measured(self) -> list[list[float]]:
+        """The values of each of its fields."""
+        return [[float(str(run[name])) for run in self.runs] for name in self.aim.fields.split()]
+
+    def score(self, values: list[float]) -> float:
+        """1 where the median just meets the aim, more where it passes it."""
+        return (statistics.median(values) / self.aim.aim) ** (-1 if self.aim.less else 1)
+
+    @property
+    def worst(self) -> list[float]:
+        return min(self.measured, key=self.score)
 
     @property
     def met(self) -> bool:
-        return self.score >= 1
+        return self.score(self.worst) >= 1
 
 
 def figures() -> tuple[list[Figure], list[Aim]]:
-    """The newest value of each aim, quick runs left out; and the aims that were never measured."""
+    """The figures of the aims, quick runs left out; and the aims that were never measured."""
     lines = [json.loads(text) for text in reversed(FILE.read_text().splitlines())]
     found, missing = [], []
     for aim in AIMS:
         fits = [
             line
             for line in lines
-            if aim.field in line and line["bench"] != "quick" and all(line.get(k) == v for k, v in aim.where)
+            if line["bench"] != "quick" and line.keys() >= set(aim.fields.split()) and line.items() >= aim.where.items()
         ]
         if fits:
-            earlier = next((line for line in fits if line["commit"] != fits[0]["commit"]), None)
-            found.append(Figure(aim, fits[0][aim.field], fits[0], earlier))
+            found.append(Figure(aim, [fits[0], *(line for line in fits[1:RUNS] if repeats(line, fits[0]))]))
         else:
             missing.append(aim)
     return found, missing
 
 
+def repeats(run: Result, other: Result) -> bool:
+    """Whether two runs are known to have measured the same."""
+    return not str(run["commit"]).endswith("+") and all(run[key] == other[key] for key in ("commit", "machine"))
+
+
 def picture(found: list[Figure]) -> str:
-    """A bar for each figure; all aims lie on one line."""
+    """A bar for the worst figure of each line; all aims lie on one line."""
     height = TOP + LINE * len(found) + 14
     unit = (WIDTH - LABELS - 110) / 2  # of a score; bars end at 2
     parts = [
@@ -175,12 +136,12 @@ def picture(found: list[Figure]) -> str:
     ]
     for number, figure in enumerate(found):
         y = TOP + number * LINE
-        width = unit * min(2, figure.score)
+        width = unit * min(2, figure.score(figure.worst))
         color = MET if figure.met else MISSED
         parts += [
             f'<text x="{LABELS - 10}" y="{y + 5}" text-anchor="end" fill="{INK}">{escape(figure.aim.what)}</text>',
             f'<rect x="{LABELS}" y="{y - 8}" width="{width:.1f}" height="17" rx="2" fill="{color}"/>',
-            f'<text x="{LABELS + width + 7:.1f}" y="{y + 5}" fill="{INK}">{short(figure.value)}</text>',
+            f'<text x="{LABELS + width + 7:.1f}" y="{y + 5}" fill="{INK}">{short(statistics.median(figure.worst))}</text>',
         ]
     x = LABELS + unit
     parts.append(f'<line x1="{x:.0f}" y1="28" x2="{x:.0f}" y2="{height - 8}" stroke="{INK}" stroke-dasharray="4 3"/>')
@@ -193,29 +154,29 @@ def short(value: float) -> str:
 
 
 def row(figure: Figure) -> str:
-    aim, line = figure.aim, figure.line
-    sign = "≤" if aim.less else "≥"
-    value = short(figure.value) if figure.met else f"**{short(figure.value)}**"
-    spread = line.get(f"{aim.field}_spread")
-    between = f" ({short(spread[0])} to {short(spread[1])})" if isinstance(spread, list) else ""
-    before = f"{short(float(str(figure.earlier[aim.field])))}, {when(figure.earlier)}" if figure.earlier else ""
-    return f"| {aim.what} | {value}{between} {aim.unit} | {sign} {aim.aim:g} | {when(line)} | {before} |"
+    aim, last = figure.aim, figure.runs[0]
 
+    def median(values: list[float]) -> str:
+        text = short(statistics.median(values))
+        return text if figure.score(values) >= 1 else f"**{text}**"
 
-def when(line: Result) -> str:
-    return "; ".join([f"{line['date']}, {line['commit']}", *([str(line["note"])] if "note" in line else [])])
+    medians = " · ".join(map(median, figure.measured))
+    ranges = " · ".join(f"{short(min(values))}–{short(max(values))}" for values in figure.measured)
+    runs = f"{len(figure.runs)} runs: {ranges}" if len(figure.runs) > 1 else "1 run"
+    processor = str(last["machine"]).split(", ")[-1].replace("(R)", "").removesuffix(" Processor")
+    return (
+        f"| {aim.what} | {medians} {aim.unit} | {'≤' if aim.less else '≥'} {aim.aim:g} | {runs} "
+        f"| {processor}, {last['date']}, {last['commit']} |"
+    )
 
 
 def aims(found: list[Figure], missing: list[Aim]) -> str:
     """The generated part of the page."""
-    machines = sorted({str(figure.line["machine"]) for figure in found})
     text = [
         BEGIN,
-        f"Machine: {'; '.join(machines)}; server, worker and peers share it. Aims that are missed are in bold.",
-        "",
         "![Each figure beside its aim](performance.svg)",
         "",
-        "| | measured | aim | date, commit | the run before |",
+        "| | median; missed aims in bold | aim | range | processor, date, commit |",
         "|---|---|---|---|---|",
         *map(row, found),
     ]

@@ -11,6 +11,7 @@ from pathlib import Path
 from processes import ROOT
 
 FILE = ROOT / "bench/results.jsonl"
+MEASURED = ["*/src/main/*", "*pom.xml", "client/python/src", "deploy/bin", "bench/python", "bench/driver/workloads.py"]
 Result = dict[str, object]
 
 
@@ -40,19 +41,19 @@ def machine() -> str:
 
 
 def commit() -> str:
-    """The commit, with a plus where the sources differ from it."""
-    short = subprocess.run(
-        ["git", "-C", str(ROOT), "describe", "--always", "--exclude=*", "--dirty=+"],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    return short.stdout.strip() or "?"
+    """The last commit that changed what is measured, with a plus where that differs from it."""
+
+    def git(*arguments: str) -> str:
+        command = ["git", "-C", str(ROOT), *arguments, "--", *MEASURED]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+
+    return (git("log", "-1", "--format=%h") or "?") + ("+" if git("status", "--porcelain") else "")
 
 
 def append(line: Result) -> None:
     """Notes a run."""
-    noted = {**line, "date": str(datetime.date.today()), "commit": commit(), "machine": machine()}
+    now = datetime.datetime.now(datetime.timezone.utc)
+    noted = {**line, "date": f"{now:%F}", "time": f"{now:%R}", "commit": commit(), "machine": machine()}
     with FILE.open("a") as out:
         out.write(json.dumps(noted) + "\n")
 

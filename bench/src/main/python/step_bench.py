@@ -19,7 +19,7 @@ from torch.nn.parallel import DistributedDataParallel
 import tensorhold
 from tensorhold.torch import RemoteOptimizer, create_from_module
 
-WARM = 25
+WARM = 100
 """Steps of each model in which the server's compiler is still at work."""
 ROUNDS = 5
 STEPS = 3

@@ -10,12 +10,16 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
 import java.time.Duration;
+import java.util.Deque;
 import java.util.List;
 import java.util.Locale;
-import java.util.Random;
+import java.util.Objects;
+import java.util.SplittableRandom;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentLinkedDeque;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Function;
 import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 import java.util.stream.LongStream;
@@ -38,7 +42,7 @@ public final class RowsBench {
   private final double warmup;
   private final int repetitions;
   private final Pattern only;
-  private final Random random = new Random(1);
+  private final SplittableRandom random = new SplittableRandom(1);
 
   /** Starts one batch; the future ends when its answer is there. */
   interface Work {
@@ -100,7 +104,7 @@ public final class RowsBench {
     session.flush();
     boolean logged = durability == Durability.LOGGED;
     for (int inFlight : logged ? new int[0] : IN_FLIGHT) {
-      measure("pull", inFlight, () -> client.pullRows(table, keys(), new float[BATCH * DIM]));
+      measure("pull", inFlight, pulls(target -> client.pullRows(table, keys(), target)));
     }
     for (int inFlight : logged ? IN_FLIGHT_LOGGED : IN_FLIGHT) {
       measure(
@@ -123,12 +127,21 @@ public final class RowsBench {
       }
       boolean logged = !suffix.isEmpty();
       for (int inFlight : logged ? new int[0] : IN_FLIGHT) {
-        measure("redis-mget", inFlight, () -> redis.mget(keys(), new float[BATCH * DIM]));
+        measure("redis-mget", inFlight, pulls(target -> redis.mget(keys(), target)));
       }
       for (int inFlight : logged ? IN_FLIGHT_LOGGED : IN_FLIGHT) {
         measure("redis-mset" + suffix, inFlight, () -> redis.mset(keys(), values));
       }
     }
+  }
+
+  /** Pulls into arrays that are used again, as the C program's is. */
+  private static Work pulls(Function<float[], CompletableFuture<?>> pull) {
+    Deque<float[]> free = new ConcurrentLinkedDeque<>();
+    return () -> {
+      float[] target = Objects.requireNonNullElseGet(free.poll(), () -> new float[BATCH * DIM]);
+      return pull.apply(target).thenRun(() -> free.push(target));
+    };
   }
 
   private static long[] range(long from) {
