@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
+import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.checkpoint.Checkpoint;
@@ -13,10 +14,13 @@ import io.tensorhold.client.internal.copy.ModelWriter;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Shape;
 import io.tensorhold.proto.v1.ListModelsResponse;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.Operation;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -25,6 +29,8 @@ import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.EnumSource;
 
 /** How loads reach the shards, and loads that fail. */
 @ExtendWith(SharedServer.class)
@@ -128,5 +134,25 @@ class ModelLoaderTest {
         .hasSize(w.blocks())
         .allSatisfy((at, value) -> assertThat(value).isEqualTo(at + 1f));
     assertThat(entries).hasSizeLessThanOrEqualTo(w.blocks() / 4 + shards);
+  }
+
+  /** Servers limit the elements of a message, and a few bits each make many. */
+  @ParameterizedTest
+  @EnumSource(names = {"GGML_Q2_K", "GGML_Q1_0", "U8"})
+  void tensorOfFewBitsAnElementIsPushedWholeToALoadingModel(DType dtype) {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("bits of " + dtype);
+    spec.addParametersBuilder().setName("w").setDtypeValue(dtype.id()).addDims(160 << 18);
+    ModelHandle model = client.recreateLoading(spec.build());
+    Parameter w = model.parameter("w");
+    byte[] values = new byte[Math.toIntExact(w.bytes(w.codec()))];
+    Arrays.fill(values, (byte) 1);
+
+    try (Session session = client.openSession("bits")) {
+      session.push(w, Operation.ASSIGN, w.codec(), MemorySegment.ofArray(values)).join();
+    }
+
+    byte[] stored = new byte[values.length];
+    client.pull(client.publish(model).parameter("w"), null, MemorySegment.ofArray(stored));
+    assertThat(Arrays.mismatch(stored, values)).isEqualTo(-1);
   }
 }

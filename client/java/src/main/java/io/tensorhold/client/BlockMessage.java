@@ -117,7 +117,9 @@ final class BlockMessage extends PushMessage {
     while (to < blocks.size() && to - from < WireLimits.PUSH_BATCH_BLOCKS) {
       bytes += blocks.get(to).bytes() + blocks.get(to).absentBytes();
       bytes += (long) Integer.BYTES * blocks.get(to).runs().size(); // as the log has them
-      f32Bytes += blocks.get(to).touchedBytes();
+      // Servers count four bytes for an element of any dtype, also for one of a bit or two.
+      f32Bytes +=
+          Math.max(blocks.get(to).touchedBytes(), load ? 4L * blocks.get(to).elements() : 0);
       if (blocks.get(to).parameter().trained()) { // its optimizer state counts for the server
         mostF32Bytes = WireLimits.PUSH_BATCH_DECODED_BYTES;
       }

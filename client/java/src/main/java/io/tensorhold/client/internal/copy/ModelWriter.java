@@ -76,7 +76,7 @@ public final class ModelWriter implements AutoCloseable {
    * A writer that allocates its batches when it first needs them.
    *
    * @param shards of the cluster, to fill batches by shard; 1 for a single batch at a time
-   * @param batches in flight, with one that is being filled
+   * @param batches in flight before it waits; up to {@value #MOST_OPEN} − 1 more are being filled
    * @param batchBytes at least 4 MiB, the largest block
    * @param progress takes what the sources have counted for a batch, when its push ends
    */
