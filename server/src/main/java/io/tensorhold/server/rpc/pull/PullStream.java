@@ -153,7 +153,6 @@ public final class PullStream<Q, H extends Message> implements StreamObserver<Q>
       var _ = caughtUp.whenCompleteAsync((done, failure) -> check(pull, failure, false), threads);
     } else if (here && pull.small()) {
       long started = System.nanoTime();
-      pull.readInOneThread();
       check(pull, null, true);
       if (System.nanoTime() - started > QUICK_NANOS) {
         synchronized (this) {
@@ -186,6 +185,9 @@ public final class PullStream<Q, H extends Message> implements StreamObserver<Q>
       return;
     }
     if (fresh.isDone() && !fresh.isCompletedExceptionally() && quick) {
+      if (here) {
+        pull.readInOneThread();
+      }
       answerInTurn(pull);
     } else {
       var _ =

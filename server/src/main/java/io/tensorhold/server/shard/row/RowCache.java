@@ -117,7 +117,7 @@ final class RowCache {
   }
 
   /**
-   * Prefetches the flags and the first {@code bytes} bytes of some rows. The processor loads
+   * Prefetches the flags and up to {@code bytes} first bytes of some rows. The processor loads
    * several of them at once, where one after another would cost the memory's latency each.
    */
   void touch(int[] slots, int from, int to, long bytes) {
