@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import statistics
 import subprocess
 import sys
 import time
@@ -57,9 +58,12 @@ def rows_in_c(work: Path, transport: str, seconds: float) -> dict[str, float]:
     program, where = str(work / "rows"), str(work / "rows.sock" if transport == "uds" else free_port())
     source = str(ROOT / "bench/src/main/c/rows.c")
     subprocess.run(["gcc", "-O3", "-march=native", "-ffast-math", "-o", program, source, "-lm", "-lpthread"], check=True)
-    with Running([program, "serve", where, "64"], work / "rows.log", "serves"):
-        values = measured([program, "work", where, "64", "1000000", "1000", str(seconds)])
-    return {name: one[0] for name, one in values.items()}
+    runs = []
+    for _ in range(3):  # one in a few has half the speed of the others
+        (work / "rows.sock").unlink(missing_ok=True)
+        with Running([program, "serve", where, "64"], work / "rows.log", "serves"):
+            runs.append(measured([program, "work", where, "64", "1000000", "1000", str(seconds)]))
+    return {name: statistics.median(run[name][0] for run in runs) for name in runs[0]}
 
 
 def copy_and_sync(source: Path, target: Path) -> float:

@@ -122,7 +122,7 @@ def figures() -> tuple[list[Figure], list[Aim]]:
 
 def repeats(run: Result, other: Result) -> bool:
     """Whether two runs are known to have measured the same."""
-    return not str(run["commit"]).endswith("+") and all(run[key] == other[key] for key in ("commit", "machine"))
+    return not str(run["commit"]).endswith(("+", "?")) and all(run[key] == other[key] for key in ("commit", "machine"))
 
 
 def picture(found: list[Figure]) -> str:

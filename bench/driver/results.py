@@ -11,7 +11,8 @@ from pathlib import Path
 from processes import ROOT
 
 FILE = ROOT / "bench/results.jsonl"
-MEASURED = ["*/src/main/*", "*pom.xml", "client/python/src", "deploy/bin", "bench/python", "bench/driver/workloads.py"]
+MEASURED = ["*/src/main/*", "*pom.xml", "client/python/src", "deploy/bin", "bench"]
+MEASURED += [":!bench/results.jsonl", ":!bench/README.md", ":!bench/driver/report.py"]
 Result = dict[str, object]
 
 
