@@ -25,6 +25,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
@@ -103,7 +104,7 @@ class ModelLoaderTest {
   /** Each message costs the shards more than a MiB of its bytes. */
   @Test
   void blocksOfAShardTravelTogetherAndArriveInTheirPlaces() throws Exception {
-    AtomicLong blocks = new AtomicLong();
+    AtomicInteger blocks = new AtomicInteger();
     Checkpoint checkpoint =
         new Generated(
             block ->
