@@ -121,14 +121,14 @@ class NextVersionTest extends NextVersionFixture {
   /** The file is sent in several pushes, of which only the last has the value. */
   @Test
   void refusedValueChangesNothing() throws IOException {
-    float[] values = new float[600];
+    float[] values = new float[2100];
     done("load", file(values), "--name=diverged", "--seal=v1", "--codec=f16");
     ModelHandle model = client.model("diverged");
     Arrays.fill(values, 2);
     for (float refused : new float[] {Float.NaN, 1e6f}) {
-      values[599] = refused;
+      values[2099] = refused;
       RanCommand ran = run("load", file(values), "--name=diverged", "--seal=v2");
-      assertThat(ran.err()).contains("t599 is NaN or infinite");
+      assertThat(ran.err()).contains("t2099 is NaN or infinite");
       assertThat(client.pullFloats(model.parameter("t0"))).containsOnly(0);
     }
   }
@@ -368,7 +368,7 @@ class NextVersionTest extends NextVersionFixture {
 
   @Test
   void partOfALoadIsNotSealedTrainedOrExported() throws IOException {
-    float[] values = new float[600];
+    float[] values = new float[2100]; // one of four shards gets a full batch of 512 blocks
     done("load", file(values), "--name=cut short", "--seal=v1", "--allow-nonfinite");
     ModelHandle model = client.model("cut short");
     ModelVersions versions = client.versions(model);
