@@ -27,9 +27,12 @@ def certificates(tmp_path_factory) -> Certificates:
     return made
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def small(certificates) -> Iterator[Server]:
-    """A server with heap for fewer streams than one connection may have."""
+    """A server with heap for fewer streams than one connection may have.
+
+    It is not shared, since it logs only one ended connection a second.
+    """
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("TENSORHOLD_HEAP", "72m")
         one = certificates.server("server")
