@@ -61,7 +61,7 @@ def test_follower_whose_disk_has_filled_comes_back_after_a_deletion(start: Start
         push_mebibytes(client, 200, 200)
         until(lambda: "can't be written" in (small.folder / "log").read_text())
         client.delete_model("m")
-    until(lambda: free(small) > 80)
+    until(lambda: free(small) > 100)  # the last file of payloads stays: 32 MiB
     first.command("status", "--wait")
 
 

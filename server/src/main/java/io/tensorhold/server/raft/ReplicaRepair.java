@@ -409,6 +409,7 @@ final class ReplicaRepair implements AutoCloseable {
     shard.stateMachine().replaceDatabase();
     resume(shard, members);
     if (!isDamaged(shard)) {
+      shard.stateMachine().deleteSpares(); // the former log may be what has filled the disk
       messages.remove(shard);
       log.info("shard {} is repaired", shard.shard());
     }

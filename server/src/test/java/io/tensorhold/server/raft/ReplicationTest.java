@@ -3,6 +3,7 @@ package io.tensorhold.server.raft;
 import static io.tensorhold.server.raft.SingleServerNode.until;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.shard.ShardState;
@@ -186,5 +187,30 @@ class ReplicationTest {
                 && catalog.getRaftConf().getPreviousPeers().isEmpty()
                 && catalog.getRaftConf().getPeer(RaftPeerId.valueOf(id), RaftPeerRole.LISTENER)
                     != null);
+  }
+
+  /** No entry follows the copy, which would begin a log that they are before. */
+  @Test
+  void repairedFollowerFreesThePayloadsOfItsFormerLog() throws IOException {
+    for (int starts = 0; starts < 2; starts++) { // each begins a file
+      untilApplied("b", append().join());
+      nodes.stop("b");
+      nodes.start("b");
+    }
+    untilApplied("b", append().join());
+    Path database = ((ShardReplica) nodes.node("b").shard(0)).stateMachine().files().database();
+    nodes.stop("b");
+    GroupLog log = nodes.shardLog("b");
+    List<Path> former = List.of(log.payloadSegment(1), log.payloadSegment(2));
+    assertThat(former).allMatch(Files::exists);
+    long index = append().join();
+    nodes.node("a").flush();
+    Files.writeString(database.resolve("CURRENT"), "damaged");
+
+    nodes.start("b");
+
+    untilApplied("b", index);
+    until("their deletion", () -> former.stream().noneMatch(Files::exists));
+    untilApplied("b", append().join());
   }
 }

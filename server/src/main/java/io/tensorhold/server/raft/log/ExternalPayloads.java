@@ -14,6 +14,7 @@ import org.apache.ratis.proto.RaftProtos.StateMachineLogEntryProto;
 import org.apache.ratis.protocol.RaftClientRequest;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.RaftServer;
+import org.apache.ratis.server.raftlog.RaftLog;
 import org.apache.ratis.statemachine.StateMachine;
 import org.apache.ratis.statemachine.TransactionContext;
 import org.apache.ratis.thirdparty.com.google.protobuf.ByteString;
@@ -76,11 +77,18 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
     }
   }
 
-  /** First index that may be read: what Ratis has in memory, and what its files still hold. */
+  /**
+   * First index that may be read: what Ratis has in memory, and what its files still hold. Of a log
+   * that a copy of the database has emptied, it is the next one.
+   */
   private static long logStart(RaftServer server, RaftGroupId group, GroupLog files) {
     try {
-      return Math.min(
-          server.getDivision(group).getRaftLog().getStartIndex(), GroupLogs.firstIndex(files));
+      RaftLog entries = server.getDivision(group).getRaftLog();
+      long next = entries.getNextIndex();
+      long start = entries.getStartIndex();
+      return start == RaftLog.INVALID_LOG_INDEX && RatisSegment.list(files).isEmpty()
+          ? next
+          : Math.min(start, GroupLogs.firstIndex(files));
     } catch (IOException | IllegalStateException notOpen) {
       return 0;
     }
