@@ -4,6 +4,7 @@ import ctypes
 import errno
 import mmap
 import subprocess
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -75,6 +76,11 @@ class FileFaults:
         shared.number = shared.until = shared.names = shared.failed = 0
         shared.name, shared.fault, shared.error = name.encode(), kind.fault, kind.error
         shared.seconds, shared.number = kind.seconds, number
+
+    def fail_reads(self, seconds: float) -> None:
+        """Counts anew, and has all reads fail for a while."""
+        self.arm("read")
+        self._shared.until = time.monotonic_ns() + int(seconds * 1e9)
 
     def counts(self) -> dict[str, int]:
         """How many calls of each name there were."""

@@ -1,5 +1,6 @@
 """What can happen to a cluster: a method of Faults for each kind of fault."""
 
+import contextlib
 import os
 import random
 import shutil
@@ -148,14 +149,29 @@ class Faults:
         return self.wire(self.random.choice(SERVERS), wire, self.random.uniform(3.0, 8.0))
 
     def full_disk(self) -> str:
-        name = self.random.choice(SERVERS)
+        """Another program takes half of a server's reserve, or the last byte, and all that the server frees then."""
+        name, left = self.random.choice(SERVERS), self.random.choice([DISK_RESERVE // 2, 0])
         filler = self.hosts.disk(name) / "filler"
-        disk = os.statvfs(self.hosts.disk(name))
+        end = time.monotonic() + self.random.uniform(2.0, 8.0)
         with filler.open("wb") as file:
-            os.posix_fallocate(file.fileno(), 0, max(1, disk.f_bavail * disk.f_frsize - DISK_RESERVE // 2))
-        time.sleep(self.random.uniform(2.0, 5.0))
+            while time.monotonic() < end:
+                if (more := shutil.disk_usage(filler).free - left) > 0:
+                    with contextlib.suppress(OSError):  # the server was quicker
+                        os.posix_fallocate(file.fileno(), filler.stat().st_size, more)
+                time.sleep(0.1)
         filler.unlink()
-        return name
+        return f"{name} with {left >> 20} MiB"
+
+    def failed_reads(self) -> str:
+        """A leader's disk reads nothing while another server catches up, and replicas are compared."""
+        name, seconds = self.cluster.leader(), self.random.uniform(6.0, 12.0)
+        self.restart(self.random.choice([other for other in SERVERS if other != name]))
+        self.hosts.files[name].fail_reads(seconds)
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            self.cluster.status(checksums=True)
+            time.sleep(1.0)
+        return f"{name} for {seconds:.1f} s, {self.hosts.files[name].failed} reads"
 
     def flipped_bits(self) -> str:
         """Flips bits of a database file of a server that was stopped, and so has flushed all it holds."""

@@ -1,5 +1,5 @@
 /*
- * File operations that fail. `files` preloads it into servers.
+ * File operations that fail. `files` and `fire` preload it into servers.
  *
  * LAB_FILES: a directory; calls for what lies below it are counted by name, such as "write raft/N/current/log_inprogress_N":
  * the call, and the path with N for numbers and ids. LAB_FAULT: a file that the lab and the server map, with these counts,
@@ -29,7 +29,7 @@ enum fault { NONE, FAIL, HALF, DIE }; /* files.py has the same order, and the sa
 
 struct shared {
   char name[NAME];       /* of the call that is to fail */
-  uint32_t number;       /* the how manieth of this name, from 1; 0: none */
+  uint32_t number;       /* the how manieth of this name, from 1; 0: all up to `until`, whatever their path */
   uint32_t fault, error; /* how, and with which errno */
   uint32_t seconds;      /* for which all calls fail that such a disk, or such a process, refuses; 0: this one alone */
   uint32_t failed;       /* calls that have failed */
@@ -111,7 +111,7 @@ static enum fault meet(const char *call, int fd, const char *path) {
     }
     uint32_t count = at < NAMES ? ++shared->seen[at].count : 0;
     if (shared->until && now() < shared->until) {
-      fault = refuses(shared->error, call) ? FAIL : NONE;
+      fault = (shared->number ? refuses(shared->error, call) : strcmp(shared->name, call) == 0) ? FAIL : NONE;
     } else if (count && count == shared->number && strcmp(shared->name, name) == 0) {
       fault = shared->fault;
       if (shared->seconds) shared->until = now() + shared->seconds * INT64_C(1000000000);

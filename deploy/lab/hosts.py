@@ -2,7 +2,7 @@
 
 The switch is a thread that forwards Ethernet frames between TAP devices. It can cut a host off, and delay, drop and
 reorder its frames, from a seeded generator: what `tc netem` does, on kernels that do not have it. Each host has a wall
-clock that can be wrong, and a disk that can lose its power: see host.c, which is compiled for that. Needs root and `cc`.
+clock that can be wrong, and a disk that can fail or lose its power: see files.c and host.c. Needs root and `cc`.
 """
 
 import ctypes
@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import power
+from failing import FileFaults, library
 
 TUNSETIFF = 0x400454CA
 IFF_TAP_NO_PI = 0x0002 | 0x1000
@@ -120,9 +121,8 @@ class Hosts:
         self.directory = directory
         self.switch = Switch(seed)
         self.processes: list[subprocess.Popen[bytes]] = []
-        self.library = directory / "host.so"
-        source = Path(__file__).with_name("host.c")
-        subprocess.run(["cc", "-std=gnu17", "-O2", "-shared", "-fPIC", "-o", str(self.library), str(source)], check=True)
+        self.libraries = [library(directory / f"{name}.so", f"{name}.c") for name in ("files", "host")]
+        self.files = {name: FileFaults(directory / f"{name}.faults") for name in names}
         for number, name in enumerate(names, start=1):
             self.remove_left_behind(self.namespace(name))
             ip("netns", "add", self.namespace(name))
@@ -204,7 +204,8 @@ class Hosts:
 
     def environment(self, name: str) -> list[str]:
         """What gives a process the host's clock and disk."""
-        own = {"LD_PRELOAD": self.library, "LAB_CLOCK": self.clock(name)}
+        own = {"LD_PRELOAD": ":".join(map(str, self.libraries)), "LAB_CLOCK": self.clock(name)}
+        own |= {"LAB_FILES": self.disk(name), "LAB_FAULT": self.directory / f"{name}.faults"}
         own |= {"LAB_DISK": self.disk(name), "LAB_SYNCED": self.synced(name)}
         return [f"{key}={value}" for key, value in own.items()]
 
