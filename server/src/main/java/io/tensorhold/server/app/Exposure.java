@@ -3,6 +3,8 @@ package io.tensorhold.server.app;
 import io.tensorhold.server.catalog.AccessTable;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.function.Supplier;
@@ -14,8 +16,9 @@ import org.slf4j.LoggerFactory;
  * does not, or is protected.
  *
  * @param hosts that it listens on
+ * @param marker file that a server has which knows of access control, also without the catalog
  */
-record Exposure(List<String> hosts, boolean tls, Supplier<AccessTable> access)
+record Exposure(List<String> hosts, boolean tls, Supplier<AccessTable> access, Path marker)
     implements Supplier<String> {
   private static final Logger log = LoggerFactory.getLogger(Exposure.class);
 
@@ -25,7 +28,7 @@ record Exposure(List<String> hosts, boolean tls, Supplier<AccessTable> access)
       return "";
     }
     List<String> missing = new ArrayList<>();
-    if (!access.get().enforced()) {
+    if (!access.get().enforced() && (access.get().initialized() || !Files.exists(marker))) {
       String command = access.get().initialized() ? "on" : "init";
       missing.add("without access control (tensorhold access %s)".formatted(command));
     }

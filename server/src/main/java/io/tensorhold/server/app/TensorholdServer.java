@@ -179,7 +179,8 @@ public final class TensorholdServer implements AutoCloseable {
       if (http != null) {
         hosts.add(http.getHostString());
       }
-      Exposure exposure = new Exposure(hosts, tls != null, node.catalog().state()::access);
+      Exposure exposure =
+          new Exposure(hosts, tls != null, node.catalog().state()::access, data.files().access());
       ServerReport report =
           new ServerReport(
               node, data.files(), budget, traffic, disk, writePath::waitedMillis, exposure);

@@ -115,7 +115,7 @@ final class CatalogCommands {
         case REPLACE -> members.replace(command.getReplace(), atIndex);
         case SEAL -> seal(command.getSeal(), logged);
         case SEALED -> versions.sealed(command.getSealed());
-        case DROP_VERSION -> drop(command.getDropVersion());
+        case DROP_VERSION -> drop(command.getDropVersion(), logged);
         case TAG_VERSION -> tag(command.getTagVersion(), atIndex, logged);
         case RENAME_MODEL -> rename(command.getRenameModel(), atIndex, logged);
         case VERSION_FREED ->
@@ -344,9 +344,15 @@ final class CatalogCommands {
     return editions.tag(request, atIndex);
   }
 
-  private Plan drop(CatalogCommand.DropVersion drop) {
+  private Plan drop(CatalogCommand.DropVersion drop, boolean logged) {
     if (drop.getUnsealed() != 0) {
       return Plan.of(reply -> reply.setVersion(versions.drop(drop)));
+    }
+    StoredModel model = models.get(drop.getModelId());
+    if (!logged && model != null && model.state() == ModelState.DELETING) {
+      // A deleted edition leads to the versions of the others, but keeps its name, and so its
+      // grants, when they are renamed.
+      throw ModelTable.unknown("id " + RefusedModel.shown(model.id()));
     }
     Version version = versions.require(drop.getModelId(), drop.getName());
     versions.requireUntagged(version);

@@ -198,7 +198,7 @@ final class ModelTable {
 
   /** A page of the list of those models whose names meet a condition. */
   ListModelsResponse list(ListModelsRequest request, Predicate<String> listed) {
-    int limit = request.getLimit() == 0 ? PAGE_LIMIT : Math.min(PAGE_LIMIT, request.getLimit());
+    int limit = request.getLimit() <= 0 ? PAGE_LIMIT : Math.min(PAGE_LIMIT, request.getLimit());
     String prefix = request.getPrefix();
     ListModelsResponse.Builder page = ListModelsResponse.newBuilder();
     SortedMap<String, StoredModel> rest =

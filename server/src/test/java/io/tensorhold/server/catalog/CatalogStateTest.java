@@ -17,6 +17,8 @@ import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import java.lang.management.ManagementFactory;
 import java.lang.management.ThreadMXBean;
+import java.util.ArrayList;
+import java.util.List;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
@@ -364,5 +366,57 @@ class CatalogStateTest {
     join.getJoinBuilder().setId("x".repeat(1 << 20));
     assertThatThrownBy(() -> new CatalogState().check(join.build()))
         .hasMessageContaining("at most 512 characters");
+  }
+
+  /** It keeps its name, and so its grants, when the model is renamed. */
+  @Test
+  void deletedEditionDeletesNoVersionOfTheOthers() {
+    CatalogState state = new CatalogState();
+    CatalogCommand.Builder upgrade = CatalogCommand.newBuilder();
+    upgrade.getUpgradeBuilder().setFormatLevel(FormatLevel.EDITIONS);
+    apply(state, upgrade);
+    long first = apply(state, create(1).toBuilder()).getModel().getId();
+    long present = first;
+    long main = 0;
+    List<Long> editions = new ArrayList<>();
+    for (int commit = 1; commit <= 3; commit++) {
+      CatalogCommand.Builder next = create(1 + commit).toBuilder();
+      next.getCreateBuilder().setLoading(true).setEditionOf(present);
+      present = apply(state, next).getModel().getId();
+      next.getSealBuilder().setModelId(present).setName("commit-" + commit);
+      long version = apply(state, next).getVersion().getId();
+      next.getSealedBuilder().setVersion(version);
+      apply(state, next);
+      next.getPublishBuilder().setModelId(present).setMain(main);
+      apply(state, next);
+      main = version;
+      editions.add(present);
+    }
+    CatalogCommand.Builder drop = CatalogCommand.newBuilder();
+    drop.getDropVersionBuilder().setModelId(present).setName("commit-1");
+    apply(state, drop);
+
+    drop.getDropVersionBuilder().setModelId(editions.getFirst()).setName("commit-2");
+    assertThatThrownBy(() -> state.check(drop.build())).hasMessageContaining("no model");
+    drop.getDropVersionBuilder().setModelId(present);
+    assertThat(state.check(drop.build())).isZero();
+  }
+
+  @Test
+  void pageHasItsLimitWhateverIsAskedFor() {
+    CatalogState state = new CatalogState();
+    for (int i = 0; i <= 1000; i++) {
+      CatalogCommand.Builder command = create(0).toBuilder();
+      command.getCreateBuilder().getSpecBuilder().setName("m" + i);
+      apply(state, command);
+    }
+    ListModelsRequest all = ListModelsRequest.newBuilder().setLimit(1 << 31).build();
+    assertThat(state.list(all, name -> true).getModelsCount()).isEqualTo(1000);
+  }
+
+  private static CatalogReply apply(CatalogState state, CatalogCommand.Builder command) {
+    CatalogReply reply = state.apply(1, Math.max(1, state.appliedIndex() + 1), command.build());
+    assertThat(reply.hasRefused()).as("%s", reply).isFalse();
+    return reply;
   }
 }

@@ -59,6 +59,7 @@ final class ArchiveWriter {
   private static final long BATCH_ELEMENTS = 1 << 20;
 
   private static final int BATCH_BLOCKS = 1024;
+  private static final long BATCH_HEAP_BYTES = 128;
 
   /** At a model that is replaced, or loses its version, while it is written. */
   private static final int ATTEMPTS = 3;
@@ -292,6 +293,7 @@ final class ArchiveWriter {
   /** Writes a model as it is now, by way of a version that is gone afterwards. */
   private Written sealed(SavedState state) throws IOException {
     ModelHandle model = state.model();
+    requireHeap(model);
     ModelVersions versions = client.versions(model);
     String name = BackupVersion.name();
     boolean loading = hasUnfinishedLoad(versions);
@@ -374,6 +376,7 @@ final class ArchiveWriter {
       SavedState state, String version, @Nullable Main main, boolean unfinishedLoad)
       throws IOException {
     ModelHandle model = state.model();
+    requireHeap(model);
     ModelVersions versions = client.versions(model);
     Version sealed = versions.get(version);
     Reader reader = versions.reader(version);
@@ -409,6 +412,24 @@ final class ArchiveWriter {
       bytes.addAndGet(layer.bytes());
     }
     return layers;
+  }
+
+  /** Refuses a model whose list of batches alone would end this process, written or not. */
+  private static void requireHeap(ModelHandle model) {
+    long batches = 0;
+    for (Parameter parameter : model.parameters()) {
+      if (parameter.blocks() > 0) {
+        long each = Math.ceilDiv(BATCH_ELEMENTS, Math.max(1, parameter.elementsIn(0)));
+        batches += parameter.blocks() / Math.min(each, BATCH_BLOCKS);
+      }
+    }
+    long heap = Runtime.getRuntime().maxMemory();
+    if (batches * BATCH_HEAP_BYTES > heap) {
+      throw new TensorholdException(
+          "LIMIT",
+          "the tensors of model %s are too large to be listed in this heap: needed=%d MiB heap=%d MiB; raise TENSORHOLD_HEAP, or leave the model out with --except"
+              .formatted(quote(model.name()), batches * BATCH_HEAP_BYTES >> 20, heap >> 20));
+    }
   }
 
   private static List<List<BlockRange>> batches(ModelHandle model, List<ParameterSpec> parameters) {
