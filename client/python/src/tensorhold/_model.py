@@ -306,9 +306,11 @@ class Model(Mapping[str, Parameter]):
         """The shards that hold a block or may hold a row of it."""
         found: set[int] = set(range(self.shard_count)) if self.tables else set()
         for one in self._by_id.values():
-            if len(found) == self.shard_count:
-                break
-            found.update(map(int, set(shards_of(one.placed_as, 0, one.blocks, self.shard_count))))
+            for first in range(0, one.blocks, 4096):  # a tensor can have 2³¹
+                if len(found) == self.shard_count:
+                    return sorted(found)
+                count = min(4096, one.blocks - first)
+                found.update(shards_of(one.placed_as, first, count, self.shard_count).tolist())
         return sorted(found)
 
     @property

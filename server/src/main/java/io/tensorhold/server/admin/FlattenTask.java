@@ -8,6 +8,7 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.shard.ParameterRecords;
 import io.tensorhold.server.shard.ShardState;
+import io.tensorhold.server.shard.StoredBlocks;
 import io.tensorhold.server.shard.command.Command.EvictRows;
 import io.tensorhold.server.shard.command.Command.TakeRows;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -23,7 +24,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.function.Consumer;
-import java.util.function.IntPredicate;
 import java.util.function.LongConsumer;
 import java.util.stream.IntStream;
 
@@ -32,6 +32,11 @@ import java.util.stream.IntStream;
  * once no fork depends on it.
  */
 final class FlattenTask implements CleanupTask {
+  private static final int PAGE_BLOCKS = 1024;
+
+  /** A run ends where a shard lacks so many of the blocks that it would have on average. */
+  private static final int GAP_BLOCKS = 16;
+
   private final PendingFlatten due;
   private final List<ParameterRecord> heirs;
   private final int shards;
@@ -70,7 +75,13 @@ final class FlattenTask implements CleanupTask {
 
   private boolean dependsOnVersion(ShardLog shard, ParameterRecord heir) {
     ParameterRecord known = shard.state().parameter(heir.id());
-    return known == null ? isPlacedOn(shard.shard(), heir) : known.parent(due.version()) != null;
+    return known == null
+        ? !isDeleted(shard, heir) && isPlacedOn(shard.shard(), heir)
+        : known.parent(due.version()) != null;
+  }
+
+  private static boolean isDeleted(ShardLog shard, ParameterRecord heir) {
+    return shard.state().dropped(heir.id(), heir.id());
   }
 
   /** Other shards get no record of it: the catalog's limit counts one for a small tensor. */
@@ -84,46 +95,85 @@ final class FlattenTask implements CleanupTask {
   /** Logs the commands of a shard, with as many blocks in an entry as pushes may touch. */
   @Override
   public void work(ShardLog shard, LongConsumer space) {
+    shard.fence().join(); // what is copied is listed here: a new leader may not have applied it yet
     long most = mostBytes(shard.state());
-    Consumer<byte[]> log =
-        entry -> {
-          space.accept(most);
-          shard.append(LogEntry.of(entry)).join();
-        };
-    List<byte[]> commands = new ArrayList<>();
-    long touched = 0;
-    int bytes = 0;
+    Entries entries =
+        new Entries(
+            entry -> {
+              space.accept(most);
+              shard.append(LogEntry.of(entry)).join();
+            });
     for (ParameterRecord heir : heirs) {
-      if (!dependsOnVersion(shard, heir)) {
-        continue;
-      }
-      if (bytes > Limits.ENTRY_TARGET_BYTES) { // many small tensors
-        append(log, commands);
-        touched = 0;
-        bytes = 0;
-      }
-      commands.add(EntryFormat.register(heir)); // changes nothing where the shard knows it
-      bytes += commands.getLast().length;
-      if (heir.isTable()) {
-        append(log, commands);
-        takeRows(shard, heir, log);
-      }
-      int from = 0;
-      do {
-        int to = from;
-        while (to < heir.blocks() && touched < Limits.TOUCHED_BYTES) {
-          touched += heir.blockBytes(to++);
+      if (dependsOnVersion(shard, heir)) {
+        entries.add(EntryFormat.register(heir), 0); // changes nothing where the shard knows it
+        ForkParent parent = Objects.requireNonNull(heir.parent(due.version()));
+        ParameterRecord source = shard.state().parameter(parent.parameter());
+        if (source != null && heir.isTable()) {
+          entries.log();
+          takeRows(shard, heir, source, entries.log);
+        } else if (source != null) {
+          takeBlocks(shard, heir, source, entries);
         }
-        commands.add(EntryFormat.take(heir.id(), due.version(), from, to));
-        bytes += commands.getLast().length;
-        from = to;
-        if (touched >= Limits.TOUCHED_BYTES) {
-          append(log, commands);
-          touched = 0;
-        }
-      } while (from < heir.blocks());
+        entries.add(EntryFormat.take(heir.id(), due.version(), heir.blocks(), heir.blocks()), 0);
+      }
     }
-    append(log, commands);
+    entries.log();
+  }
+
+  /**
+   * Takes the runs of blocks that the source stores. A shard looks up each index of a command, and
+   * a tensor can have 2³¹ of which few were ever written.
+   */
+  private void takeBlocks(
+      ShardLog shard, ParameterRecord heir, ParameterRecord source, Entries entries) {
+    StoredBlocks stored = shard.state().stored(source, PAGE_BLOCKS);
+    while (stored.block() < heir.blocks() && !isDeleted(shard, heir)) {
+      int from = stored.block();
+      int to;
+      long touched;
+      do {
+        to = stored.block() + 1;
+        touched = (to - from) * heir.blockBytes(from);
+        stored.take(new HashMap<>());
+      } while (stored.block() < Math.min(heir.blocks(), to + (long) GAP_BLOCKS * shards)
+          && (stored.block() + 1 - from) * heir.blockBytes(from) <= entries.room());
+      entries.add(EntryFormat.take(heir.id(), due.version(), from, to), touched);
+    }
+  }
+
+  /** Commands that are logged together. */
+  private static final class Entries {
+    private final Consumer<byte[]> log;
+    private final List<byte[]> commands = new ArrayList<>();
+    private long touched;
+    private int bytes;
+
+    Entries(Consumer<byte[]> log) {
+      this.log = log;
+    }
+
+    /** Bytes of blocks that the next command may touch. */
+    long room() {
+      return Limits.TOUCHED_BYTES - touched;
+    }
+
+    void add(byte[] command, long touches) {
+      commands.add(command);
+      touched += touches;
+      bytes += command.length;
+      if (room() <= 0 || bytes > Limits.ENTRY_TARGET_BYTES) {
+        log();
+      }
+    }
+
+    void log() {
+      if (!commands.isEmpty()) {
+        log.accept(EntryFormat.of(commands));
+      }
+      commands.clear();
+      touched = 0;
+      bytes = 0;
+    }
   }
 
   /** An estimate of what an entry copies at most. */
@@ -139,17 +189,19 @@ final class FlattenTask implements CleanupTask {
     return Math.min(bytes, Limits.TOUCHED_BYTES);
   }
 
-  private void takeRows(ShardLog shard, ParameterRecord heir, Consumer<byte[]> log) {
-    ForkParent parent = Objects.requireNonNull(heir.parent(due.version()));
-    ParameterRecord source = shard.state().parameter(parent.parameter());
-    if (source == null) {
-      return;
-    }
+  private void takeRows(
+      ShardLog shard, ParameterRecord heir, ParameterRecord source, Consumer<byte[]> log) {
     TakenRows taken = new TakenRows(log, heir);
     boolean hiding = heir.parents().size() > 1; // tombstones hide the rows of parents that stay
     // What the source inherits, the heir reads in those parents itself, or has taken from them.
     try (RowScan own = shard.state().rows().scanOwn(source, due.version())) {
-      taken.addAll(own, i -> hiding || !own.evicted(i));
+      for (int found = own.next(); found > 0 && !isDeleted(shard, heir); found = own.next()) {
+        for (int i = 0; i < found; i++) {
+          if (hiding || !own.evicted(i)) {
+            taken.add(own.key(i));
+          }
+        }
+      }
     }
     taken.log();
   }
@@ -167,16 +219,10 @@ final class FlattenTask implements CleanupTask {
       this.keys = new long[Math.clamp(Limits.TOUCHED_BYTES / heir.rowBytes(), 1, EvictRows.MOST)];
     }
 
-    void addAll(RowScan scan, IntPredicate wanted) {
-      for (int found = scan.next(); found > 0; found = scan.next()) {
-        for (int i = 0; i < found; i++) {
-          if (wanted.test(i)) {
-            keys[count++] = scan.key(i);
-          }
-          if (count == keys.length) {
-            log();
-          }
-        }
+    void add(long key) {
+      keys[count++] = key;
+      if (count == keys.length) {
+        log();
       }
     }
 
@@ -186,13 +232,6 @@ final class FlattenTask implements CleanupTask {
         log.accept(EntryFormat.takeRows(command));
         count = 0;
       }
-    }
-  }
-
-  private static void append(Consumer<byte[]> log, List<byte[]> commands) {
-    if (!commands.isEmpty()) {
-      log.accept(EntryFormat.of(commands));
-      commands.clear();
     }
   }
 

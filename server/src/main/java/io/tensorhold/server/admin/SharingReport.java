@@ -11,16 +11,20 @@ import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.ModelSizes;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.shard.ShardState;
+import io.tensorhold.server.shard.StoredBlocks;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.wire.ShardHash;
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableMap;
 import java.util.Objects;
-import java.util.Set;
+import java.util.PriorityQueue;
+import java.util.Queue;
 import java.util.TreeMap;
-import java.util.stream.Collectors;
 import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 
@@ -29,152 +33,164 @@ import org.jspecify.annotations.Nullable;
  * alone: it shares no code with those who read and free them, and so says whether they are right.
  */
 public final class SharingReport {
-  private static final long MANY = -1;
+  /** Keys of blocks that are held at a time. */
+  private static final int HELD_KEYS = 1 << 14;
 
   /** A model as it is now (version 0) or was. */
   record State(long model, long version) {}
 
-  /** Who reaches a block: the only one, or {@link #MANY}. */
-  private static final class Reach {
-    @Nullable State state;
-    boolean manyStates;
-    long model;
+  /** A tensor of a model, with the states of that. */
+  private record Reader(long id, int blocks, List<Parent> parents, List<State> states) {
+    LongStream sources() {
+      return LongStream.concat(
+          LongStream.of(id), parents.stream().mapToLong(Parent::getParameterId));
+    }
   }
 
-  private final int shard;
+  private final ShardState replica;
   private final int shards;
   private final Map<Long, ParameterRecord> records = new HashMap<>();
-  private final Map<Long, NavigableMap<BlockKey, Boolean>> stored = new HashMap<>();
-  private final Map<Long, int[]> written = new HashMap<>();
-  private final Map<BlockKey, Reach> reached = new HashMap<>();
-  private final Map<State, long[]> ofStates = new HashMap<>();
+
+  /** By the id that places their blocks: only such tensors share any. */
+  private final Map<Long, List<Reader>> families = new HashMap<>();
+
   private final SharedRows rows;
+
+  /** Bytes that a state reaches, and that it alone does. */
+  private final Map<State, long[]> ofStates = new HashMap<>();
+
+  /** Bytes that only the states of a model reach. */
+  private final Map<Long, Long> ofModels = new TreeMap<>();
+
+  private long storedBytes;
+  private long unreachedBytes;
 
   private SharingReport(ShardState replica, int shards) {
     this.rows = new SharedRows(replica);
-    this.shard = replica.shard();
+    this.replica = replica;
     this.shards = shards;
+    replica.parameters().forEach(parameter -> records.put(parameter.id(), parameter));
   }
 
-  /** The report of a shard. */
+  /** The report of a shard. Its memory does not grow with the number of blocks or rows. */
   public static Sharing of(ShardState replica, int shards, CatalogState catalog) {
     SharingReport report = new SharingReport(replica, shards);
-    for (ParameterRecord parameter : replica.parameters()) {
-      report.records.put(parameter.id(), parameter);
-      report.stored.put(parameter.id(), replica.stored(parameter));
-    }
     for (StoredModel stored : catalog.all()) {
       if (stored.state() != ModelState.DELETING) {
         Model model = stored.decode();
-        report.reach(model, 0);
+        List<State> states = new ArrayList<>(List.of(new State(model.getId(), 0)));
         for (Version version : catalog.versions(all -> all.of(model.getId()))) {
           if (version.getModelId() == model.getId()) { // and not of another edition
-            report.reach(model, version.getId());
+            states.add(new State(model.getId(), version.getId()));
           }
         }
+        report.addReaders(model, states);
       }
     }
     return report.sum();
   }
 
-  private void reach(Model model, long version) {
-    rows.reach(model, version);
-    State state = new State(model.getId(), version);
-    long[] bytes = ofStates.computeIfAbsent(state, s -> new long[2]);
-    for (ParameterSpec parameter : model.getSpec().getParametersList()) {
-      for (int block : written.computeIfAbsent(parameter.getId(), id -> written(parameter))) {
-        BlockKey key = find(parameter, block, version);
+  private void addReaders(Model model, List<State> states) {
+    for (State state : states) {
+      rows.reach(model, state.version);
+      ofStates.put(state, new long[2]);
+    }
+    for (ParameterSpec one : model.getSpec().getParametersList()) {
+      Reader reader = new Reader(one.getId(), ModelSizes.blocks(one), one.getParentsList(), states);
+      if (!one.hasTable() && reader.sources().anyMatch(records::containsKey)) {
+        long placed = one.getPlacedAs() == 0 ? one.getId() : one.getPlacedAs();
+        families.computeIfAbsent(placed, _ -> new ArrayList<>()).add(reader);
+      }
+    }
+  }
+
+  /** Counts the blocks of some parameters side by side, one index after another. */
+  private void countBlocks(List<ParameterRecord> stored, long placed, List<Reader> readers) {
+    int page = Math.max(1, HELD_KEYS / Math.max(1, stored.size()));
+    Queue<StoredBlocks> cursors = new PriorityQueue<>(Comparator.comparingInt(StoredBlocks::block));
+    stored.forEach(parameter -> cursors.add(replica.stored(parameter, page)));
+    while (!cursors.isEmpty() && cursors.element().block() != StoredBlocks.END) {
+      int block = cursors.element().block();
+      NavigableMap<BlockKey, Boolean> keys = new TreeMap<>();
+      while (cursors.element().block() == block) {
+        StoredBlocks cursor = cursors.remove();
+        cursor.take(keys);
+        cursors.add(cursor);
+      }
+      boolean here = ShardHash.shard(placed, block, shards) == replica.shard();
+      countBlock(keys, block, here ? readers : List.of());
+    }
+  }
+
+  private void countBlock(NavigableMap<BlockKey, Boolean> keys, int block, List<Reader> readers) {
+    Map<BlockKey, List<State>> reached = new HashMap<>();
+    for (Reader reader : readers) {
+      for (State state : reader.states) {
+        BlockKey key = block < reader.blocks ? find(keys, reader, block, state.version) : null;
         if (key != null) {
-          bytes[0] += bytes(key);
-          note(key, state);
+          reached.computeIfAbsent(key, _ -> new ArrayList<>()).add(state);
         }
       }
     }
+    keys.forEach(
+        (key, written) -> {
+          if (written) {
+            ParameterRecord parameter = Objects.requireNonNull(records.get(key.parameter()));
+            add(reached.getOrDefault(key, List.of()), parameter.blockBytes(block));
+          }
+        });
   }
 
-  /** Blocks that the parameter or one of its parents has here: a tensor can have 2³¹ others. */
-  private int[] written(ParameterSpec parameter) {
-    long placed = parameter.getPlacedAs() == 0 ? parameter.getId() : parameter.getPlacedAs();
-    int blocks = ModelSizes.blocks(parameter);
-    LongStream parents = parameter.getParentsList().stream().mapToLong(Parent::getParameterId);
-    return LongStream.concat(LongStream.of(parameter.getId()), parents)
-        .mapToObj(stored::get)
-        .filter(Objects::nonNull)
-        .flatMapToInt(keys -> keys.keySet().stream().mapToInt(BlockKey::block))
-        .distinct()
-        .filter(block -> block < blocks && ShardHash.shard(placed, block, shards) == shard)
-        .toArray();
-  }
-
-  private void note(BlockKey key, State state) {
-    Reach reach = reached.computeIfAbsent(key, k -> new Reach());
-    if (reach.state == null) {
-      reach.state = state;
-      reach.model = state.model;
-    } else {
-      reach.manyStates = true;
-      reach.model = reach.model == state.model ? state.model : MANY;
-    }
-  }
-
-  /** The stored block that is a parameter's in a version; null: it is zeros. */
-  private @Nullable BlockKey find(ParameterSpec parameter, int block, long version) {
-    BlockKey own = find(parameter.getId(), block, version);
-    for (Parent parent : parameter.getParentsList()) {
+  /** The stored block that is a tensor's in a version; null: it is zeros. */
+  private static @Nullable BlockKey find(
+      NavigableMap<BlockKey, Boolean> keys, Reader reader, int block, long version) {
+    BlockKey own = find(keys, new BlockKey(reader.id, block), version);
+    for (Parent parent : reader.parents) {
       if (own != null) {
         return own;
       }
-      own = find(parent.getParameterId(), block, parent.getVersion());
+      own = find(keys, new BlockKey(parent.getParameterId(), block), parent.getVersion());
     }
     return own;
   }
 
-  private @Nullable BlockKey find(long parameter, int block, long version) {
-    NavigableMap<BlockKey, Boolean> all = stored.getOrDefault(parameter, new TreeMap<>());
-    BlockKey live = new BlockKey(parameter, block);
+  private static @Nullable BlockKey find(
+      NavigableMap<BlockKey, Boolean> keys, BlockKey live, long version) {
     // On disk the live block stands first, then the newest version.
-    BlockKey found = version == 0 ? live : all.floorKey(live.at(version));
-    return found != null && found.sameBlock(live) && all.getOrDefault(found, false) ? found : null;
+    BlockKey found = version == 0 ? live : keys.floorKey(live.at(version));
+    return found != null && found.sameBlock(live) && keys.getOrDefault(found, false) ? found : null;
   }
 
-  private long bytes(BlockKey key) {
-    return records.get(key.parameter()).blockBytes(key.block());
-  }
-
-  private void addRows(
-      Set<State> states, long bytes, Map<Long, long[]> ofModels, long[] storedAndUnreached) {
-    storedAndUnreached[0] += bytes;
-    storedAndUnreached[1] += states.isEmpty() ? bytes : 0;
+  /** Counts stored bytes that some states reach. */
+  private void add(Collection<State> states, long bytes) {
+    storedBytes += bytes;
+    unreachedBytes += states.isEmpty() ? bytes : 0;
     for (State state : states) {
-      long[] reaches = ofStates.get(state);
+      long[] reaches = Objects.requireNonNull(ofStates.get(state));
       reaches[0] += bytes;
       reaches[1] += states.size() == 1 ? bytes : 0;
     }
-    Set<Long> models = states.stream().map(State::model).collect(Collectors.toSet());
-    if (models.size() == 1) {
-      ofModels.computeIfAbsent(models.iterator().next(), m -> new long[1])[0] += bytes;
+    if (states.stream().map(State::model).distinct().count() == 1) {
+      ofModels.merge(states.iterator().next().model, bytes, Long::sum);
     }
   }
 
   private Sharing sum() {
-    Sharing.Builder sharing = Sharing.newBuilder();
-    Map<Long, long[]> ofModels = new TreeMap<>();
-    long[] ofRows = new long[2];
-    for (ParameterRecord parameter : records.values()) {
+    Map<Long, ParameterRecord> left = new HashMap<>(records);
+    families.forEach(
+        (placed, readers) -> {
+          LongStream ids = readers.stream().flatMapToLong(Reader::sources);
+          countBlocks(
+              ids.mapToObj(left::remove).filter(Objects::nonNull).toList(), placed, readers);
+        });
+    for (ParameterRecord parameter : left.values()) {
       if (parameter.isTable()) {
-        rows.count(parameter, (states, bytes) -> addRows(states, bytes, ofModels, ofRows));
+        rows.count(parameter, this::add);
+      } else {
+        countBlocks(List.of(parameter), parameter.id(), List.of());
       }
     }
-    reached.forEach(
-        (key, reach) -> {
-          long bytes = bytes(key);
-          if (!reach.manyStates && reach.state != null) {
-            ofStates.get(reach.state)[1] += bytes;
-          }
-          if (reach.model != MANY) {
-            ofModels.computeIfAbsent(reach.model, m -> new long[1])[0] += bytes;
-          }
-        });
+    Sharing.Builder sharing = Sharing.newBuilder();
     ofStates.forEach(
         (state, bytes) ->
             sharing.addStates(
@@ -185,16 +201,7 @@ public final class SharingReport {
                     .setUniqueBytes(bytes[1])));
     ofModels.forEach(
         (model, bytes) ->
-            sharing.addModels(
-                Sharing.Family.newBuilder().setModelId(model).setUniqueBytes(bytes[0])));
-    long all = ofRows[0];
-    long unreached = ofRows[1];
-    for (NavigableMap<BlockKey, Boolean> blocks : stored.values()) {
-      List<BlockKey> written = blocks.keySet().stream().filter(blocks::get).toList();
-      all += written.stream().mapToLong(this::bytes).sum();
-      unreached +=
-          written.stream().filter(key -> !reached.containsKey(key)).mapToLong(this::bytes).sum();
-    }
-    return sharing.setStoredBytes(all).setUnreachedBytes(unreached).build();
+            sharing.addModels(Sharing.Family.newBuilder().setModelId(model).setUniqueBytes(bytes)));
+    return sharing.setStoredBytes(storedBytes).setUnreachedBytes(unreachedBytes).build();
   }
 }

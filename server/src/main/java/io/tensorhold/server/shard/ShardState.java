@@ -28,7 +28,6 @@ import java.nio.ByteBuffer;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
-import java.util.NavigableMap;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongSupplier;
 import org.jspecify.annotations.Nullable;
@@ -479,7 +478,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
   /** A checksum that is equal on replicas with equal state. Reads every block. */
   public synchronized long checksum() {
     requireOpen();
-    return StateChecksum.of(metadata, blocks, rows, this::stored);
+    return StateChecksum.of(metadata, blocks, rows, parameter -> stored(parameter, 64).rest());
   }
 
   /** A scan of the storage that parameters use, by ascending ids. */
@@ -487,25 +486,9 @@ public final class ShardState implements ShardLock, AutoCloseable {
     return new StorageUsageScan(this, blocks.cache(), rows, store, ids);
   }
 
-  /**
-   * All stored blocks of a parameter, live ones and those preserved for versions; the value is
-   * false if a block had not been written when the version was sealed.
-   *
-   * <p>The keys on disk can't be read without the blocks, which takes seconds for gigabytes: pushes
-   * and pulls continue meanwhile.
-   */
-  public NavigableMap<BlockKey, Boolean> stored(ParameterRecord parameter) {
-    NavigableMap<BlockKey, Boolean> all;
-    synchronized (this) {
-      requireOpen();
-      all = blocks.inMemory(parameter);
-    }
-    List<BlockKey> onDisk = blocks.onDisk(parameter);
-    synchronized (this) {
-      requireOpen();
-      onDisk.stream().filter(blocks.cache()::isKept).forEach(key -> all.put(key, true));
-    }
-    return all;
+  /** A cursor over the stored blocks of a parameter, which holds some so many at a time. */
+  public StoredBlocks stored(ParameterRecord parameter, int pageBlocks) {
+    return new StoredBlocks(this, blocks, parameter, pageBlocks);
   }
 
   /** Memory of blocks and rows, clean and dirty, overlay included. */

@@ -21,23 +21,30 @@ public final class BlockList {
   }
 
   /**
-   * Keys of a parameter's blocks, with those preserved for versions. It takes as long as reading
-   * the blocks, so it is not to be called under the lock of a shard.
+   * Keys of the first live blocks in a range of a parameter's blocks, {@code most} at most. It
+   * takes as long as reading the blocks, so it is not to be called under the lock of a shard.
    *
-   * <p>Where their list is damaged for good, the live blocks are looked for one by one, and some of
-   * those preserved for versions are missing.
-   *
-   * @param count live blocks that the parameter can have
+   * <p>Where their list is damaged for good, they are looked for one by one.
    */
-  public List<BlockKey> of(long parameter, int count) {
+  public List<BlockKey> live(long parameter, int from, int to, int most) {
     List<BlockKey> found = new ArrayList<>();
     try {
-      forEach(new BlockKey(parameter, 0), false, parameter, found::add);
+      forEach(
+          new BlockKey(parameter, from),
+          false,
+          parameter,
+          key -> {
+            if (key.block() < to && key.version() == 0) {
+              found.add(key);
+            }
+            return key.block() < to && found.size() < most;
+          });
     } catch (StoreException e) {
       if (!e.damagedForGood()) {
         throw e;
       }
-      for (int block = 0; block < count; block++) { // the list ends at the damage
+      int block = found.isEmpty() ? from : found.getLast().block() + 1;
+      for (; block < to && found.size() < most; block++) { // the list ends at the damage
         BlockKey key = new BlockKey(parameter, block);
         if (exists(key)) {
           found.add(key);

@@ -182,7 +182,7 @@ class ClosedReplicaTest {
               () -> state.read(TENSOR, 0, 1),
               () -> state.unchanged(TENSOR, 0, 1, 0),
               () -> state.seal(7, 1),
-              () -> state.stored(TENSOR),
+              () -> state.stored(TENSOR, 1),
               () -> state.checksum(),
               () -> state.parameters(),
               () -> state.parameter(7),

@@ -123,7 +123,7 @@ class UnlockedReadsTest {
 
   @Test
   void blocksOfAParameterAreListedWithoutTheLock() {
-    assertThat(shard.state.stored(TENSOR)).hasSize(1);
+    assertThat(shard.state.stored(TENSOR, 8).rest()).hasSize(1);
     assertThat(locked).isNotEmpty().containsOnly(false);
   }
 
@@ -132,7 +132,7 @@ class UnlockedReadsTest {
     apply(EntryFormat.drop(TENSOR.id(), TENSOR.id()));
     shard.flush();
     assertThat(locked).isEmpty();
-    assertThat(shard.store.blocks().of(TENSOR.id(), 1)).isEmpty();
+    assertThat(shard.store.blocks().live(TENSOR.id(), 0, 1, 1)).isEmpty();
   }
 
   @Test

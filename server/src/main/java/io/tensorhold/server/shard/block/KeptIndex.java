@@ -108,6 +108,12 @@ final class KeptIndex {
     }
   }
 
+  /** The first block in a range of a parameter's blocks that has entries; else the range's end. */
+  int next(long parameter, int from, int to) {
+    BlockKey next = histories.ceilingKey(new BlockKey(parameter, from));
+    return next == null || next.parameter() != parameter ? to : Math.min(to, next.block());
+  }
+
   /** Keys of the live blocks of which the parameters from first to last have preserved ones. */
   List<BlockKey> blocks(long first, long last) {
     return List.copyOf(range(histories, first, last).keySet());

@@ -20,9 +20,7 @@ import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreException;
 import java.lang.foreign.MemorySegment;
 import java.util.List;
-import java.util.NavigableMap;
 import java.util.Objects;
-import java.util.TreeMap;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongSupplier;
 import org.jspecify.annotations.Nullable;
@@ -390,28 +388,11 @@ public final class ShardBlocks {
   }
 
   /**
-   * The blocks of a parameter that are in memory or preserved for versions, and whether they were
-   * ever written.
+   * The first live blocks of a parameter on disk from an index on, with those that the next flush
+   * deletes. Reads them, without the shard's lock.
    */
-  public NavigableMap<BlockKey, Boolean> inMemory(ParameterRecord parameter) {
-    TreeMap<BlockKey, Boolean> all = new TreeMap<>();
-    versions.forEach(parameter, all::put);
-    BlocksInMemory inMemory = new BlocksInMemory(parameter);
-    while (inMemory.step(cache)) {}
-    for (int i = 0; i < inMemory.count(); i++) {
-      all.put(new BlockKey(parameter.id(), inMemory.block(i)), true);
-    }
-    return all;
-  }
-
-  /**
-   * The live blocks of a parameter on disk, and those that the next flush deletes. Reads all of
-   * them, without the shard's lock.
-   */
-  public List<BlockKey> onDisk(ParameterRecord parameter) {
-    return store.blocks().of(parameter.id(), parameter.blocks()).stream()
-        .filter(key -> key.version() == 0)
-        .toList();
+  public List<BlockKey> onDisk(ParameterRecord parameter, int from, int most) {
+    return store.blocks().live(parameter.id(), from, parameter.blocks(), most);
   }
 
   public void endFlush(boolean written) {

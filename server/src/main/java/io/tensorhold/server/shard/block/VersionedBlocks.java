@@ -10,10 +10,10 @@ import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.ShardStore;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.NavigableMap;
 import java.util.Objects;
 import java.util.TreeMap;
-import java.util.function.BiConsumer;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -71,9 +71,20 @@ public final class VersionedBlocks {
     changed.put(key, written);
   }
 
-  /** Calls back with the preserved blocks of a parameter, and whether they had been written. */
-  void forEach(ParameterRecord parameter, BiConsumer<BlockKey, Boolean> visitor) {
-    kept.forEach(parameter.id(), 0, parameter.blocks(), visitor);
+  /**
+   * Adds the preserved blocks in a range of a parameter's blocks to a map, with whether they had
+   * been written. It stops behind the block with which the map has {@code most} keys.
+   *
+   * @return the end of what was added
+   */
+  public int addPreserved(
+      ParameterRecord parameter, int from, int to, int most, Map<BlockKey, Boolean> keys) {
+    int block = kept.next(parameter.id(), from, to);
+    while (block < to && keys.size() < most) {
+      kept.forEach(parameter.id(), block, block + 1, keys::put);
+      block = kept.next(parameter.id(), block + 1, to);
+    }
+    return block;
   }
 
   /**
