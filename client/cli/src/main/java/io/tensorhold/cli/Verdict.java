@@ -50,6 +50,7 @@ record Verdict(List<String> problems, Map<String, String> strangers) {
             "shard %d: checksums of replicas differ: %s".formatted(shard.getShard(), sums));
       }
     }
+    answers.forEach((id, status) -> problems.addAll(damage(id, status)));
     Map<String, String> unreachable = unreachable(map, answers);
     for (Server server : map.getServersList()) {
       String id = server.getId();
@@ -84,6 +85,16 @@ record Verdict(List<String> problems, Map<String, String> strangers) {
     }
     problems.addAll(behind);
     return new Verdict(problems, strangers);
+  }
+
+  private static List<String> damage(String server, ServerStatus status) {
+    return status.getReplicasList().stream()
+        .filter(replica -> replica.getDamagedFilesCount() > 0)
+        .map(
+            replica ->
+                "shard %d: no other replica can repair the damaged file %s of server %s: delete the damaged model. If the file stays, restore a backup into a new cluster"
+                    .formatted(replica.getShard(), replica.getDamagedFiles(0), server))
+        .toList();
   }
 
   boolean healthy() {

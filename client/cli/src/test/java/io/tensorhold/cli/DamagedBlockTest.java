@@ -97,6 +97,11 @@ class DamagedBlockTest {
         session.push(whole, Operation.ADD, Codec.F32, all(1)).join();
         assertThat(client.pullFloats(whole)).containsOnly(101 + start);
         assertThat(client.pullFloats(client.model("m").parameter("w2"))).containsOnly(103);
+        if (start == 1) {
+          RanCommand status = RanCommand.of("status", "--servers", server.address());
+          assertThat(status.status()).isNotZero();
+          assertThat(status.out()).contains("no other replica can repair the damaged file");
+        }
       }
     }
   }

@@ -323,13 +323,12 @@ public final class ClusterSurvey {
 
   /**
    * Shards that only a silent server can have. The catalog places a shard on servers before they
-   * have a copy: if all of them respond and none has one, it is still where it moves from.
+   * have a copy: if all of them respond and none has one, it is still where it moves from, which
+   * the catalog does not record.
    */
   private static Stream<Shard> onlyCopyOf(
       String serverId, ClusterMap map, Set<String> responding, List<ShardStatus> copies) {
-    boolean draining = map.getDrainingList().contains(serverId);
     return map.getShardsList().stream()
-        .filter(shard -> draining || shard.getReplicasList().contains(serverId))
         .filter(
             shard ->
                 shard.getReplicasList().stream()

@@ -185,8 +185,10 @@ public final class ServerMetrics implements MultiCollector {
             count(status.getReplicasList(), one -> !one.getDifference().isEmpty()))
         .gauge(
             "tensorhold_shards_damaged",
-            "Replicas on the server that are damaged, and not served until they are repaired.",
-            count(status.getReplicasList(), one -> one.getRole().equals("failed")))
+            "Replicas on the server that are damaged: they wait for a repair, or none can repair them.",
+            count(
+                status.getReplicasList(),
+                one -> one.getRole().equals("failed") || one.getDamagedFilesCount() > 0))
         .counter(
             "tensorhold_replica_refetches",
             "Replicas on the server that differed from most others and were fetched again.",

@@ -95,7 +95,8 @@ public final class ServerReport {
       refetched += comparison.refetched();
       replica
           .setComparedIndex(Math.max(0, comparison.index()))
-          .setDifference(comparison.difference());
+          .setDifference(comparison.difference())
+          .addAllDamagedFiles(node.shard(shard).damagedFiles());
       try {
         ShardState state = node.shard(shard).state();
         memory += state.memoryBytes();

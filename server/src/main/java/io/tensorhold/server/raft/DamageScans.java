@@ -38,7 +38,7 @@ final class DamageScans {
 
   private static long scan(ShardReplica replica) {
     long begun = System.nanoTime();
-    var _ = replica.checksum();
+    replica.verify();
     long now = System.nanoTime();
     return now + VALID_DURATIONS * (now - begun);
   }

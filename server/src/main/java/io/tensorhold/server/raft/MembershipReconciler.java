@@ -333,7 +333,7 @@ final class MembershipReconciler {
     if (scan == null || begun - scan.validUntil > 0) {
       String damage = null;
       try {
-        var _ = shard.checksum();
+        shard.verify();
       } catch (StoreException e) {
         if (!e.damage()) {
           throw new IOException(e.getMessage(), e);
@@ -346,7 +346,7 @@ final class MembershipReconciler {
     }
     if (scan.damage != null) {
       throw new IOException(
-          "its only replica is damaged, and gets no further ones (%s): delete the damaged model, or restore a backup into a new cluster"
+          "its only replica is damaged, and gets no further ones (%s): delete the damaged model. If the file stays, restore a backup into a new cluster"
               .formatted(scan.damage));
     }
   }

@@ -61,6 +61,11 @@ public interface ShardLog {
   /** Flushes this replica within some seconds, in the background. */
   default void flushSoon() {}
 
+  /** Files of this replica's database that are damaged, and that no other replica repairs. */
+  default List<String> damagedFiles() {
+    return List.of();
+  }
+
   /** The result of comparisons of the replicas, as this server has it. */
   ConsistencyStatus comparison();
 

@@ -118,6 +118,21 @@ final class ShardReplica implements ShardLog {
         });
   }
 
+  /**
+   * Reads all that a copy of the database would have.
+   *
+   * @throws io.tensorhold.server.store.StoreException unless it is intact
+   */
+  void verify() {
+    var _ = checksum();
+    stateMachine.verifyFiles();
+  }
+
+  @Override
+  public List<String> damagedFiles() {
+    return stateMachine.damagedFiles();
+  }
+
   @Override
   public long unwrittenBytes() {
     return stateMachine.unwrittenBytes();

@@ -2,6 +2,7 @@ package io.tensorhold.server.store;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Set;
 import org.rocksdb.CompactionOptions;
 import org.rocksdb.CompressionType;
 import org.rocksdb.LiveFileMetaData;
@@ -21,12 +22,12 @@ final class FlushMerge {
 
   private FlushMerge() {}
 
-  /** Merges files, on this thread, if there are too many. */
-  static void run(RocksDB rocks) throws RocksDBException {
+  /** Merges files, on this thread, if there are too many: those after the last damaged one. */
+  static void run(RocksDB rocks, Set<String> damaged) throws RocksDBException {
     if (files(rocks) < MOST) {
       return;
     }
-    List<String> merged = choose(newest(rocks));
+    List<String> merged = choose(newest(rocks, damaged));
     if (merged.isEmpty()) {
       return;
     }
@@ -37,19 +38,20 @@ final class FlushMerge {
   }
 
   /** Whether a merge has twice as many files to begin with as flushes may leave. */
-  static boolean isBehind(RocksDB rocks) throws RocksDBException {
-    return files(rocks) >= 2 * MOST && choose(newest(rocks)).size() >= 2 * MOST;
+  static boolean isBehind(RocksDB rocks, Set<String> damaged) throws RocksDBException {
+    return files(rocks) >= 2 * MOST && choose(newest(rocks, damaged)).size() >= 2 * MOST;
   }
 
   private static int files(RocksDB rocks) throws RocksDBException {
     return Integer.parseInt(rocks.getProperty("rocksdb.num-files-at-level0"));
   }
 
-  /** The files of flushes, the newest first, down to those that RocksDB compacts now. */
-  private static List<LiveFileMetaData> newest(RocksDB rocks) {
+  /** The files of flushes, the newest first, down to one that is damaged or being compacted. */
+  private static List<LiveFileMetaData> newest(RocksDB rocks, Set<String> damaged) {
     List<LiveFileMetaData> files = new ArrayList<>();
     for (LiveFileMetaData file : rocks.getLiveFilesMetaData()) {
-      if (file.level() == 0 && file.beingCompacted()) {
+      if (file.level() == 0
+          && (file.beingCompacted() || damaged.contains(file.fileName().substring(1)))) {
         break;
       }
       if (file.level() == 0) {

@@ -13,6 +13,7 @@ import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BiConsumer;
 import java.util.function.BooleanSupplier;
@@ -21,12 +22,14 @@ import java.util.function.Predicate;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 import org.rocksdb.Checkpoint;
+import org.rocksdb.LiveFileMetaData;
 import org.rocksdb.Options;
 import org.rocksdb.ReadOptions;
 import org.rocksdb.RocksDB;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.RocksIterator;
 import org.rocksdb.Slice;
+import org.rocksdb.SstFileReader;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -46,6 +49,8 @@ public final class ShardStore implements AutoCloseable {
   private final Predicate<String> onDamage;
   private final UnreadableParts unreadable;
   private final DeletedRanges deleted;
+  private final DamagedFiles damagedFiles;
+  private final RocksDbResources shared;
 
   /** Locked during a flush, from its first file on; closing waits for it. */
   private final ReentrantLock flushing = new ReentrantLock();
@@ -70,6 +75,8 @@ public final class ShardStore implements AutoCloseable {
     this.directory = directory;
     this.onDamage = onDamage;
     this.deleted = new DeletedRanges(directory);
+    this.damagedFiles = new DamagedFiles(directory);
+    this.shared = shared;
     this.unreadable = shared.unreadable();
     this.options = shared.options();
     try {
@@ -106,6 +113,9 @@ public final class ShardStore implements AutoCloseable {
     boolean damage = StoreException.isDamage(e);
     // Without another replica, nothing is lost that the disk may still give back.
     boolean mended = (damage || unreadable.lasts(e)) && onDamage.test(text);
+    if (damage && !mended) {
+      damagedFiles.add(text);
+    }
     return new StoreException(text, e, damage || mended, mended);
   }
 
@@ -243,13 +253,7 @@ public final class ShardStore implements AutoCloseable {
       database.requireOpen();
       boolean apart =
           !writes.blocks().isEmpty() && blocks().none(writes.blocks().navigableKeySet());
-      RocksDBException compaction = database.takeCorruption();
-      if (compaction != null) {
-        StoreException failure = failure("can't compact " + directory, compaction);
-        if (failure.beingMended()) {
-          throw failure;
-        }
-      }
+      reportCompaction();
       ingestion.run(
           writes, apart, before, e -> failure("can't flush to " + directory, e).damagedForGood());
       writes
@@ -267,13 +271,56 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
+  /** Reports the damage that a compaction has found; throws if the database is to be replaced. */
+  private void reportCompaction() {
+    RocksDBException compaction = database.takeCorruption();
+    if (compaction != null) {
+      StoreException failure = failure("can't compact " + directory, compaction);
+      if (failure.beingMended()) {
+        throw failure;
+      }
+    }
+  }
+
+  /** Paths of table files that are damaged, and that no other replica repairs. */
+  public List<String> damagedFiles() {
+    return damagedFiles.names().stream().map(name -> directory.resolve(name).toString()).toList();
+  }
+
+  /**
+   * Reads all bytes of the table files, without holding up others. A {@link #scan} leaves out what
+   * is deleted; a copy has that too, and its compaction fails on it.
+   *
+   * @throws StoreException if a file can't be read or is damaged
+   */
+  public void verifyFiles() {
+    try (Options own = shared.options()) {
+      for (LiveFileMetaData live : database.read(RocksDB::getLiveFilesMetaData)) {
+        Path file = directory.resolve(live.fileName().substring(1));
+        try (SstFileReader reader = new SstFileReader(own)) {
+          reader.open(file.toString());
+          reader.verifyChecksum();
+        } catch (RocksDBException e) {
+          if (!Files.notExists(file)) { // else a compaction has read and replaced it
+            throw e;
+          }
+        }
+      }
+    } catch (RocksDBException e) {
+      throw failure("can't read all files of " + directory, e);
+    }
+  }
+
   /** Merges what flushes have written if RocksDB is behind with it, or if much is deleted. */
   public void mergeFlushes() {
     try {
       database.read(
           rocks -> {
-            deleted.compact(rocks);
-            FlushMerge.run(rocks);
+            Set<String> damaged = damagedFiles.names();
+            if (damaged.isEmpty()) {
+              deleted.compact(rocks);
+            }
+            FlushMerge.run(rocks, damaged);
             return null;
           });
     } catch (RocksDBException | Refusal e) {
@@ -289,7 +336,7 @@ public final class ShardStore implements AutoCloseable {
   /** Whether flushes come faster than {@link #mergeFlushes} merges their files. */
   public boolean outrunsMerges() {
     try {
-      return database.read(FlushMerge::isBehind);
+      return database.read(rocks -> FlushMerge.isBehind(rocks, damagedFiles.names()));
     } catch (RocksDBException | Refusal closed) {
       return false;
     }
@@ -385,7 +432,10 @@ public final class ShardStore implements AutoCloseable {
 
   /** Writes a copy of the database, by hard links, to a new directory. */
   public void checkpoint(Path target) {
+    flushing.lock();
     try {
+      reportCompaction();
+      database.resume(); // RocksDB makes none after a failure, and an idle shard has no flush
       database.read(
           rocks -> {
             try (Checkpoint checkpoint = Checkpoint.create(rocks)) {
@@ -395,6 +445,8 @@ public final class ShardStore implements AutoCloseable {
           });
     } catch (RocksDBException e) {
       throw failure("can't checkpoint " + directory, e);
+    } finally {
+      flushing.unlock();
     }
   }
 

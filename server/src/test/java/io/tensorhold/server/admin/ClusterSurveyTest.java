@@ -158,9 +158,7 @@ class ClusterSurveyTest {
 
   @Test
   void serverThatIsDownIsNotRemovedWhileItsOnlyReplicaMoves() {
-    CatalogCommand.Builder drain = CatalogCommand.newBuilder();
-    drain.getDrainBuilder().setServerId("s4");
-    catalog.append(drain.build()).join();
+    // Without a drain: it was taken back, or the shard moves to a new server.
     CatalogCommand.Builder place = CatalogCommand.newBuilder();
     place.getPlaceBuilder().addReplicas("s1").addShardsBuilder().addServers("s2");
     catalog.append(place.build()).join();
@@ -182,6 +180,7 @@ class ClusterSurveyTest {
 
   @Test
   void serverThatIsDownOrInOtherGroupsCanBeRemoved() {
+    held = shardOn("s1", "s2", "s4");
     down.add("s3");
     survey.requireMajorityWithout("s3");
     survey.requireMajorityWithout("s4");

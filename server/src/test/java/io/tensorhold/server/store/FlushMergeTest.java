@@ -8,6 +8,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
+import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -65,7 +66,7 @@ class FlushMergeTest {
       for (int i = 0; i < FLUSHES; i++) {
         flushed += flush(rocks, options, i, expected);
         List<String> before = names(rocks);
-        FlushMerge.run(rocks);
+        FlushMerge.run(rocks, Set.of());
         List<LiveFileMetaData> after = rocks.getLiveFilesMetaData();
         assertThat(after).hasSizeLessThanOrEqualTo(FlushMerge.MOST);
         merged +=
@@ -87,14 +88,14 @@ class FlushMergeTest {
         RocksDB rocks = RocksDB.open(options, folder.resolve("db").toString());
         ExecutorService merger = Executors.newSingleThreadExecutor()) {
       int flushes = 0;
-      while (!FlushMerge.isBehind(rocks) && flushes < FLUSHES) {
+      while (!FlushMerge.isBehind(rocks, Set.of()) && flushes < FLUSHES) {
         var _ = flush(rocks, options, flushes++, expected);
       }
       assertThat(rocks.getProperty("rocksdb.num-files-at-level0")).isEqualTo("24");
       Callable<Boolean> merge =
           () -> {
-            FlushMerge.run(rocks);
-            return FlushMerge.isBehind(rocks);
+            FlushMerge.run(rocks, Set.of());
+            return FlushMerge.isBehind(rocks, Set.of());
           };
       Future<Boolean> running = merger.submit(merge);
       while (!running.isDone() && flushes < FLUSHES) {

@@ -10,7 +10,9 @@ import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RowKey;
+import io.tensorhold.server.raft.SingleServerNode;
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
@@ -240,7 +242,7 @@ class ShardStoreTest {
             () -> store.checkpoint(folder.resolve("copy")),
             () -> store.forEachParameter((id, record) -> {}),
             () -> store.forEachKept((kept, written) -> {}),
-            () -> store.blocks().of(7, 1),
+            () -> store.blocks().live(7, 0, 1, 1),
             () -> store.liveRows().forEach(7, (row, bytes) -> true),
             () -> store.free(ids(7)),
             () -> store.flush(writes),
@@ -301,7 +303,7 @@ class ShardStoreTest {
     long before = store.bytes();
     store.free(ids(8));
     assertThat(before - store.bytes()).isGreaterThan(BLOCKS * WEIGHT_BYTES);
-    assertThat(store.blocks().of(8, BLOCKS)).isEmpty();
+    assertThat(store.blocks().live(8, 0, BLOCKS, 1)).isEmpty();
     assertThat(value(7, BLOCKS - 1)).isEqualTo(7);
     assertThat(value(9, 0)).isEqualTo(9);
   }
@@ -316,7 +318,7 @@ class ShardStoreTest {
     store.free(ids(7));
     store.mergeFlushes();
     assertThat(store.bytes()).isLessThan(2 * BLOCKS * WEIGHT_BYTES);
-    assertThat(store.blocks().of(7, BLOCKS)).isEmpty();
+    assertThat(store.blocks().live(7, 0, BLOCKS, 1)).isEmpty();
     assertThat(value(9, 0)).isEqualTo(9);
   }
 
@@ -419,5 +421,67 @@ class ShardStoreTest {
     store.mergeFlushes();
     assertThat(store.bytes()).isLessThan(3 * BLOCKS * WEIGHT_BYTES / 2);
     assertThat(value(7, 0)).isEqualTo(2);
+  }
+
+  /** Leaves a wrong bit in a deleted parameter, in a file that stays for the sake of others. */
+  private void damageWhatIsDeleted() throws IOException {
+    flush(7, 0, 1);
+    flush(7, 0, 1234.5f);
+    store.free(ids(7));
+    store.close();
+    int damaged = 0;
+    for (Path file : FileUtil.list(folder.resolve("db"))) {
+      if (file.toString().endsWith(".sst") && Files.size(file) > BLOCKS * WEIGHT_BYTES) {
+        byte[] bytes = Files.readAllBytes(file);
+        bytes[BLOCKS * WEIGHT_BYTES / 2] ^= 1;
+        Files.write(file, bytes);
+        damaged++;
+      }
+    }
+    assertThat(damaged).isOne();
+    open();
+  }
+
+  /** Each copy would have it, and all replicas would wait for a repair at their next compaction. */
+  @Test
+  void damageInWhatIsDeletedIsFoundInTheFiles() throws IOException {
+    store.verifyFiles();
+    damageWhatIsDeleted();
+    assertThat(store.blocks().live(7, 0, BLOCKS, BLOCKS)).isEmpty();
+    assertThat(store.damagedFiles()).isEmpty();
+    assertThatThrownBy(store::verifyFiles).hasMessageContaining("checksum mismatch");
+    assertThat(store.damagedFiles()).singleElement().asString().endsWith(".sst");
+  }
+
+  @Test
+  void flushesAreMergedThoughAFileIsDamaged() throws IOException {
+    damageWhatIsDeleted();
+    for (int i = 0; i < 5 * FlushMerge.MOST; i++) {
+      flush(8, 0, i);
+      store.mergeFlushes();
+    }
+    assertThat(store.bytes()).isLessThan(2L * FlushMerge.MOST * BLOCKS * WEIGHT_BYTES);
+    assertThat(value(8, 0)).isEqualTo(5 * FlushMerge.MOST - 1);
+  }
+
+  /** An idle shard has no flush, which would clear the error. */
+  @Test
+  void copyIsMadeAfterACompactionHasFailed() throws Exception {
+    damageWhatIsDeleted();
+    for (int i = 0; i < MERGED_FLUSHES - 2; i++) {
+      flush(8, 0, i);
+    }
+    Path log = folder.resolve("db/LOG");
+    SingleServerNode.until("the compaction", () -> read(log).contains("checksum mismatch"));
+    store.checkpoint(folder.resolve("copy"));
+    assertThat(folder.resolve("copy/CURRENT")).exists();
+  }
+
+  private static String read(Path file) {
+    try {
+      return Files.readString(file);
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
+    }
   }
 }

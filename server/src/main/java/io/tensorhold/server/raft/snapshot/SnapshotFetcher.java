@@ -21,7 +21,6 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
@@ -52,7 +51,7 @@ public final class SnapshotFetcher implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(SnapshotFetcher.class);
   private static final int CONCURRENT = 4;
 
-  /** Time until Ratis is told that a copy has no space: it asks for another one at once. */
+  /** Time until Ratis is told that a copy has no space. */
   private static final long NO_SPACE_SECONDS = 10;
 
   /** Longest wait for the next byte. */
@@ -171,14 +170,12 @@ public final class SnapshotFetcher implements AutoCloseable {
         .exceptionallyCompose(SnapshotFetcher::fail);
   }
 
-  /** Reports a failure, after a while if there was no space. */
+  /** Reports a failure after a while: Ratis asks for another copy at once. */
   private static CompletableFuture<TermIndex> fail(Throwable failure) {
     CompletableFuture<TermIndex> result = new CompletableFuture<>();
-    Executor when =
-        CopySpace.causes(failure)
-            ? CompletableFuture.delayedExecutor(NO_SPACE_SECONDS, TimeUnit.SECONDS)
-            : Runnable::run;
-    when.execute(() -> result.completeExceptionally(failure));
+    long seconds = CopySpace.causes(failure) ? NO_SPACE_SECONDS : 1;
+    CompletableFuture.delayedExecutor(seconds, TimeUnit.SECONDS)
+        .execute(() -> result.completeExceptionally(failure));
     return result;
   }
 

@@ -350,6 +350,22 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     }
   }
 
+  /** See {@link ShardStore#verifyFiles}. */
+  public void verifyFiles() {
+    ShardStore open = store;
+    if (open == null) {
+      throw new Refusal(
+          Reason.UNAVAILABLE, "this server's replica of shard %d is not ready".formatted(shard()));
+    }
+    open.verifyFiles();
+  }
+
+  /** See {@link ShardStore#damagedFiles}. */
+  public List<String> damagedFiles() {
+    ShardStore open = store;
+    return open == null ? List.of() : open.damagedFiles();
+  }
+
   /** The checksums of the state at COMPARE entries. */
   public ReplicaChecksums checksums() {
     return checksums;
