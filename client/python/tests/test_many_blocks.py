@@ -50,7 +50,7 @@ def test_flatten_takes_only_the_blocks_that_were_written(
     client.delete_model(name, flatten=True)
     until(lambda: name not in server.command("status"))  # which names the work that is left
     for place in places:
-        assert np.array_equal(client.pull_slice(fork, "w", place), ones)
+        assert np.array_equal(client.pull_slice(fork["w"], place), ones)
     client.delete_model(fork.name)
 
 
