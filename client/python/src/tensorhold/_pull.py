@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+import numpy as np
+
 from tensorhold._calls import Fill, Receive, fill_block
 from tensorhold._cluster import Attempts, Cluster
-from tensorhold._layout import shards_of
+from tensorhold._layout import shards_of_keys
 from tensorhold._loop import all_ended
 from tensorhold._model import Model
 from tensorhold._shared import LEAST_BYTES, SharedSlots, Slot
@@ -101,12 +103,12 @@ class BlockPull:
         by_leader: dict[str | None, tuple[list[Key], set[int]]] = {}
         for parameter, some in blocks.items():
             placed_as = self._model.by_id(parameter).placed_as
-            shards = shards_of(placed_as, 0, some[-1] + 1, self._cluster.map.shard_count).tolist()
-            for block in some:
-                leader = self._cluster.map.leader(shards[block])
+            shards = shards_of_keys(placed_as, np.array(some), self._cluster.map.shard_count)
+            for block, shard in zip(some, shards.tolist(), strict=True):
+                leader = self._cluster.map.leader(shard)
                 keys, of_shards = by_leader.setdefault(leader, ([], set()))
                 keys.append((parameter, block))
-                of_shards.add(shards[block])
+                of_shards.add(shard)
         return [self._ask(leader, *asked) for leader, asked in by_leader.items()]
 
     async def _ask(self, leader: str | None, keys: list[Key], shards: Collection[int]) -> None:
