@@ -150,8 +150,8 @@ final class Exchange {
     Map<String, String> before = Map.copyOf(headers);
     Lookup present =
         paced == null
-            ? new Lookup(limits.lookupBytes, client)
-            : new Lookup(limits.pacedLookupBytes, paced);
+            ? new Lookup(limits.lookupBytes, client, this::isWanted)
+            : new Lookup(limits.pacedLookupBytes, paced, this::isWanted);
     lookup = present;
     try {
       while (!present.attempt(answer)) {
@@ -437,6 +437,13 @@ final class Exchange {
     if (!written.isSuccess()) {
       throw new IOException("the client has gone", written.cause());
     }
+  }
+
+  /** False if the request only reads, and its client has gone. */
+  private boolean isWanted() {
+    boolean reads =
+        request.method().equals(HttpMethod.GET) || request.method().equals(HttpMethod.HEAD);
+    return !reads || watchConnection().getAsBoolean();
   }
 
   /** Tells whether the client is still connected; for the time after the body was read. */

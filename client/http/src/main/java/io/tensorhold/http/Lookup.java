@@ -4,6 +4,7 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.internal.AnswerGate;
 import java.io.IOException;
+import java.util.function.BooleanSupplier;
 import java.util.regex.Pattern;
 
 /**
@@ -42,14 +43,20 @@ final class Lookup extends AnswerGate {
 
   private final Shares budget;
   private final Object holder;
+  private final BooleanSupplier wanted;
   private long counted;
   private long held;
   private boolean refused;
   private boolean repeatable = true;
   private boolean ended;
 
-  /** A lookup of an address or identity. */
-  Lookup(Shares budget, Object holder) {
+  /**
+   * A lookup of an address or identity.
+   *
+   * @param wanted whether its client still waits for the answer
+   */
+  Lookup(Shares budget, Object holder, BooleanSupplier wanted) {
+    this.wanted = wanted;
     this.budget = budget;
     this.holder = holder;
   }
@@ -68,6 +75,13 @@ final class Lookup extends AnswerGate {
   static void count(int bytes) {
     if (PRESENT.isBound() && !PRESENT.get().admitsAnswer(bytes)) {
       throw busy();
+    }
+  }
+
+  /** Ends this thread's lookup if its client has gone: others may be waiting for its share. */
+  static void requireWanted() {
+    if (PRESENT.isBound() && PRESENT.get() instanceof Lookup own && !own.wanted.getAsBoolean()) {
+      throw new TensorholdException("UNAVAILABLE", "the client has closed the connection");
     }
   }
 
@@ -100,12 +114,12 @@ final class Lookup extends AnswerGate {
 
   /** Gives back the share, and waits for a larger one. */
   synchronized void awaitShare() {
-    long wanted = Math.min(FULL_BYTES, 2 * counted);
+    long share = Math.min(FULL_BYTES, 2 * counted);
     release();
-    if (!budget.await(holder, wanted, PATIENCE_SECONDS)) {
+    if (!budget.await(holder, share, PATIENCE_SECONDS)) {
       throw busy();
     }
-    held = wanted;
+    held = share;
     counted = 0;
     refused = false;
   }

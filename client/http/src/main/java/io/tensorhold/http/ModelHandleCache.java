@@ -4,8 +4,10 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.OptimizerSpec;
 import java.lang.ref.WeakReference;
 import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
 
@@ -46,13 +48,26 @@ final class ModelHandleCache {
   }
 
   /**
-   * A model without its parameters, aliases and metadata. Unlike a shared description, it has the
-   * present hyper-parameters and base.
+   * A model's base, and how it is trained: small, whatever it was created with. Unlike a shared
+   * description, it has the present hyper-parameters and base.
    */
   static Model summary(TensorholdClient client, ModelHandle model) {
     ModelHandle present = isLarge(model) ? client.model(model.name()) : model;
-    Model.Builder summary = present.model().toBuilder();
-    summary.getSpecBuilder().clearParameters().clearAliases().clearMetadata();
+    ModelSpec spec = present.model().getSpec();
+    Model.Builder summary = Model.newBuilder().setBase(present.model().getBase());
+    ModelSpec.Builder training =
+        summary
+            .getSpecBuilder()
+            .setConsistency(spec.getConsistency())
+            .setDurability(spec.getDurability())
+            .setWorkers(spec.getWorkers());
+    OptimizerSpec optimizer = spec.getOptimizer();
+    if (!List.of("", "none").contains(optimizer.getKind())) { // servers check no other's settings
+      training
+          .getOptimizerBuilder()
+          .setKind(optimizer.getKind())
+          .putAllHyper(optimizer.getHyperMap());
+    }
     return summary.build();
   }
 

@@ -270,6 +270,9 @@ final class Snapshot {
   private void pullSums(Reader reader, Codec codec, List<BlockRange> ranges) {
     int next = 0;
     while (next < ranges.size()) {
+      if (next > 0) {
+        Lookup.requireWanted();
+      }
       int first = next;
       for (int blocks = 0; next < ranges.size() && blocks < BATCH_BLOCKS; next++) {
         blocks += ranges.get(next).getCount();

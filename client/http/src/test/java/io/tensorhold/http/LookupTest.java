@@ -54,7 +54,7 @@ class LookupTest {
   }
 
   private Lookup holding(String address) throws IOException {
-    Lookup lookup = new Lookup(budget, address);
+    Lookup lookup = new Lookup(budget, address, () -> true);
     assertThat(lookup.attempt(() -> list(2 * Lookup.FULL_BYTES))).isTrue();
     return lookup;
   }
@@ -62,11 +62,11 @@ class LookupTest {
   @Test
   void largeLookupStartsAgainWhileSmallOnesAndOtherAddressesPass() throws IOException {
     Lookup first = holding("a");
-    Lookup second = new Lookup(budget, "a");
+    Lookup second = new Lookup(budget, "a", () -> true);
     assertThat(second.attempt(() -> list(Lookup.FULL_BYTES))).isFalse();
 
     holding("b");
-    assertThat(new Lookup(budget, "a").attempt(() -> list(1000))).isTrue();
+    assertThat(new Lookup(budget, "a", () -> true).attempt(() -> list(1000))).isTrue();
 
     first.end();
     assertThat(budget.take("c", Lookup.FULL_BYTES)).isTrue();
@@ -85,6 +85,6 @@ class LookupTest {
             list(Lookup.FREE_BYTES / 2);
           }
         };
-    assertThat(new Lookup(budget, "a").attempt(pages)).isFalse();
+    assertThat(new Lookup(budget, "a", () -> true).attempt(pages)).isFalse();
   }
 }

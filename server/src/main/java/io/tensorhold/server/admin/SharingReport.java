@@ -77,14 +77,13 @@ public final class SharingReport {
     SharingReport report = new SharingReport(replica, shards);
     for (StoredModel stored : catalog.all()) {
       if (stored.state() != ModelState.DELETING) {
-        Model model = stored.decode();
-        List<State> states = new ArrayList<>(List.of(new State(model.getId(), 0)));
-        for (Version version : catalog.versions(all -> all.of(model.getId()))) {
-          if (version.getModelId() == model.getId()) { // and not of another edition
-            states.add(new State(model.getId(), version.getId()));
+        List<State> states = new ArrayList<>(List.of(new State(stored.id(), 0)));
+        for (Version version : catalog.versions(all -> all.of(stored.id()))) {
+          if (version.getModelId() == stored.id()) { // and not of another edition
+            states.add(new State(stored.id(), version.getId()));
           }
         }
-        report.addReaders(model, states);
+        stored.inspect(model -> report.addReaders(model, states));
       }
     }
     return report.sum();

@@ -11,6 +11,7 @@ import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.StragglerPolicy;
+import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
@@ -83,12 +84,20 @@ public final class ModelCheck {
   /**
    * Refuses files of a new model whose names lead out of the folder that somebody exports it to.
    *
-   * @throws Refusal NAME_INVALID; LIMIT if it lists more files than it could have parameters
+   * @throws Refusal NAME_INVALID; LIMIT if it lists far more files or tensors than it could have
    */
   static void checkFileNames(ModelSpec spec) {
     if (spec.getFilesCount() > Limits.PARAMETERS) {
       throw Refusal.limit(
           "files", spec.getFilesCount(), Limits.PARAMETERS, "files of a model: value=%d limit=%d");
+    }
+    long listed = spec.getFilesList().stream().mapToLong(UploadedFile::getTensorsCount).sum();
+    if (listed > 2L * Limits.PARAMETERS) {
+      throw Refusal.limit(
+          "files",
+          listed,
+          2L * Limits.PARAMETERS,
+          "tensors that the files of a model list: value=%d limit=%d");
     }
     for (ParameterSpec file : spec.getParametersList()) {
       if (file.getAttachment() && !FileNames.isInside(file.getName())) {

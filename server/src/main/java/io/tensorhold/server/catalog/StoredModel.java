@@ -22,6 +22,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.Consumer;
 
 /**
  * A model in the catalog, with its specification as encoded bytes, which take a fifth of the memory
@@ -37,7 +38,7 @@ public final class StoredModel {
 
   private static final int PARENT_BYTES = 192;
 
-  /** Held to decode a specification for a client, so that many clients take the heap of one. */
+  /** Held to decode a specification for a call, so that many calls take the heap of one. */
   private static final Object DESCRIBING = new Object();
 
   private final CatalogModel model;
@@ -157,6 +158,11 @@ public final class StoredModel {
    * number of {@code spec}. A client parses it to the same as {@link #decode()}.
    */
   Model encoded() {
+    return encoded(model);
+  }
+
+  /** The same of a model as a reply of the catalog has it. */
+  public static Model encoded(CatalogModel model) {
     ByteString spec = model.getSpec();
     if (model.getHyperCount() > 0) {
       synchronized (DESCRIBING) {
@@ -169,6 +175,13 @@ public final class StoredModel {
         .setUnknownFields(
             UnknownFieldSet.newBuilder().addField(Model.SPEC_FIELD_NUMBER, field).build())
         .build();
+  }
+
+  /** Has something look at the model as {@link #created}, and keep little of it: one at a time. */
+  public void inspect(Consumer<Model> look) {
+    synchronized (DESCRIBING) {
+      look.accept(created());
+    }
   }
 
   /** The whole model with the hyper-parameters that it was created with, which its shards know. */

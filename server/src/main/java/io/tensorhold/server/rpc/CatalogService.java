@@ -238,9 +238,10 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
     return append(command)
         .thenApply(
             done -> {
-              Model model = StoredModel.decode(done.getModel());
-              log(model.getSpec().getName(), model.getId(), what, client);
-              return model;
+              long id = done.getModel().getId();
+              StoredModel now = catalog.state().byId(id);
+              log(now == null ? "" : now.name(), id, what, client);
+              return StoredModel.encoded(done.getModel()); // the request's objects are still held
             });
   }
 

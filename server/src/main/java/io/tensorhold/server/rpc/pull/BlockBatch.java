@@ -13,7 +13,9 @@ import io.tensorhold.server.store.BlockLayout;
 import io.tensorhold.wire.Sha256;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import org.jspecify.annotations.Nullable;
 
 /** The blocks of one message: their headers and their memory, until {@link #release}. */
@@ -22,9 +24,13 @@ public final class BlockBatch {
   private final List<BlockHeader> headers = new ArrayList<>();
   private final List<MemorySegment> pieces = new ArrayList<>();
   private final List<Runnable> releases = new ArrayList<>();
+  private final Map<Zeros, BlockHeader> ofZeros = new HashMap<>();
   private long bytes;
   private long headerBytes;
   private long read;
+
+  /** Unwritten blocks whose checksums are equal. A tensor can have millions. */
+  private record Zeros(long parameter, int elements, Codec form) {}
 
   /** An empty message for blocks of the version, and in the form, that a pull requests. */
   public BlockBatch(PullRequest asked) {
@@ -90,7 +96,25 @@ public final class BlockBatch {
     if (write != null) {
       header.getLastWriteBuilder().setParameterId(write.parameter()).setLogIndex(write.logIndex());
     }
-    BlockBuffer buffer = read(state, parameter, block, asked.getVersion());
+    if (write != null && write.parameter() == 0) { // it was never written
+      BlockHeader zeros =
+          ofZeros.computeIfAbsent(
+              new Zeros(parameter.id(), parameter.elementsIn(block), form),
+              _ -> {
+                read += parameter.weightBytes(block);
+                return checksums(parameter.zeroBlock(block), parameter, block, form);
+              });
+      add(header.mergeFrom(zeros).build());
+    } else {
+      BlockBuffer buffer = read(state, parameter, block, asked.getVersion());
+      add(header.mergeFrom(checksums(buffer, parameter, block, form)).build());
+    }
+  }
+
+  /** A header with nothing but the checksums of a block, which is released. */
+  private BlockHeader checksums(
+      BlockBuffer buffer, ParameterRecord parameter, int block, Codec form) {
+    BlockHeader.Builder header = BlockHeader.newBuilder();
     try {
       MemorySegment weights = BlockLayout.weights(buffer.memory());
       if (form == parameter.codec()) {
@@ -103,7 +127,7 @@ public final class BlockBatch {
     } finally {
       buffer.release();
     }
-    add(header.build());
+    return header.build();
   }
 
   private ByteString sha256IfAsked(MemorySegment weights) {
