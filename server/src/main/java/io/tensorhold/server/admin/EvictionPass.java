@@ -3,6 +3,7 @@ package io.tensorhold.server.admin;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.EvictionSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.shard.command.Command.EvictRows;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -41,8 +42,8 @@ final class EvictionPass {
   private @Nullable StepHistogram rationed;
 
   private long evictable = Long.MAX_VALUE;
-  private final long[] keys = new long[EvictRows.MOST];
-  private final long[] indexes = new long[EvictRows.MOST];
+  private long[] keys = {};
+  private long[] indexes = {};
   private int chosen;
   private long lastForgotten;
   private long evicted;
@@ -70,6 +71,9 @@ final class EvictionPass {
     if (table == null) {
       return; // nothing was pushed yet
     }
+    // A row takes its memory until the next flush, and as much again if a version keeps it.
+    keys = new long[Math.clamp(Limits.TOUCHED_BYTES / 2 / table.rowBytes(), 1, EvictRows.MOST)];
+    indexes = new long[keys.length];
     ShardRows rows = shard.state().rows();
     long expired =
         spec.getTtlSeconds() == 0 ? -1 : rows.updatedBefore(now - 1000 * spec.getTtlSeconds());

@@ -58,6 +58,10 @@ final class ReplicaRepair implements AutoCloseable {
   /** Checks between two questions of a stopped replica to its leader: five seconds. */
   private static final int ASKING_CHECKS = 10;
 
+  /** Time after which a copy that was neither resumed nor installed is not needed. */
+  private static final Duration UNUSED = Duration.ofMinutes(1);
+
+  private final Map<ShardReplica, Long> applied = new ConcurrentHashMap<>();
   private final AtomicLong checks = new AtomicLong();
   private final RaftNode raft;
   private final GroupLogs logs;
@@ -265,12 +269,21 @@ final class ReplicaRepair implements AutoCloseable {
           } else if (asks && stopped.contains(shard)) {
             busy.add(shard);
             workers.execute(() -> replaceIfSmaller(shard));
+          } else if (asks && followsLog(shard)) {
+            fetcher.discard(shard.shard(), shard.stateMachine().files(), UNUSED);
           }
         } catch (IOException | RuntimeException e) {
           warn(shard, "shard %d: %s".formatted(shard.shard(), e.getMessage()), e);
         }
       }
     }
+  }
+
+  /** Whether a replica has applied entries since this was last asked: it needs no copy then. */
+  private boolean followsLog(ShardReplica shard) {
+    TermIndex now = shard.stateMachine().getLastAppliedTermIndex();
+    Long before = now == null ? applied.remove(shard) : applied.put(shard, now.getIndex());
+    return now != null && before != null && before < now.getIndex();
   }
 
   /** Has a replica that waits for space repaired, if its leader's copy is much smaller. */

@@ -97,7 +97,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
     store.freeLeftBehind(metadata.dropped);
     LongSupplier half = () -> memory.getAsLong() / 2;
     BooleanSupplier losesDamaged = () -> applying && alone.getAsBoolean();
-    this.rows = new ShardRows(this, store, metadata, half, kernels, losesDamaged);
+    this.rows = new ShardRows(this, store, metadata, half, mostBlocks, kernels, losesDamaged);
     this.blocks =
         new ShardBlocks(
             store,

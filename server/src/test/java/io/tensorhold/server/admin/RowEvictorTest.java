@@ -35,6 +35,7 @@ import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.LongSupplier;
 import java.util.function.Supplier;
 import java.util.stream.IntStream;
+import java.util.stream.LongStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -269,6 +270,39 @@ class RowEvictorTest {
         assertThat(rows(node.shard(0), model)).isOne();
         full.set(false);
         SingleServerNode.until("the eviction", () -> rows(node.shard(0), model) == 0);
+      }
+    }
+  }
+
+  /** Those of one entry have to fit the memory and the disk's reserve, with their copies. */
+  @Test
+  void wideRowsAreEvictedInSeveralEntries(@TempDir Path folder) throws IOException {
+    int dim = 4096;
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      CatalogCommand.Builder command = CatalogCommand.newBuilder();
+      ParameterSpec.Builder rows =
+          command.getCreateBuilder().getSpecBuilder().setName("m").addParametersBuilder();
+      rows.setName("rows").setDtype(DType.F32);
+      rows.getTableBuilder().setDim(dim).getEvictionBuilder().setMinNorm(0.1f);
+      Model model = StoredModel.decode(node.catalog().append(command.build()).join().getModel());
+      append(node, EntryFormat.register(table(model)));
+      MemorySegment zeros = MemorySegment.ofArray(new float[200 * dim]);
+      for (long first = 0; first < 3200; first += 200) { // 50 MiB
+        long[] keys = LongStream.range(first, first + 200).toArray();
+        Tag tag = new Tag(1, ++seq, seq);
+        RowPush push =
+            new RowPush(tag, Operation.ASSIGN, table(model).id(), Codec.F32, keys, zeros);
+        append(node, EntryFormat.step(null, push));
+      }
+      long before = node.shard(0).state().appliedIndex();
+
+      new EvictionPass(node.shard(0), model.getSpec().getParameters(0), 1, 0, false)
+          .run(() -> false);
+
+      assertThat(node.shard(0).state().appliedIndex() - before).isEqualTo(2);
+      try (RowScan left = node.shard(0).state().rows().scan(table(model), Long.MIN_VALUE)) {
+        assertThat(left.next()).isZero();
       }
     }
   }

@@ -209,4 +209,61 @@ class ShardHeapTest {
         null,
         new RowPush(new Tag(1, seq, 0), Operation.GRADIENT, 7, Codec.F32, new long[] {5}, values));
   }
+
+  private static ParameterRecord table(long id) {
+    TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 1);
+    return new ParameterRecord(id, DType.F32, Codec.F32, 0, 256, null, rows);
+  }
+
+  private static byte[] addToRow(long seq, long table) {
+    MemorySegment values = MemorySegment.ofArray(new float[] {1});
+    return EntryFormat.step(
+        null,
+        new RowPush(new Tag(1, seq, seq), Operation.ADD, table, Codec.F32, new long[] {5}, values));
+  }
+
+  @Test
+  void sweepsOfManyTablesShareTheirVersions() {
+    int many = 1000;
+    List<byte[]> log = new ArrayList<>();
+    for (int id = 1; id <= many; id++) {
+      log.add(EntryFormat.register(table(id)));
+      log.add(addToRow(log.size(), id));
+    }
+    for (int version = 1; version <= many; version++) {
+      log.add(EntryFormat.version(VersionChange.seal(version, 1, many)));
+    }
+    for (int id = 1; id <= many; id++) {
+      log.add(addToRow(log.size(), id));
+    }
+    log.add(EntryFormat.version(VersionChange.delete(1, 1, many)));
+    ThreadMXBean thread = (ThreadMXBean) ManagementFactory.getThreadMXBean();
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 1 << 30, rocks)) {
+      shard.replay(log, log.size() - 1);
+      long before = thread.getCurrentThreadAllocatedBytes();
+      shard.beginFlush();
+      assertThat(thread.getCurrentThreadAllocatedBytes() - before).isLessThan(8L * many * many);
+      shard.endFlush();
+    }
+  }
+
+  @Test
+  void rowsThatAreKeptForManySealsAreFlushedByTheirNumber() {
+    List<byte[]> log = new ArrayList<>(List.of(EntryFormat.register(table(7))));
+    for (int version = 1; version <= 20; version++) {
+      log.add(addToRow(log.size(), 7));
+      log.add(EntryFormat.version(VersionChange.seal(version, 7, 7)));
+    }
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 1 << 30, rocks)) {
+      shard.state.close();
+      shard.state =
+          new ShardState(0, shard.store, () -> 1 << 30, () -> 128, Kernels.best(), () -> false);
+      shard.replay(log, log.size() - 1);
+      assertThat(shard.state.pressure()).isEqualTo(FlushPressure.NOW);
+      shard.flush();
+      assertThat(shard.state.pressure()).isEqualTo(FlushPressure.NONE);
+    }
+  }
 }

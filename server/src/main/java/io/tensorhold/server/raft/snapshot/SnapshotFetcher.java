@@ -71,6 +71,9 @@ public final class SnapshotFetcher implements AutoCloseable {
   /** By shard: a fetch deletes the files of any other. */
   private final Map<Integer, Lock> turns = new ConcurrentHashMap<>();
 
+  /** By shard, when its last fetch ended, in {@link System#nanoTime}. */
+  private final Map<Integer, Long> ended = new ConcurrentHashMap<>();
+
   private final ExecutorService threads =
       Executors.newFixedThreadPool(
           CONCURRENT, Thread.ofPlatform().name("fetch-", 0).daemon().factory());
@@ -218,7 +221,32 @@ public final class SnapshotFetcher implements AutoCloseable {
     try {
       return transfer(shard, files, serverId, address, minIndex, replaces);
     } finally {
+      ended.put(shard, System.nanoTime());
       turn.unlock();
+    }
+  }
+
+  /**
+   * Deletes what fetches have left of a replica that goes on from its log, as under a new leader
+   * whose log is longer.
+   *
+   * @param idle time since the last fetch, in which its copy would have been resumed or installed
+   */
+  public void discard(int shard, DataFiles.Replica files, Duration idle) throws IOException {
+    Lock turn = turns.computeIfAbsent(shard, _ -> new ReentrantLock());
+    if (turn.tryLock()) {
+      try {
+        long last = ended.computeIfAbsent(shard, _ -> System.nanoTime());
+        if (System.nanoTime() - last >= idle.toNanos()) {
+          FileUtil.delete(files.receiving());
+          if (Files.exists(files.received())) {
+            FileUtil.move(files.received(), files.receiving()); // it is whole, or not there
+            FileUtil.delete(files.receiving());
+          }
+        }
+      } finally {
+        turn.unlock();
+      }
     }
   }
 

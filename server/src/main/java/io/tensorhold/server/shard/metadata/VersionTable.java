@@ -8,13 +8,12 @@ import io.tensorhold.server.shard.command.Outcome;
 import java.io.DataInput;
 import java.io.DataOutput;
 import java.io.IOException;
-import java.util.List;
+import java.util.Collections;
 import java.util.Map;
 import java.util.NavigableMap;
 import java.util.NavigableSet;
 import java.util.TreeMap;
 import java.util.TreeSet;
-import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -24,7 +23,17 @@ import org.jspecify.annotations.Nullable;
 public final class VersionTable {
   private static final int COMPARING = 1 << 31;
 
-  private record Model(long last, TreeMap<Long, SealedVersion> versions) {}
+  private static final class Model {
+    final long last;
+    final TreeMap<Long, SealedVersion> versions = new TreeMap<>();
+
+    /** What {@link VersionTable#seals} gives for all of its tables; null after a change. */
+    @Nullable NavigableSet<Long> seals;
+
+    Model(long last) {
+      this.last = last;
+    }
+  }
 
   private final TreeMap<Long, Model> models = new TreeMap<>(Long::compareUnsigned);
   private final IdRanges deleted = new IdRanges();
@@ -33,10 +42,9 @@ public final class VersionTable {
     if (deleted.contains(command.version())) {
       return Outcome.INVALID;
     }
-    TreeMap<Long, SealedVersion> versions =
-        models.computeIfAbsent(command.first(), id -> new Model(command.last(), new TreeMap<>()))
-            .versions;
-    return versions.putIfAbsent(command.version(), seal) == null
+    Model model = models.computeIfAbsent(command.first(), id -> new Model(command.last()));
+    model.seals = null;
+    return model.versions.putIfAbsent(command.version(), seal) == null
         ? Outcome.APPLIED
         : Outcome.DUPLICATE;
   }
@@ -47,6 +55,7 @@ public final class VersionTable {
     Model model = models.get(command.first());
     if (model != null) {
       model.versions.remove(command.version());
+      model.seals = null;
       if (model.versions.isEmpty()) {
         models.remove(command.first());
       }
@@ -63,10 +72,15 @@ public final class VersionTable {
 
   /** Versions of a parameter's model, by number. */
   private NavigableMap<Long, SealedVersion> of(long parameter) {
-    Map.Entry<Long, Model> model = models.floorEntry(parameter);
+    Model model = modelOf(parameter);
+    return model == null ? Collections.emptyNavigableMap() : model.versions;
+  }
+
+  private @Nullable Model modelOf(long parameter) {
+    Map.Entry<Long, Model> model = models.isEmpty() ? null : models.floorEntry(parameter);
     return model != null && Long.compareUnsigned(parameter, model.getValue().last) <= 0
-        ? model.getValue().versions
-        : new TreeMap<>();
+        ? model.getValue()
+        : null;
   }
 
   /** A version of a parameter's model; null if there is none with that number. */
@@ -111,21 +125,29 @@ public final class VersionTable {
     return seals;
   }
 
-  /** Log indexes at which the versions of a parameter's model were sealed. */
+  /**
+   * Log indexes at which the versions of a parameter's model were sealed. The set never changes,
+   * and all tables of the model share it: there can be thousands of both.
+   */
   public NavigableSet<Long> seals(long parameter) {
-    return of(parameter).values().stream()
-        .map(SealedVersion::index)
-        .collect(Collectors.toCollection(TreeSet::new));
+    Model model = modelOf(parameter);
+    if (model == null) {
+      return Collections.emptyNavigableSet();
+    }
+    NavigableSet<Long> seals = model.seals;
+    if (seals == null) {
+      TreeSet<Long> all = new TreeSet<>();
+      model.versions.values().forEach(version -> all.add(version.index()));
+      seals = Collections.unmodifiableNavigableSet(all);
+      model.seals = seals;
+    }
+    return seals;
   }
 
   /** The last of {@link #seals}; −1 if the model has no version. */
   public long latestSeal(long parameter) {
-    long latest = -1;
-    for (SealedVersion version :
-        models.isEmpty() ? List.<SealedVersion>of() : of(parameter).values()) {
-      latest = Math.max(latest, version.index());
-    }
-    return latest;
+    NavigableSet<Long> seals = seals(parameter);
+    return seals.isEmpty() ? -1 : seals.last();
   }
 
   /** Whether a version with a higher number was sealed before, as far as that is recorded. */
@@ -174,7 +196,7 @@ public final class VersionTable {
     int count = in.readInt();
     for (int i = 0; i < count; i++) {
       long first = in.readLong();
-      Model model = new Model(in.readLong(), new TreeMap<>());
+      Model model = new Model(in.readLong());
       int versions = in.readInt();
       for (int j = 0; j < versions; j++) {
         long version = in.readLong();

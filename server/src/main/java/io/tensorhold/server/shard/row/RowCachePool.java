@@ -39,9 +39,15 @@ final class RowCachePool {
   /** Rows looked up together: those found are used before the others can evict them. */
   private static final int CHUNK = RowReads.MOST;
 
+  /**
+   * A layer of kept rows takes the heap of two blocks, and all layers a quarter of what those do.
+   */
+  private static final int BLOCKS_FOR_A_LAYER = 8;
+
   private final ShardStore store;
   private final ShardMetadata metadata;
   private final LongSupplier budget;
+  private final LongSupplier mostBlocks;
   final RowReads reads;
   final VersionedRows versions;
   final InheritedRows inherited;
@@ -62,11 +68,13 @@ final class RowCachePool {
       ShardStore store,
       ShardMetadata metadata,
       LongSupplier budget,
+      LongSupplier mostBlocks,
       BooleanSupplier losesDamaged,
       RowUpdate update) {
     this.store = store;
     this.metadata = metadata;
     this.budget = budget;
+    this.mostBlocks = mostBlocks;
     this.reads = store.rowReads(losesDamaged);
     this.versions = new VersionedRows(store, metadata, budget, losesDamaged);
     this.inherited = new InheritedRows(metadata, versions, update, this::of);
@@ -365,10 +373,14 @@ final class RowCachePool {
   FlushPressure pressure() {
     long allowed = budget.getAsLong();
     long dirty = versions.dirtyBytes() + total.dirtyBytes;
-    if (dirty > allowed / 2 || unflushedBytes() > allowed - allowed / 4) {
+    long mostLayers = mostBlocks.getAsLong() / BLOCKS_FOR_A_LAYER;
+    if (dirty > allowed / 2
+        || unflushedBytes() > allowed - allowed / 4
+        || versions.layerCount() > mostLayers) {
       return FlushPressure.NOW;
     }
-    boolean soon = dirty > 3 * (allowed / 8) || versions.wantSweep();
+    boolean soon =
+        dirty > 3 * (allowed / 8) || versions.layerCount() > mostLayers / 2 || versions.wantSweep();
     return soon ? FlushPressure.SOON : FlushPressure.NONE;
   }
 

@@ -43,6 +43,7 @@ public final class ShardRows {
    * The rows of a store.
    *
    * @param budget of the caches in bytes
+   * @param mostBlocks that the heap can index for the shard
    * @param losesDamaged whether a row that is damaged on disk counts as lost from now on; otherwise
    *     reading it fails
    */
@@ -51,13 +52,14 @@ public final class ShardRows {
       ShardStore store,
       ShardMetadata metadata,
       LongSupplier budget,
+      LongSupplier mostBlocks,
       Kernels kernels,
       BooleanSupplier losesDamaged) {
     this.lock = lock;
     this.store = store;
     this.metadata = metadata;
     this.update = new RowUpdate(kernels);
-    this.caches = new RowCachePool(store, metadata, budget, losesDamaged, update);
+    this.caches = new RowCachePool(store, metadata, budget, mostBlocks, losesDamaged, update);
     this.commands = new RowCommands(metadata, caches, update);
     this.overlay = new RowOverlay(caches, () -> budget.getAsLong() / 2, update);
   }

@@ -346,6 +346,11 @@ final class VersionedRows {
         });
   }
 
+  /** Pairs of a table and a seal with rows that no flush is writing yet. */
+  int layerCount() {
+    return kept.size();
+  }
+
   /** Memory of the rows that no flush is writing yet. */
   long dirtyBytes() {
     return total.bytes - flushingBytes;

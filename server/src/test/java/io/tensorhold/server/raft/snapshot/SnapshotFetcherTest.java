@@ -485,4 +485,22 @@ class SnapshotFetcherTest {
     }
     assertThat(folder.resolve("received/000001.sst")).hasBinaryContent(random(BYTES));
   }
+
+  @Test
+  void whatFetchesHaveLeftIsDiscardedOnceItIsIdle() throws IOException {
+    Line line = line(random(BYTES));
+    try (SnapshotFetcher fetcher = new SnapshotFetcher(line, id -> id, Duration.ofMinutes(1))) {
+      line.breaksAfter = 2 << 20;
+      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90)).hasMessage("the line broke");
+      fetcher.discard(0, files(), Duration.ofHours(1));
+      assertThat(files().receiving()).exists();
+      fetcher.discard(0, files(), Duration.ZERO);
+      assertThat(files().receiving()).doesNotExist();
+
+      line.breaksAfter = Long.MAX_VALUE;
+      var _ = fetcher.fetch(0, files(), "s1", 90);
+      fetcher.discard(0, files(), Duration.ZERO);
+      assertThat(List.of(files().received(), files().receiving())).noneMatch(Files::exists);
+    }
+  }
 }
