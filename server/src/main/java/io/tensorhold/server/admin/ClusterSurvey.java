@@ -269,7 +269,7 @@ public final class ClusterSurvey {
       if (loss.isPresent()) {
         throw new Refusal(
                 Reason.REQUEST_INVALID,
-                "server %s can't be removed: %s; start the server, or if its data are lost, restore a backup into a new cluster"
+                "server %s can't be removed: %s; try again if another has just started. Else start the server, or if its data are lost, restore a backup into a new cluster"
                     .formatted(serverId, loss.get()))
             .with("value", serverId);
       }

@@ -7,6 +7,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -16,9 +17,16 @@ import org.slf4j.LoggerFactory;
  * does not, or is protected.
  *
  * @param hosts that it listens on
- * @param marker file that a server has which knows of access control, also without the catalog
+ * @param hasCatalog whether it has a replica of the catalog
+ * @param marker file that exists in a cluster with access control. A server that has it and no
+ *     catalog tells nobody anything
  */
-record Exposure(List<String> hosts, boolean tls, Supplier<AccessTable> access, Path marker)
+record Exposure(
+    List<String> hosts,
+    boolean tls,
+    Supplier<AccessTable> access,
+    BooleanSupplier hasCatalog,
+    Path marker)
     implements Supplier<String> {
   private static final Logger log = LoggerFactory.getLogger(Exposure.class);
 
@@ -28,7 +36,7 @@ record Exposure(List<String> hosts, boolean tls, Supplier<AccessTable> access, P
       return "";
     }
     List<String> missing = new ArrayList<>();
-    if (!access.get().enforced() && (access.get().initialized() || !Files.exists(marker))) {
+    if (!access.get().enforced() && (hasCatalog.getAsBoolean() || !Files.exists(marker))) {
       String command = access.get().initialized() ? "on" : "init";
       missing.add("without access control (tensorhold access %s)".formatted(command));
     }

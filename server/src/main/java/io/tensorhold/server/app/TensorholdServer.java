@@ -16,6 +16,7 @@ import io.tensorhold.server.base.ByteSize;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ClusterNode;
+import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.RaftSettings;
 import io.tensorhold.server.raft.log.FsyncPolicy;
 import io.tensorhold.server.rpc.ApiEndpoint;
@@ -180,7 +181,12 @@ public final class TensorholdServer implements AutoCloseable {
         hosts.add(http.getHostString());
       }
       Exposure exposure =
-          new Exposure(hosts, tls != null, node.catalog().state()::access, data.files().access());
+          new Exposure(
+              hosts,
+              tls != null,
+              node.catalog().state()::access,
+              () -> !node.catalog().leadership().equals(Leadership.NONE),
+              data.files().access());
       ServerReport report =
           new ServerReport(
               node, data.files(), budget, traffic, disk, writePath::waitedMillis, exposure);

@@ -58,7 +58,7 @@ final class ReplicaRepair implements AutoCloseable {
   /** Checks between two questions of a stopped replica to its leader: five seconds. */
   private static final int ASKING_CHECKS = 10;
 
-  /** Time after which a copy that was neither resumed nor installed is not needed. */
+  /** Time after which a copy that was not resumed is not needed. */
   private static final Duration UNUSED = Duration.ofMinutes(1);
 
   private final Map<ShardReplica, Long> applied = new ConcurrentHashMap<>();

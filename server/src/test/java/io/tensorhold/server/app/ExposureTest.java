@@ -7,6 +7,7 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -15,9 +16,13 @@ class ExposureTest {
   void serverWithoutTheCatalogKnowsOfAccessControlByItsMarker(@TempDir Path data)
       throws IOException {
     Path marker = data.resolve("marker");
-    Exposure exposure = new Exposure(List.of("0.0.0.0"), true, new CatalogState()::access, marker);
+    AtomicBoolean hasCatalog = new AtomicBoolean();
+    Exposure exposure =
+        new Exposure(List.of("0.0.0.0"), true, new CatalogState()::access, hasCatalog::get, marker);
     assertThat(exposure.get()).contains("without access control");
     Files.createFile(marker);
     assertThat(exposure.get()).isEmpty();
+    hasCatalog.set(true); // in which it is not enforced
+    assertThat(exposure.get()).contains("without access control");
   }
 }

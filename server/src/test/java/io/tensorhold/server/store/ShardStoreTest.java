@@ -468,13 +468,20 @@ class ShardStoreTest {
   @Test
   void copyIsMadeAfterACompactionHasFailed() throws Exception {
     damageWhatIsDeleted();
-    for (int i = 0; i < MERGED_FLUSHES - 2; i++) {
-      flush(8, 0, i);
+    while (filesOfFlushes() < MERGED_FLUSHES) {
+      flush(8, 0, 1);
     }
     Path log = folder.resolve("db/LOG");
-    SingleServerNode.until("the compaction", () -> read(log).contains("checksum mismatch"));
+    SingleServerNode.until(
+        "the compaction", () -> read(log).contains("after background compaction error"));
     store.checkpoint(folder.resolve("copy"));
     assertThat(folder.resolve("copy/CURRENT")).exists();
+  }
+
+  private long filesOfFlushes() throws RocksDBException {
+    try (RocksDB reader = RocksDB.openReadOnly(folder.resolve("db").toString())) {
+      return reader.getLiveFilesMetaData().stream().filter(file -> file.level() == 0).count();
+    }
   }
 
   private static String read(Path file) {

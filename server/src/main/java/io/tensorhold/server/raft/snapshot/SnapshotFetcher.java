@@ -227,10 +227,10 @@ public final class SnapshotFetcher implements AutoCloseable {
   }
 
   /**
-   * Deletes what fetches have left of a replica that goes on from its log, as under a new leader
-   * whose log is longer.
+   * Deletes the unfinished copy of a replica that goes on from its log, as under a new leader whose
+   * log is longer. A whole one stays: the state machine may still offer it to Ratis.
    *
-   * @param idle time since the last fetch, in which its copy would have been resumed or installed
+   * @param idle time since the last fetch, in which its copy would have been resumed
    */
   public void discard(int shard, DataFiles.Replica files, Duration idle) throws IOException {
     Lock turn = turns.computeIfAbsent(shard, _ -> new ReentrantLock());
@@ -239,10 +239,6 @@ public final class SnapshotFetcher implements AutoCloseable {
         long last = ended.computeIfAbsent(shard, _ -> System.nanoTime());
         if (System.nanoTime() - last >= idle.toNanos()) {
           FileUtil.delete(files.receiving());
-          if (Files.exists(files.received())) {
-            FileUtil.move(files.received(), files.receiving()); // it is whole, or not there
-            FileUtil.delete(files.receiving());
-          }
         }
       } finally {
         turn.unlock();

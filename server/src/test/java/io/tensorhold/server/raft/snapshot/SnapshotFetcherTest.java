@@ -487,7 +487,7 @@ class SnapshotFetcherTest {
   }
 
   @Test
-  void whatFetchesHaveLeftIsDiscardedOnceItIsIdle() throws IOException {
+  void unfinishedCopyIsDiscardedOnceItIsIdle() throws IOException {
     Line line = line(random(BYTES));
     try (SnapshotFetcher fetcher = new SnapshotFetcher(line, id -> id, Duration.ofMinutes(1))) {
       line.breaksAfter = 2 << 20;
@@ -500,7 +500,7 @@ class SnapshotFetcherTest {
       line.breaksAfter = Long.MAX_VALUE;
       var _ = fetcher.fetch(0, files(), "s1", 90);
       fetcher.discard(0, files(), Duration.ZERO);
-      assertThat(List.of(files().received(), files().receiving())).noneMatch(Files::exists);
+      assertThat(files().received()).exists();
     }
   }
 }
