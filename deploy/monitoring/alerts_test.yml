@@ -249,9 +249,10 @@ tests:
     interval: 1h
     input_series:
       - {series: 'tensorhold_checkpoint_timestamp_seconds{job="node",instance="b",archive="/backups"}', values: '0x60'}
+      - {series: 'tensorhold_checkpoint_timestamp_seconds{job="node",instance="c",archive="/backups"}', values: '0+3600x60'}
     alert_rule_test:
       - eval_time: 48h
         alertname: TensorholdBackupOld
         exp_alerts:
-          - exp_labels: {severity: critical, archive: /backups}
-            exp_annotations: {summary: "The last checkpoint in /backups is 2d 0h 0m 0s old."}
+          - exp_labels: {severity: critical, instance: b, archive: /backups}
+            exp_annotations: {summary: "The last checkpoint of b in /backups is 2d 0h 0m 0s old."}

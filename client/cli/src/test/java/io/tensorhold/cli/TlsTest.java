@@ -329,4 +329,13 @@ class TlsTest {
       assertThat(Main.run("ls", "--servers=" + server.address(), "--timeout=2")).isOne();
     }
   }
+
+  @Test
+  void authorityOfClientsThatIsTheServersIsKnownUnderAnyPath() throws Exception {
+    TlsFiles own = certificates.files("servers", "server");
+    Path copy = Files.copy(certificates.certificate("servers"), data.resolve("copy.pem"));
+    assertThat(TlsIdentity.ofServer(own, copy).hasAuthorityTwice()).isTrue();
+    assertThat(TlsIdentity.ofServer(own, certificates.certificate("others")).hasAuthorityTwice())
+        .isFalse();
+  }
 }

@@ -9,19 +9,23 @@ import java.nio.file.Path;
 import java.nio.file.attribute.FileTime;
 import java.security.Principal;
 import java.security.PrivateKey;
+import java.security.PublicKey;
 import java.security.cert.CertificateException;
 import java.security.cert.X509Certificate;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.logging.Level;
 import java.util.logging.Logger;
+import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.SSLEngine;
@@ -135,6 +139,20 @@ public final class TlsIdentity {
   /** The names that a trusted chain proves, alternative ones first. */
   public List<String> namesOf(X509Certificate[] chain) {
     return state.authorities().names(chain);
+  }
+
+  /** Whether an authority of this end's own file is also among the further ones, by its key. */
+  public boolean hasAuthorityTwice() {
+    Set<PublicKey> own = keysOf(files.getFirst());
+    return files.stream().skip(1).anyMatch(more -> !Collections.disjoint(own, keysOf(more)));
+  }
+
+  private static Set<PublicKey> keysOf(TlsFiles files) {
+    return files.authority() == null
+        ? Set.of()
+        : PemFiles.certificates("certificate authority", files.authority()).stream()
+            .map(X509Certificate::getPublicKey)
+            .collect(Collectors.toSet());
   }
 
   /** When the first certificate of this end's chain or its authority ends; null if it has none. */

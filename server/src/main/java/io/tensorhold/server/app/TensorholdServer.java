@@ -310,12 +310,12 @@ public final class TensorholdServer implements AutoCloseable {
       Path local = config.localSocket() ? ApiEndpoint.localSocket(Path.of(config.dataDir())) : null;
       return new ApiEndpoint(address, tls, false, local);
     }
-    if (files.clientCa().equals(files.ca())) {
+    TlsIdentity withClients = TlsIdentity.ofServer(files.files(), Path.of(files.clientCa()));
+    if (withClients.hasAuthorityTwice()) {
       log.warn(
-          "tls.client-ca is tls.ca, so every client can take part in the replicated log: docs/tls.md");
+          "an authority of tls.client-ca is in tls.ca, so its clients can take part in the replicated log: docs/tls.md");
     }
-    return new ApiEndpoint(
-        address, TlsIdentity.ofServer(files.files(), Path.of(files.clientCa())), true, null);
+    return new ApiEndpoint(address, withClients, true, null);
   }
 
   private static RaftSettings raftSettings(ServerConfig.Raft raft) {

@@ -45,6 +45,6 @@ final class AuditDetail {
   }
 
   private static String quoted(String name) {
-    return '"' + name + '"';
+    return '"' + name.replace("\\", "\\\\").replace("\"", "\\\"") + '"';
   }
 }

@@ -3,6 +3,7 @@ package io.tensorhold.server.rpc.access;
 import io.tensorhold.wire.VisibleText;
 import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.TimeUnit;
 import java.util.function.LongSupplier;
@@ -116,7 +117,7 @@ public final class AuditLog {
     /** Of this hour. */
     private final Map<Kind, Integer> written = new HashMap<>();
 
-    /** The same by the address of the connection, which a caller can't choose. */
+    /** The same by {@link Caller#addresses}. */
     private final Map<String, Integer> byAddress = new HashMap<>();
 
     private long hour = nanos.getAsLong();
@@ -139,8 +140,12 @@ public final class AuditLog {
         all = 0;
         left = 0;
       }
-      String address = Caller.ownAddress(kind.from);
-      if (byAddress.getOrDefault(address, 0) >= HOURLY - all) { // as much as it leaves free
+      List<String> address = Caller.addresses(kind.from);
+      int free = HOURLY - all;
+      for (String part : address) {
+        free -= byAddress.getOrDefault(part, 0); // each gets as much as it leaves free
+      }
+      if (free <= 0) {
         left++;
         return false;
       }
@@ -158,9 +163,9 @@ public final class AuditLog {
       return true;
     }
 
-    private void count(String address) {
+    private void count(List<String> address) {
       all++;
-      byAddress.merge(address, 1, Integer::sum);
+      address.forEach(part -> byAddress.merge(part, 1, Integer::sum));
     }
   }
 

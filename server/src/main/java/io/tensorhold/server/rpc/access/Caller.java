@@ -50,10 +50,13 @@ record Caller(boolean server, @Nullable ByteString token, List<String> names, St
         : new Caller(server, connection.sha256(token), List.of(), from);
   }
 
-  /** A {@link #from} without the client that the caller says it passes on. */
-  static String ownAddress(String from) {
+  /**
+   * Whose shares a {@link #from} counts for. A client that is passed on has a part of its relay's
+   * share: the relay can name any client, but not choose its own address.
+   */
+  static List<String> addresses(String from) {
     int relayed = from.lastIndexOf(FOR);
-    return relayed < 0 ? from : from.substring(0, relayed);
+    return relayed < 0 ? List.of(from) : List.of(from.substring(0, relayed) + FOR, from);
   }
 
   boolean hasToken() {

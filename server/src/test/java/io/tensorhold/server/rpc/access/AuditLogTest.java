@@ -6,6 +6,8 @@ import ch.qos.logback.classic.Level;
 import ch.qos.logback.classic.Logger;
 import ch.qos.logback.classic.spi.ILoggingEvent;
 import ch.qos.logback.core.read.ListAppender;
+import io.tensorhold.proto.v1.TagVersionRequest;
+import java.util.List;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import org.junit.jupiter.api.Test;
@@ -86,5 +88,23 @@ class AuditLogTest {
     String change = "add eve" + ", READ bert".repeat(500);
     log.done("operator", "10.0.0.1", "Access/ChangeAccess", change, "");
     assertThat(text(0)).contains(change);
+  }
+
+  @Test
+  void namesDoNotEndTheirQuotes() {
+    TagVersionRequest tag =
+        TagVersionRequest.newBuilder().setTag("a\" on \"b").setVersion("c\\").build();
+    assertThat(AuditDetail.of(tag)).isEqualTo("tag \"a\\\" on \\\"b\" on \"c\\\\\"");
+  }
+
+  @Test
+  void oneClientOfHttpLeavesRoomForOthersAndForTheSocket() {
+    for (int i = 0; i < 2000; i++) {
+      log.refused("", "this host for 10.0.0.1", "Catalog/Method" + i, "m", "UNAUTHENTICATED");
+    }
+    for (String other : List.of("this host for 10.0.0.2", "this host")) {
+      log.refused("bob", other, "Catalog/DeleteModel", "m", "PERMISSION_DENIED");
+      assertThat(text(events.list.size() - 1)).contains('"' + other + '"', "bob");
+    }
   }
 }
