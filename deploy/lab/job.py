@@ -53,6 +53,7 @@ class Job:
         self.push()
 
     def flush(self, _: Server) -> None:
+        self.push()  # the check after each step has flushed all else
         for server in self.cluster.servers:
             server.status(checksums=True)
 

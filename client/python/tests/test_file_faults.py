@@ -15,6 +15,7 @@ FAULTS = [
     "error leader push sync raft/N/payloads/payload-N 1",
     "full leader flush write shards/N/staging/flush-N.sst 1",
     "death leader flush sync shards/N/db/MANIFEST-N 1",
+    "error leader flush sync shards/N/db/MANIFEST-N 2",
 ]
 
 

@@ -76,3 +76,20 @@ def test_full_disk_keeps_no_entries_for_followers(start: Start) -> None:
 def test_disk_of_the_databases_alone_counts_as_full(start: Start) -> None:
     server = start("--shards=1", mebibytes=32, folder="shards")
     assert "disk is full" in server.run(("status",)).stdout
+
+
+def test_deletion_frees_a_disk_on_which_a_compaction_has_failed(start: Start) -> None:
+    flags = ("--shards=1", "--raft.flush-log-bytes=7MiB", "--memory.budget=128MiB")
+    server = start(*flags, "--disk.reserve=32MiB", mebibytes=420)
+    with tensorhold.connect(server.address, deadline=15) as client:
+        model = client.create_model("m", {"t": tensorhold.TableSpec(8)})
+        with contextlib.suppress(tensorhold.TensorholdError):
+            for value in (1, 2):
+                for keys in np.split(np.arange(1_500_000), 15):
+                    client.push_rows(model.table("t"), keys, np.full((len(keys), 8), value, "f4"))
+                if value == 1:
+                    client.versions(model).seal("v")
+        with contextlib.suppress(AssertionError):  # the sizes of flushes vary, and it may fit
+            until(lambda: "COMPACTION of the database" in (server.folder / "log").read_text())
+        client.delete_model("m")
+    until(lambda: free(server) > 200)

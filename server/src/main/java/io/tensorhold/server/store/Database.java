@@ -54,22 +54,25 @@ final class Database implements AutoCloseable {
   }
 
   private final Path directory;
+  private final StagedFiles staged;
   private final Options options;
   private final Errors errors = new Errors();
   private final DiskFaults faults;
   private final ReadWriteLock lock = new ReentrantReadWriteLock();
   private final Set<StoreScan> scans = ConcurrentHashMap.newKeySet();
   private @Nullable RocksDB open;
-  private boolean closed;
+  private volatile boolean closed;
   private volatile boolean failed;
   private volatile @Nullable RocksDBException corruption;
 
-  Database(Path directory, Options options, DiskFaults faults) throws RocksDBException {
+  Database(Path directory, Path staging, Options options, DiskFaults faults)
+      throws RocksDBException {
     this.directory = directory;
     this.options = options;
     this.faults = faults;
     options.setListeners(List.of(errors));
-    this.open = RocksDB.open(options, directory.toString());
+    this.staged = new StagedFiles(directory, staging);
+    this.open = staged.open(() -> RocksDB.open(options, directory.toString()));
     options.setCreateIfMissing(false); // if its files are lost, no empty one takes its place
   }
 
@@ -100,17 +103,30 @@ final class Database implements AutoCloseable {
    * @throws Refusal UNAVAILABLE if it was closed
    */
   void requireOpen() throws RocksDBException {
-    boolean lost;
-    lock.readLock().lock();
-    try {
-      lost = open == null && !closed;
-    } finally {
-      lock.readLock().unlock();
-    }
-    if (lost) {
+    if (!isOpen() && !closed) {
       resume();
     }
     read(database -> null);
+  }
+
+  /** Whether it can be read. */
+  boolean isOpen() {
+    lock.readLock().lock();
+    try {
+      return open != null;
+    } finally {
+      lock.readLock().unlock();
+    }
+  }
+
+  /** Whether it keeps an error that {@link #resume} clears. */
+  boolean hasFailed() {
+    return failed;
+  }
+
+  /** Notes a failure that may come of an error which no listener has heard of. */
+  void markFailed() {
+    failed = true;
   }
 
   /** Runs a write; if it fails, {@link #resume} is needed. */
@@ -183,10 +199,10 @@ final class Database implements AutoCloseable {
     closeOpen();
     failed = false; // before it is open: its compactions may fail at once
     try {
-      open = RocksDB.open(options, directory.toString());
+      open = staged.open(() -> RocksDB.open(options, directory.toString()));
     } catch (RocksDBException e) {
       failed = true;
-      open = RocksDB.openReadOnly(options, directory.toString());
+      open = staged.open(() -> RocksDB.openReadOnly(options, directory.toString()));
       throw e;
     }
   }

@@ -1,6 +1,7 @@
 package io.tensorhold.server.store;
 
 import io.tensorhold.server.base.DataFiles;
+import io.tensorhold.server.base.FileUtil;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -23,6 +24,9 @@ final class Ingestion {
   private final Path staging;
   private long staged;
 
+  /** Whether the files of the last ingestion are kept: see {@link StagedFiles}. */
+  private boolean kept;
+
   Ingestion(Database database, Options options, Path staging) {
     this.database = database;
     this.options = options;
@@ -38,6 +42,7 @@ final class Ingestion {
    */
   void run(FlushBatch writes, boolean apart, Runnable before, Predicate<RocksDBException> continues)
       throws RocksDBException {
+    settle();
     List<String> files = new ArrayList<>();
     try (EnvOptions env = fileOptions();
         IngestExternalFileOptions ingest = new IngestExternalFileOptions().setMoveFiles(true)) {
@@ -60,7 +65,7 @@ final class Ingestion {
       try {
         ingest(files, ingest);
       } catch (RocksDBException e) {
-        if (!continues.test(e)) {
+        if (kept || !continues.test(e)) {
           throw e;
         }
         database.resume();
@@ -75,6 +80,7 @@ final class Ingestion {
   /** Deletes keys, which are in order, atomically; not during a flush. */
   void delete(List<byte[]> keys) throws RocksDBException {
     database.requireOpen();
+    settle();
     List<String> files = new ArrayList<>();
     try (EnvOptions env = fileOptions();
         IngestExternalFileOptions ingest = new IngestExternalFileOptions().setMoveFiles(true)) {
@@ -98,11 +104,39 @@ final class Ingestion {
 
   private void ingest(List<String> files, IngestExternalFileOptions options)
       throws RocksDBException {
-    database.write(
-        rocks -> {
-          rocks.ingestExternalFile(files, options);
-          return null;
-        });
+    try {
+      database.write(
+          rocks -> {
+            rocks.ingestExternalFile(files, options);
+            return null;
+          });
+    } catch (RocksDBException e) {
+      kept = StagedFiles.mayBeRecorded(e);
+      throw e;
+    }
+  }
+
+  /** Opens the database again while the kept files are the only ones, and deletes them then. */
+  private void settle() throws RocksDBException {
+    if (kept) {
+      try {
+        database.resume();
+      } finally {
+        if (database.isOpen()) { // if only for reading: a full disk needs their space
+          kept = false;
+          deleteLeftovers();
+        }
+      }
+    }
+  }
+
+  /** Empties the staging directory of an open database, as far as the disk allows. */
+  void deleteLeftovers() {
+    try {
+      deleteFiles(FileUtil.list(staging).stream().map(Path::toString).toList());
+    } catch (IOException leftForTheNextStart) {
+      // A flush replaces a file that has its name.
+    }
   }
 
   /**
@@ -127,9 +161,9 @@ final class Ingestion {
     }
   }
 
-  private static void deleteFiles(List<String> files) {
+  private void deleteFiles(List<String> files) {
     try {
-      for (String file : files) {
+      for (String file : kept ? List.<String>of() : files) {
         Files.deleteIfExists(Path.of(file));
       }
     } catch (IOException leftForTheNextStart) {
@@ -141,6 +175,11 @@ final class Ingestion {
   private SstFileWriter stage(EnvOptions env, List<String> files) throws RocksDBException {
     String file = DataFiles.flush(staging, staged++).toString();
     files.add(file);
+    try {
+      Files.deleteIfExists(Path.of(file)); // a leftover may be a link to a file of the database
+    } catch (IOException e) {
+      throw new RocksDBException(e.toString());
+    }
     SstFileWriter writer = new SstFileWriter(env, options);
     try {
       writer.open(file);

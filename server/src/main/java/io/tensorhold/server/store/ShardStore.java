@@ -19,7 +19,6 @@ import java.util.function.BiConsumer;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.function.Predicate;
-import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 import org.rocksdb.Checkpoint;
 import org.rocksdb.LiveFileMetaData;
@@ -52,6 +51,9 @@ public final class ShardStore implements AutoCloseable {
   private final DamagedFiles damagedFiles;
   private final RocksDbResources shared;
 
+  /** Whether something was deleted since a failed compaction was last begun again. */
+  private volatile boolean freed;
+
   /** Locked during a flush, from its first file on; closing waits for it. */
   private final ReentrantLock flushing = new ReentrantLock();
 
@@ -82,17 +84,16 @@ public final class ShardStore implements AutoCloseable {
     try {
       FileUtil.createDirectories(directory);
       FileUtil.createDirectories(staging);
-      try (Stream<Path> leftovers = Files.list(staging)) {
-        for (Path leftover : leftovers.toList()) {
-          Files.deleteIfExists(leftover);
-        }
-      }
       options.setUseDirectIoForFlushAndCompaction(DirectIo.isSupported(staging));
-      database = new Database(directory, options, faults);
+      database = new Database(directory, staging, options, faults);
       ingestion = new Ingestion(database, options, staging);
+      ingestion.deleteLeftovers(); // only now: the database may have needed them
     } catch (RocksDBException | IOException e) {
       options.close();
-      throw failure("can't open the database in " + directory, e);
+      StoreException failure = failure("can't open the database in " + directory, e);
+      throw StoreException.isMissing(e)
+          ? new StoreException(String.valueOf(failure.getMessage()), e, true, failure.beingMended())
+          : failure;
     }
   }
 
@@ -113,10 +114,11 @@ public final class ShardStore implements AutoCloseable {
     boolean damage = StoreException.isDamage(e);
     // Without another replica, nothing is lost that the disk may still give back.
     boolean mended = (damage || unreadable.lasts(e)) && onDamage.test(text);
-    if (damage && !mended) {
+    if (damage && !mended && !StoreException.isMissing(e)) { // a disk may be mounted again
       damagedFiles.add(text);
+      return new StoreException(text, e, true, false);
     }
-    return new StoreException(text, e, damage || mended, mended);
+    return new StoreException(text, e, mended, mended);
   }
 
   /** An exception for a block or row that fails its checks; the damage is reported. */
@@ -314,6 +316,15 @@ public final class ShardStore implements AutoCloseable {
   /** Merges what flushes have written if RocksDB is behind with it, or if much is deleted. */
   public void mergeFlushes() {
     try {
+      if (compactsLessNow() && flushing.tryLock()) {
+        try {
+          reportCompaction();
+          database.resume();
+          freed = false;
+        } finally {
+          flushing.unlock();
+        }
+      }
       database.read(
           rocks -> {
             Set<String> damaged = damagedFiles.names();
@@ -323,14 +334,22 @@ public final class ShardStore implements AutoCloseable {
             FlushMerge.run(rocks, damaged);
             return null;
           });
-    } catch (RocksDBException | Refusal e) {
+    } catch (RocksDBException | Refusal | StoreException e) {
       // The files are as they were, and the next flush tries again. Damage is told to the database.
     }
   }
 
+  /**
+   * Whether a compaction has failed that may have copied what is deleted by now. A full disk gets
+   * no flush that would begin it again.
+   */
+  private boolean compactsLessNow() {
+    return freed && database.hasFailed();
+  }
+
   /** Notes that the disk is full; returns whether {@link #mergeFlushes} may free space now. */
   public boolean wantSpace() {
-    return deleted.wantSpace();
+    return deleted.wantSpace() || compactsLessNow();
   }
 
   /** Whether flushes come faster than {@link #mergeFlushes} merges their files. */
@@ -373,6 +392,7 @@ public final class ShardStore implements AutoCloseable {
             rocks -> {
               KeyRange.delete(rocks, stored);
               deleted.add(stored);
+              freed = true;
               return null;
             });
       }
@@ -444,6 +464,7 @@ public final class ShardStore implements AutoCloseable {
             }
           });
     } catch (RocksDBException e) {
+      database.markFailed(); // RocksJava can't report an error of the MANIFEST
       throw failure("can't checkpoint " + directory, e);
     } finally {
       flushing.unlock();

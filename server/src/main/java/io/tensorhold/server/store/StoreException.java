@@ -41,8 +41,15 @@ public final class StoreException extends RuntimeException {
       return false;
     }
     Status.Code code = rocks.getStatus().getCode();
-    boolean missing = String.valueOf(failure.getMessage()).contains("No such file");
-    return code == Status.Code.Corruption || (code == Status.Code.IOError && missing);
+    return code == Status.Code.Corruption || isMissing(failure);
+  }
+
+  /** Whether a failed call says that a file is not there. */
+  static boolean isMissing(Exception failure) {
+    return failure instanceof RocksDBException rocks
+        && rocks.getStatus() != null
+        && rocks.getStatus().getCode() == Status.Code.IOError
+        && String.valueOf(failure.getMessage()).contains("No such file");
   }
 
   /** Whether the files are damaged. */

@@ -491,4 +491,31 @@ class ShardStoreTest {
       throw new UncheckedIOException(e);
     }
   }
+
+  /**
+   * The only replica would mark the block as lost, and write that over it once the disk is back.
+   */
+  @Test
+  void fileThatIsAwayForAMomentIsNoDamage() throws IOException {
+    int files = 40; // RocksDB opens few of them as it starts
+    for (int parameter = 1; parameter <= files; parameter++) {
+      flush(parameter, 0, parameter);
+    }
+    store.close();
+    open();
+    Files.move(folder.resolve("db"), folder.resolve("away"));
+    List<StoreException> failures = new ArrayList<>();
+    for (int parameter = 1; parameter <= files; parameter++) {
+      try {
+        assertThat(value(parameter, 0)).isEqualTo(parameter);
+      } catch (StoreException e) {
+        failures.add(e);
+      }
+    }
+    assertThat(failures).isNotEmpty().noneMatch(StoreException::damage);
+    Files.move(folder.resolve("away"), folder.resolve("db"));
+    for (int parameter = 1; parameter <= files; parameter++) {
+      assertThat(value(parameter, 0)).isEqualTo(parameter);
+    }
+  }
 }
