@@ -38,10 +38,28 @@ class Certificates:
     def signed(self, authority: str, name: str, alternative: str = "IP:127.0.0.1") -> None:
         names = ("-addext", f"subjectAltName={alternative}")
         self._openssl("req", *self._key(name), *names, "-out", f"{name}.csr")
+        self._issue(authority, name)
+
+    def _issue(self, authority: str, name: str) -> None:
         self._openssl(
             "x509", "-req", "-in", f"{name}.csr", "-CA", f"{authority}.pem",
             "-CAkey", f"{authority}.key", "-copy_extensions", "copy", "-out", f"{name}.pem",
         )  # fmt: skip
+
+    def intermediate(self, authority: str, name: str) -> None:
+        self._openssl(
+            "req",
+            *self._key(name),
+            "-addext",
+            "basicConstraints=critical,CA:TRUE",
+            "-out",
+            f"{name}.csr",
+        )
+        self._issue(authority, name)
+
+    def join(self, to: str, *names: str) -> None:
+        texts = [(self.folder / f"{name}.pem").read_text() for name in names]
+        (self.folder / f"{to}.pem").write_text("".join(texts))
 
     def files(self, authority: str, name: str | None = None) -> TlsFiles:
         own = (self.folder / f"{name}.pem", self.folder / f"{name}.key") if name else ()
@@ -266,3 +284,47 @@ def test_authorities_count_within_their_dates_and_name_constraints(tmp_path: Pat
             assert (f"; {who} has no grants" if who else "TLS") in said, name
     finally:
         server.stop()
+
+
+def lets_in(address: str, files: TlsFiles) -> bool:
+    """Whether a port begins HTTP/2 with a client that has a certificate."""
+    context = ssl.create_default_context(cafile=files.authority)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.load_cert_chain(str(files.certificate), files.key)
+    context.set_alpn_protocols(["h2"])
+    host, port = address.split(":")
+    with socket.create_connection((host, int(port)), 60) as plain:
+        try:
+            with context.wrap_socket(plain, server_hostname=host) as link:
+                return bool(link.recv(1))
+        except (ssl.SSLError, ConnectionError):
+            return False
+
+
+@pytest.mark.long
+def test_intermediates_count_with_their_roots_and_not_among_servers(tmp_path: Path) -> None:
+    made = Certificates(tmp_path)
+    made.authority("servers")
+    made.signed("servers", "worker")
+    made.intermediate("servers", "below")
+    made.signed("below", "job")
+    made.join("job", "job", "below")
+    made.authority("team", "-addext", "nameConstraints=critical,permitted;DNS:near.test")
+    made.intermediate("team", "group")
+    for name in ("near", "far"):
+        made.signed("group", name, f"DNS:a.{name}.test")
+    made.join("clients", "below", "group", "team")
+    server = made.server("worker", "clients").start()
+    try:
+        admitted = {
+            name: [
+                lets_in(address, made.files("servers", name))
+                for address in (server.address, server.raft_address)
+            ]
+            for name in ("worker", "job", "near", "far")
+        }
+    finally:
+        server.stop()
+    assert admitted == {
+        "worker": [True, True], "job": [True, False], "near": [True, False], "far": [False, False]
+    }  # fmt: skip

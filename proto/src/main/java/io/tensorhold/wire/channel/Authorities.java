@@ -3,11 +3,16 @@ package io.tensorhold.wire.channel;
 import java.io.IOException;
 import java.security.GeneralSecurityException;
 import java.security.KeyStore;
+import java.security.PublicKey;
 import java.security.cert.CertificateException;
 import java.security.cert.X509Certificate;
+import java.time.Instant;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Comparator;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
@@ -21,20 +26,63 @@ import org.jspecify.annotations.Nullable;
 /**
  * Trusted certificate authorities. The JDK takes only the name and the key of such a certificate;
  * OpenSSL also goes by its dates and name constraints (RFC 5937), as operators expect. So each
- * chain is checked against those authorities that are valid now, and may issue its names.
- * Thread-safe.
+ * chain is checked against those authorities that are valid now, and may issue its names; and so
+ * must the ones above them in the same files. Thread-safe.
  */
 final class Authorities {
   private static final Logger log = Logger.getLogger(Authorities.class.getName());
 
   private final List<X509Certificate> all;
+  private final Set<PublicKey> excluded;
+
+  /** Of each authority, the others that have issued it. */
+  private final Map<X509Certificate, List<X509Certificate>> above = new HashMap<>();
+
   private final Set<X509Certificate> reported = ConcurrentHashMap.newKeySet();
   private volatile @Nullable Chosen last;
 
   private record Chosen(List<X509Certificate> authorities, X509ExtendedTrustManager trust) {}
 
   Authorities(List<X509Certificate> all) {
+    this(all, Set.of());
+  }
+
+  /** Authorities that vouch for no chain in which one of some keys is. */
+  Authorities(List<X509Certificate> all, Set<PublicKey> excluded) {
     this.all = List.copyOf(all);
+    this.excluded = Set.copyOf(excluded);
+    for (X509Certificate one : all) {
+      List<X509Certificate> issuers = all.stream().filter(other -> signs(other, one)).toList();
+      above.put(one, signs(one, one) ? List.of() : issuers);
+    }
+  }
+
+  /** Whether an authority has issued a certificate. */
+  static boolean signs(X509Certificate authority, X509Certificate certificate) {
+    if (!certificate.getIssuerX500Principal().equals(authority.getSubjectX500Principal())) {
+      return false;
+    }
+    try {
+      certificate.verify(authority.getPublicKey());
+      return true;
+    } catch (GeneralSecurityException another) {
+      return false;
+    }
+  }
+
+  /** The ways from an authority up to the top of the files; it is the first of each. */
+  private Stream<List<X509Certificate>> paths(List<X509Certificate> begun) {
+    List<X509Certificate> next = new ArrayList<>(above.getOrDefault(begun.getLast(), List.of()));
+    next.removeAll(begun); // authorities can sign each other
+    return next.isEmpty()
+        ? Stream.of(begun)
+        : next.stream()
+            .flatMap(one -> paths(Stream.concat(begun.stream(), Stream.of(one)).toList()));
+  }
+
+  private boolean vouchesFor(X509Certificate authority, X509Certificate certificate) {
+    return paths(List.of(authority))
+        .anyMatch(path -> path.stream().allMatch(one -> mayIssue(one, certificate)));
   }
 
   X509Certificate[] all() {
@@ -47,13 +95,18 @@ final class Authorities {
    * @throws CertificateException if its authority has expired, or may not issue its names
    */
   X509ExtendedTrustManager of(X509Certificate[] chain) throws CertificateException {
+    if (Arrays.stream(chain).anyMatch(one -> excluded.contains(one.getPublicKey()))) {
+      throw new CertificateException(
+          "%s is of an authority for clients, not for servers"
+              .formatted(chain[0].getSubjectX500Principal()));
+    }
     List<X509Certificate> named = issuers(all, chain).toList();
     List<X509Certificate> usable =
-        all.stream().filter(one -> !named.contains(one) || mayIssue(one, chain[0])).toList();
+        all.stream().filter(one -> !named.contains(one) || vouchesFor(one, chain[0])).toList();
     if (!named.isEmpty() && named.stream().noneMatch(usable::contains)) {
       if (reported.add(named.getFirst())) {
         log.warning(
-            "TLS: a certificate is refused, since its authority %s is valid from %s to %s, or may not issue its names"
+            "TLS: a certificate is refused, since its authority %s is valid from %s to %s, or it or one above it has expired or may not issue its names"
                 .formatted(
                     named.getFirst().getSubjectX500Principal(),
                     named.getFirst().getNotBefore().toInstant(),
@@ -74,7 +127,9 @@ final class Authorities {
   /** The names of a trusted chain that all of its authorities vouch for. */
   List<String> names(X509Certificate[] chain) {
     List<NameConstraints> constraints =
-        Stream.concat(Arrays.stream(chain).skip(1), issuers(all, chain))
+        Stream.concat(
+                Arrays.stream(chain).skip(1),
+                issuers(all, chain).flatMap(one -> paths(List.of(one))).flatMap(List::stream))
             .map(NameConstraints::of)
             .toList();
     return CertificateName.all(chain[0])
@@ -84,10 +139,17 @@ final class Authorities {
         .toList();
   }
 
-  /** Of the authorities that a chain names, the one that ends last. */
-  Optional<X509Certificate> issuerOf(List<X509Certificate> chain) {
+  /** Until when any of the authorities that a chain names is valid, with those above it. */
+  Optional<Instant> end(List<X509Certificate> chain) {
     return issuers(all, chain.toArray(X509Certificate[]::new))
-        .max(Comparator.comparing(X509Certificate::getNotAfter));
+        .flatMap(one -> paths(List.of(one)))
+        .flatMap(path -> firstEnd(path).stream())
+        .max(Comparator.naturalOrder());
+  }
+
+  /** When the first of some certificates ends. */
+  static Optional<Instant> firstEnd(List<X509Certificate> some) {
+    return some.stream().map(one -> one.getNotAfter().toInstant()).min(Comparator.naturalOrder());
   }
 
   private static Stream<X509Certificate> issuers(

@@ -17,9 +17,11 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
 import java.util.Comparator;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
@@ -55,6 +57,7 @@ public final class TlsIdentity {
   private static final long RETRY_NANOS = 1_000_000_000;
 
   private final boolean server;
+  private final @Nullable Path ofClients;
   private final List<TlsFiles> files;
   private final Map<String, State> states = new ConcurrentHashMap<>();
   private volatile State state;
@@ -81,10 +84,12 @@ public final class TlsIdentity {
    * @throws IllegalArgumentException if a file can't be used, naming it and what is wrong
    */
   public TlsIdentity(TlsFiles files, Path... moreAuthorities) {
-    this(false, files, moreAuthorities);
+    this(false, null, files, moreAuthorities);
   }
 
-  private TlsIdentity(boolean server, TlsFiles files, Path... moreAuthorities) {
+  private TlsIdentity(
+      boolean server, @Nullable Path ofClients, TlsFiles files, Path... moreAuthorities) {
+    this.ofClients = ofClients;
     this.server = server;
     List<TlsFiles> all = new ArrayList<>();
     all.add(files);
@@ -103,7 +108,18 @@ public final class TlsIdentity {
    * @throws IllegalArgumentException as the constructor, or if none has
    */
   public static TlsIdentity ofServer(TlsFiles files, Path... moreAuthorities) {
-    return new TlsIdentity(true, files, moreAuthorities);
+    return new TlsIdentity(true, null, files, moreAuthorities);
+  }
+
+  /**
+   * The identity of a server among servers. Its authority may also have issued those of clients,
+   * whose certificates don't count for that.
+   *
+   * @param ofClients file of the authorities of clients
+   * @throws IllegalArgumentException as {@link #ofServer}
+   */
+  public static TlsIdentity amongServers(TlsFiles files, Path ofClients) {
+    return new TlsIdentity(true, ofClients, files);
   }
 
   /** The identity of a client whose files were named; null: it uses no TLS. */
@@ -141,9 +157,12 @@ public final class TlsIdentity {
     return state.authorities().names(chain);
   }
 
-  /** Whether an authority of this end's own file is also among the further ones, by its key. */
+  /** Whether an authority of this end's own file or chain is among the further ones, by its key. */
   public boolean hasAuthorityTwice() {
-    Set<PublicKey> own = keysOf(files.getFirst());
+    Set<PublicKey> own = new HashSet<>(keysOf(files.getFirst()));
+    state.chain().stream()
+        .filter(one -> !Authorities.signs(one, one))
+        .forEach(one -> own.add(one.getPublicKey()));
     return files.stream().skip(1).anyMatch(more -> !Collections.disjoint(own, keysOf(more)));
   }
 
@@ -158,14 +177,17 @@ public final class TlsIdentity {
   /** When the first certificate of this end's chain or its authority ends; null if it has none. */
   public @Nullable Instant certificateEnd() {
     State now = current();
-    return Stream.concat(now.chain().stream(), now.authorities().issuerOf(now.chain()).stream())
-        .map(certificate -> certificate.getNotAfter().toInstant())
+    return Stream.of(Authorities.firstEnd(now.chain()), now.authorities().end(now.chain()))
+        .flatMap(Optional::stream)
         .min(Comparator.naturalOrder())
         .orElse(null);
   }
 
   private Map<Path, FileTime> times() {
     Map<Path, FileTime> times = new TreeMap<>();
+    if (ofClients != null) {
+      times.put(ofClients, time(ofClients));
+    }
     for (TlsFiles some : files) {
       for (Path file : Arrays.asList(some.authority(), some.certificate(), some.key())) {
         if (file != null) {
@@ -192,16 +214,28 @@ public final class TlsIdentity {
         trusted.addAll(PemFiles.certificates("certificate authority", some.authority()));
       }
     }
-    Authorities trust = new Authorities(trusted);
     if (own.certificate() == null || own.key() == null) {
-      return new State(number, times, List.of(), null, trust);
+      return new State(number, times, List.of(), null, new Authorities(trusted));
     }
     List<X509Certificate> chain = PemFiles.chain("certificate", own.certificate());
     PrivateKey key = PemFiles.key(own.key(), chain.getFirst(), own.certificate());
     if (server && own.authority() != null) {
       requireIssued(own, chain);
     }
-    return new State(number, times, chain, key, trust);
+    return new State(
+        number, times, chain, key, new Authorities(trusted, keysOfClients(trusted, chain)));
+  }
+
+  /** Keys of the clients' intermediate authorities, but for those that servers use too. */
+  private Set<PublicKey> keysOfClients(List<X509Certificate> trusted, List<X509Certificate> chain) {
+    Set<PublicKey> keys = new HashSet<>();
+    if (ofClients != null) {
+      PemFiles.certificates("certificate authority", ofClients).stream()
+          .filter(one -> !Authorities.signs(one, one))
+          .forEach(one -> keys.add(one.getPublicKey()));
+    }
+    Stream.concat(trusted.stream(), chain.stream()).forEach(one -> keys.remove(one.getPublicKey()));
+    return keys;
   }
 
   private static void requireIssued(TlsFiles own, List<X509Certificate> chain) {

@@ -79,7 +79,12 @@ public final class MetricsEndpoint implements AutoCloseable {
               open.size() <= 2 * ADDRESS_CONNECTIONS
                   ? Thread.ofPlatform().daemon()
                   : Thread.ofVirtual();
-          thread.name("metrics").start(() -> serve(client));
+          try {
+            thread.name("metrics").start(() -> serve(client));
+          } catch (OutOfMemoryError noThread) { // the process is at its limit of tasks
+            end(client);
+            client.close();
+          }
         } else {
           client.close();
         }

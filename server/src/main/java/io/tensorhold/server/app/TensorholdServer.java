@@ -299,7 +299,12 @@ public final class TensorholdServer implements AutoCloseable {
   }
 
   private static @Nullable TlsIdentity tls(ServerConfig.Tls files) {
-    return files.on() ? TlsIdentity.ofServer(files.files()) : null;
+    if (!files.on()) {
+      return null;
+    }
+    return files.clientCa().isBlank()
+        ? TlsIdentity.ofServer(files.files())
+        : TlsIdentity.amongServers(files.files(), Path.of(files.clientCa()));
   }
 
   /** Clients may be verified by authorities of their own; servers are clients too. */
