@@ -428,7 +428,7 @@ final class ArchiveWriter {
       throw new TensorholdException(
           "LIMIT",
           "the tensors of model %s are too large to be listed in this heap: needed=%d MiB heap=%d MiB; raise TENSORHOLD_HEAP, or leave the model out with --except"
-              .formatted(quote(model.name()), batches * BATCH_HEAP_BYTES >> 20, heap >> 20));
+              .formatted(quote(model.name()), (batches * BATCH_HEAP_BYTES) >> 20, heap >> 20));
     }
   }
 
