@@ -12,10 +12,12 @@ import io.tensorhold.cli.UploadedFiles.Tensor;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.NewModel;
+import io.tensorhold.client.NextEdition;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.Version;
 import java.lang.foreign.MemorySegment;
@@ -366,5 +368,25 @@ class UploadTest extends Uploading {
     done("export", "team/clip", folder.toString());
     assertThat(UploadedFiles.in(folder))
         .containsOnlyKeys("open_clip_pytorch_model.bin", "README.md");
+  }
+
+  /** Clients cache files by their hashes, also those of a pinned commit. */
+  @Test
+  void editionWithTheFormerSpecificationHasNotItsHashes() throws Exception {
+    String name = created("team/edited");
+    Map<String, byte[]> first = Map.of("code.py", text("first"));
+    hub.commit(name, first).json();
+    ModelHandle model = client.model(name);
+    Version main = client.versions(model).tags().get("main");
+    try (NextEdition next = client.versions(model).nextEdition(model.model().getSpec(), main);
+        Session session = client.openSession("edit")) {
+      MemorySegment other = MemorySegment.ofArray(text("other"));
+      session
+          .push(next.model().attachments().get("code.py"), Operation.ASSIGN, Codec.RAW, other)
+          .join();
+      var _ = next.publish("edited", Commit.getDefaultInstance(), main);
+    }
+    hub.commit(name, first).json();
+    assertThat(hub.download(name, "main").get("code.py")).isEqualTo(text("first"));
   }
 }

@@ -261,7 +261,7 @@ final class Committer {
     Version tuned = model.tensors().isEmpty() ? baseModel(client, plan.card(), spec) : null;
     ModelVersions versions = client.versions(model);
     while (true) {
-      NextEdition next = versions.nextEdition(spec, tuned == null ? former : tuned);
+      NextEdition next = versions.nextHashedEdition(spec, tuned == null ? former : tuned);
       try {
         if (present != null) {
           requireUnchanged(versions, model, present);

@@ -403,12 +403,23 @@ public final class ModelVersions {
   /**
    * Begins the next edition of the model, which nobody sees until it is published.
    *
-   * @param spec with the model's name, and any tensors and files
+   * @param spec with the model's name, and any tensors and files. Hashes of files are left out:
+   *     they may be those of an earlier edition, and clients of HTTP cache files by them
    * @param base a version, of this model or another, with which it shares the blocks that are
    *     equal; null: none
    * @throws TensorholdException MODEL_EXISTS while another client is loading one
    */
   public NextEdition nextEdition(ModelSpec spec, @Nullable Version base) {
+    ModelSpec.Builder unhashed = spec.toBuilder();
+    unhashed.getFilesBuilderList().forEach(file -> file.clearSha256().clearGitSha1());
+    return nextHashedEdition(unhashed.build(), base);
+  }
+
+  /**
+   * As {@link #nextEdition}, with the hashes that the specification has of its files. No server
+   * checks them: they must be those of the bytes that the edition is published with.
+   */
+  public NextEdition nextHashedEdition(ModelSpec spec, @Nullable Version base) {
     CreateModelRequest.Builder request =
         base == null
             ? CreateModelRequest.newBuilder().setSpec(spec)

@@ -68,6 +68,7 @@ public final class ModelVersions {
    */
   private static final class ModelEntry {
     final TreeMap<Long, Version> all = new TreeMap<>();
+    final TreeMap<Long, Version> followed = new TreeMap<>();
     final Map<String, Version> names = new HashMap<>();
     final TreeMap<String, Long> tags = new TreeMap<>();
   }
@@ -313,6 +314,8 @@ public final class ModelVersions {
     model.all.put(version.getId(), version);
     if (version.getState() != VersionState.SEALED) {
       unsettled.put(version.getId(), version);
+    } else if (!BackupVersion.is(version.getName())) {
+      model.followed.put(version.getId(), version);
     }
     if (version.getState() != VersionState.VERSION_DELETING) {
       model.names.put(version.getName(), version);
@@ -328,6 +331,7 @@ public final class ModelVersions {
     unsettled.remove(id);
     ModelEntry model = Objects.requireNonNull(entry(gone.getModelId()));
     model.all.remove(id);
+    model.followed.remove(id);
     model.names.remove(gone.getName(), gone);
     if (model.all.isEmpty() && model.tags.isEmpty()) {
       models.remove(history.applyAsLong(gone.getModelId()));
@@ -410,6 +414,15 @@ public final class ModelVersions {
         ? Stream.empty()
         : model.all.tailMap(number, false).values().stream()
             .filter(version -> version.getState() == VersionState.SEALED);
+  }
+
+  /**
+   * The same without those of backups, in a time that does not grow with their number: each change
+   * of the catalog asks for each client that waits.
+   */
+  public Stream<Version> followedAfter(long modelId, long number) {
+    ModelEntry model = entry(modelId);
+    return model == null ? Stream.empty() : model.followed.tailMap(number, false).values().stream();
   }
 
   /** All versions in a state, SEALING or VERSION_DELETING. */

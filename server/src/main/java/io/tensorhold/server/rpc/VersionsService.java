@@ -36,7 +36,6 @@ import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.SealCoordinator;
 import io.tensorhold.server.shard.metadata.SealedVersion;
-import io.tensorhold.wire.BackupVersion;
 import io.tensorhold.wire.VisibleText;
 import io.tensorhold.wire.WireLimits;
 import java.util.concurrent.CompletableFuture;
@@ -229,11 +228,13 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
   }
 
   private static Stream<Version> asked(ModelVersions all, ListVersionsRequest request) {
-    return request.getTag().isEmpty()
-        ? all.after(request.getModelId(), request.getAfter())
-            .filter(version -> !request.getWait() || !BackupVersion.is(version.getName()))
-        : all.tagged(request.getModelId(), request.getTag()).stream()
-            .filter(version -> version.getId() != request.getAfter());
+    if (!request.getTag().isEmpty()) {
+      return all.tagged(request.getModelId(), request.getTag()).stream()
+          .filter(version -> version.getId() != request.getAfter());
+    }
+    return request.getWait()
+        ? all.followedAfter(request.getModelId(), request.getAfter())
+        : all.after(request.getModelId(), request.getAfter());
   }
 
   @Override

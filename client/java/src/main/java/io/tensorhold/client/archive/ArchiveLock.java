@@ -11,6 +11,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
@@ -33,6 +34,7 @@ final class ArchiveLock implements Closeable {
   private static final Duration LEFT_BEHIND = Duration.ofMinutes(10);
   private static final long RENEWAL_SECONDS = 60;
   private static final long PAUSE_MILLIS = 500;
+  private static final long LISTED_MILLIS = 30_000;
   private static final long RECHECK_MILLIS = 1000;
   private static final Logger logger = LoggerFactory.getLogger(ArchiveLock.class);
 
@@ -54,7 +56,7 @@ final class ArchiveLock implements Closeable {
     this.alone = alone;
     long id = ThreadLocalRandom.current().nextLong();
     this.mine = "%s%016x-".formatted(alone ? DELETE : WRITE, id);
-    store.create(mine + number, owner());
+    create(number);
     var _ =
         renewals.scheduleWithFixedDelay(
             this::renew, RENEWAL_SECONDS, RENEWAL_SECONDS, TimeUnit.SECONDS);
@@ -104,6 +106,14 @@ final class ArchiveLock implements Closeable {
     }
   }
 
+  /** Writes an object of this lock, and waits for a store that lists objects late. */
+  private void create(int next) throws IOException {
+    store.create(mine + next, owner());
+    for (long pause = 50; pause < LISTED_MILLIS && store.list(mine + next).isEmpty(); pause *= 2) {
+      LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(pause));
+    }
+  }
+
   private static ByteBuffer owner() {
     String text = "pid " + ProcessHandle.current().pid();
     return ByteBuffer.wrap(text.getBytes(StandardCharsets.UTF_8));
@@ -118,7 +128,7 @@ final class ArchiveLock implements Closeable {
             .filter(entry -> entry.name().startsWith(mine))
             .map(ObjectStore.Entry::written)
             .max(Instant::compareTo)
-            .orElse(Instant.MIN);
+            .orElse(Instant.EPOCH); // without the store's time, nobody is taken for dead
     boolean deleted = false;
     for (ObjectStore.Entry entry : all) {
       if (!entry.name().startsWith(mine) && (alone || entry.name().startsWith(DELETE))) {
@@ -137,7 +147,7 @@ final class ArchiveLock implements Closeable {
       return;
     }
     try {
-      store.create(mine + (number + 1), owner());
+      create(number + 1);
       lost = store.list(mine + number).isEmpty();
       store.delete(mine + number++);
     } catch (IOException | RuntimeException e) { // which would end the renewals

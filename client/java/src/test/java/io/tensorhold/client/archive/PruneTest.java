@@ -6,7 +6,9 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import com.google.protobuf.ByteString;
 import java.io.IOException;
 import java.nio.ByteBuffer;
+import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.FileTime;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -54,5 +56,50 @@ class PruneTest {
           .hasMessageContaining("silent for so long");
     }
     assertThat(folder.resolve(pack)).exists();
+  }
+
+  @Test
+  void lockIsHeldInAStoreThatListsLate(@TempDir Path folder) throws IOException {
+    FolderStore files = new FolderStore(folder);
+    String left = ArchiveLock.FOLDER + "delete-00-0";
+    files.create(left, ByteBuffer.allocate(1));
+    Files.setLastModifiedTime(folder.resolve(left), FileTime.fromMillis(1000));
+    ObjectStore late =
+        new ObjectStore() {
+          private String hidden = "";
+          private int listings;
+
+          @Override
+          public List<Entry> list(String prefix) throws IOException {
+            boolean shown = ++listings > 3;
+            return files.list(prefix).stream()
+                .filter(entry -> shown || !entry.name().equals(hidden))
+                .toList();
+          }
+
+          @Override
+          public boolean create(String name, ByteBuffer content) throws IOException {
+            hidden = name;
+            listings = 0;
+            return files.create(name, content);
+          }
+
+          @Override
+          public void read(String name, long offset, ByteBuffer target) throws IOException {
+            files.read(name, offset, target);
+          }
+
+          @Override
+          public void delete(String name) throws IOException {
+            files.delete(name);
+          }
+
+          @Override
+          public void close() {}
+        };
+    try (ArchiveLock lock = ArchiveLock.delete(late)) {
+      lock.requireHeld();
+    }
+    assertThat(files.list(ArchiveLock.FOLDER)).isEmpty();
   }
 }
