@@ -68,7 +68,8 @@ def test_all_servers_come_back_at_other_addresses(servers: list[Server]) -> None
     with concurrent.futures.ThreadPoolExecutor() as threads:  # each waits for a majority
         list(threads.map(restart, servers))
     servers[0].command("status", "--wait")
-    assert addresses(servers[0]) == {one.address for one in servers}
+    # A follower's map may be behind the one that `status` has judged.
+    until(lambda: addresses(servers[0]) == {one.address for one in servers})
 
 
 def test_server_gets_another_name_for_the_same_port(servers: list[Server]) -> None:
