@@ -22,7 +22,7 @@ class PruneTest {
     String pack = Pack.name(ByteString.copyFrom(new byte[Sha256.BYTES]));
     files.create(pack, ByteBuffer.allocate(1));
     ObjectStore suspending =
-        new ObjectStore() {
+        new Forwarding(files) {
           @Override
           public List<Entry> list(String prefix) throws IOException {
             if (prefix.equals(Pack.FOLDER)) {
@@ -32,24 +32,6 @@ class PruneTest {
             }
             return files.list(prefix);
           }
-
-          @Override
-          public boolean create(String name, ByteBuffer content) throws IOException {
-            return files.create(name, content);
-          }
-
-          @Override
-          public void read(String name, long offset, ByteBuffer target) throws IOException {
-            files.read(name, offset, target);
-          }
-
-          @Override
-          public void delete(String name) throws IOException {
-            files.delete(name);
-          }
-
-          @Override
-          public void close() {}
         };
     try (Archive archive = new Archive(suspending)) {
       assertThatThrownBy(() -> archive.prune(List.of(), false, 1))
@@ -65,7 +47,7 @@ class PruneTest {
     files.create(left, ByteBuffer.allocate(1));
     Files.setLastModifiedTime(folder.resolve(left), FileTime.fromMillis(1000));
     ObjectStore late =
-        new ObjectStore() {
+        new Forwarding(files) {
           private String hidden = "";
           private int listings;
 
@@ -83,23 +65,42 @@ class PruneTest {
             listings = 0;
             return files.create(name, content);
           }
-
-          @Override
-          public void read(String name, long offset, ByteBuffer target) throws IOException {
-            files.read(name, offset, target);
-          }
-
-          @Override
-          public void delete(String name) throws IOException {
-            files.delete(name);
-          }
-
-          @Override
-          public void close() {}
         };
     try (ArchiveLock lock = ArchiveLock.delete(late)) {
       lock.requireHeld();
     }
     assertThat(files.list(ArchiveLock.FOLDER)).isEmpty();
+  }
+
+  /** A store that does what another does, unless a test overrides it. */
+  private static class Forwarding implements ObjectStore {
+    private final ObjectStore to;
+
+    Forwarding(ObjectStore to) {
+      this.to = to;
+    }
+
+    @Override
+    public List<Entry> list(String prefix) throws IOException {
+      return to.list(prefix);
+    }
+
+    @Override
+    public boolean create(String name, ByteBuffer content) throws IOException {
+      return to.create(name, content);
+    }
+
+    @Override
+    public void read(String name, long offset, ByteBuffer target) throws IOException {
+      to.read(name, offset, target);
+    }
+
+    @Override
+    public void delete(String name) throws IOException {
+      to.delete(name);
+    }
+
+    @Override
+    public void close() {}
   }
 }
