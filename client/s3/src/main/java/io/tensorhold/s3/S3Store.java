@@ -45,6 +45,7 @@ final class S3Store implements ObjectStore {
   private static final int ATTEMPTS = 8;
   private static final long PAUSE_MILLIS = 100;
   private static final int BEYOND_END = 416;
+  private static final int WHOLE = 200;
   private static final int READ_BYTES = 64 << 10;
   private static final Duration WRITE_TIMEOUT = Duration.ofMinutes(2);
 
@@ -195,7 +196,11 @@ final class S3Store implements ObjectStore {
     String range = "bytes=" + offset + "-" + (offset + target.remaining() - 1);
     GetObjectRequest request =
         GetObjectRequest.builder().bucket(bucket).key(folder + name).range(range).build();
-    try (InputStream in = clients.send(this, client -> client.getObject(request))) {
+    try (var in = clients.send(this, client -> client.getObject(request))) {
+      if (in.response().sdkHttpResponse().statusCode() == WHOLE
+          && in.response().contentRange() == null) {
+        in.skipNBytes(offset); // HTTP lets a gateway ignore the range
+      }
       byte[] some = new byte[READ_BYTES];
       while (target.hasRemaining()) {
         int count = in.read(some, 0, Math.min(some.length, target.remaining()));

@@ -98,6 +98,22 @@ class S3RetryTest {
   }
 
   @Test
+  void aGatewayThatIgnoresRangesGivesTheRightBytes() throws IOException {
+    HttpHandler whole =
+        exchange -> {
+          try (exchange) {
+            exchange.sendResponseHeaders(200, 5);
+            exchange.getResponseBody().write(new byte[] {0, 1, 2, 3, 4});
+          }
+        };
+    try (S3Store store = open(whole)) {
+      ByteBuffer part = ByteBuffer.allocate(2);
+      store.read("pack", 2, part);
+      assertThat(part.array()).containsExactly(2, 3);
+    }
+  }
+
+  @Test
   void aBucketIsFollowedToItsRegion() throws IOException {
     HttpHandler regional =
         exchange -> {
