@@ -4,11 +4,17 @@ import static io.tensorhold.cli.AccessTest.connect;
 import static io.tensorhold.cli.AccessTest.grant;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.IdentityLimits;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.wire.BearerToken;
+import java.io.InputStream;
+import java.io.OutputStream;
+import java.net.URI;
+import java.net.URLConnection;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
@@ -62,6 +68,28 @@ class PacedHttpTest {
         for (FutureTask<HubClient.Answer> one : waiting) {
           assertThat(one.get().said()).isEqualTo("200");
         }
+      }
+    }
+  }
+
+  @Test
+  void aRateReachesADownloadThatHasBegun(@TempDir Path data) throws Exception {
+    try (LocalServer server = new LocalServer(data, "256MiB", "1MiB", 1);
+        TensorholdClient open = server.connect();
+        TensorholdClient admin = connect(server, BearerToken.of(open.access().init(false)))) {
+      admin.create(new NewModel("large").tensor("w", 1 << 25));
+      String token = admin.access().createToken("late", null, List.of(grant(Permission.READ, "*")));
+      URI file = URI.create("http://" + server.http() + "/large/resolve/main/model.safetensors");
+      URLConnection download = file.toURL().openConnection();
+      download.setRequestProperty("Authorization", "Bearer " + token);
+      try (InputStream in = download.getInputStream()) {
+        int rate = 32 << 20;
+        admin.access().limit("late", IdentityLimits.newBuilder().setBytesPerSecond(rate).build());
+        Thread.sleep(1100); // a download looks at its caller's rights once a second
+        long began = System.nanoTime();
+        in.transferTo(OutputStream.nullOutputStream());
+        assertThat(Duration.ofNanos(System.nanoTime() - began))
+            .isGreaterThan(Duration.ofSeconds(2));
       }
     }
   }

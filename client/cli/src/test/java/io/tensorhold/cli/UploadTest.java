@@ -20,6 +20,7 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.Version;
+import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -31,6 +32,8 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicLong;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Commits over HTTP, and what the rest of the store makes of them. */
 class UploadTest extends Uploading {
@@ -388,5 +391,34 @@ class UploadTest extends Uploading {
     }
     hub.commit(name, first).json();
     assertThat(hub.download(name, "main").get("code.py")).isEqualTo(text("first"));
+  }
+
+  /** The sizes are those of one piece, of several, and of a file in git-lfs with large pieces. */
+  @ParameterizedTest
+  @ValueSource(ints = {5, MIB, 30 * MIB})
+  @Tag("long")
+  void aFileWithAFalseHashIsNeverSentWhole(int bytes) throws Exception {
+    String name = created("team/forged-" + bytes);
+    Map<String, byte[]> first = Map.of("code.bin", random(bytes, 1));
+    hub.commit(name, first).json();
+    ModelHandle model = client.model(name);
+    Version main = client.versions(model).tags().get("main");
+    try (NextEdition next =
+            client.versions(model).nextHashedEdition(model.model().getSpec(), main);
+        Session session = client.openSession("edit")) {
+      MemorySegment other = MemorySegment.ofArray(random(bytes, 2));
+      session
+          .push(next.model().attachments().get("code.bin"), Operation.ASSIGN, Codec.RAW, other)
+          .join();
+      var _ = next.publish("forged", Commit.getDefaultInstance(), main);
+    }
+    String file = "/" + name + "/resolve/forged/code.bin";
+    assertThatThrownBy(() -> hub.get(file).bytes())
+        .isInstanceOf(bytes < MIB ? AssertionError.class : IOException.class);
+    assertThat(hub.get(file).said()).startsWith("400").contains("which has other bytes");
+    assertSame("pinned", hub.download(name, "commit-1"), first);
+    hub.commit(name, Map.of(), "code.bin").json();
+    hub.commit(name, first).json();
+    assertSame("again", hub.download(name, "main"), first);
   }
 }

@@ -66,14 +66,20 @@ final class FileHashes implements AutoCloseable {
   /** Of a file that is read for it. */
   static UploadedFile of(long bytes, Spool.Content content) throws IOException {
     boolean large = bytes > GIT_BYTES;
-    MessageDigest digest = Hash.digest(large ? "SHA-256" : "SHA-1");
-    if (!large) {
-      digest.update(("blob " + bytes + "\0").getBytes(StandardCharsets.US_ASCII));
-    }
+    MessageDigest digest = digest(large, bytes);
     content.writeTo(new DigestOutputStream(OutputStream.nullOutputStream(), digest));
     ByteString hash = ByteString.copyFrom(digest.digest());
     UploadedFile.Builder hashed = UploadedFile.newBuilder();
     return (large ? hashed.setSha256(hash) : hashed.setGitSha1(hash)).build();
+  }
+
+  /** A digest that is ready for a file's content: SHA-256 for git-lfs, or else git's own. */
+  static MessageDigest digest(boolean lfs, long bytes) {
+    MessageDigest digest = Hash.digest(lfs ? "SHA-256" : "SHA-1");
+    if (!lfs) {
+      digest.update(("blob " + bytes + "\0").getBytes(StandardCharsets.US_ASCII));
+    }
+    return digest;
   }
 
   /** Whether a file has exactly one hash, of the right length: its model's creator can list any. */

@@ -33,6 +33,7 @@ final class HubApi {
   private final HubListings listings;
   private final DownloadBuffers memory;
   private final HttpListener.Blocks blocks;
+  private final HashChecks checks = new HashChecks();
 
   /**
    * Answers from a cluster.
@@ -152,6 +153,7 @@ final class HubApi {
       return;
     }
     Range sent = asked == null ? new Range(0, file.bytes()) : asked;
+    HashChecks.Check check = checks.begin(found, file, sent);
     if (asked != null) {
       exchange.set(
           HttpHeaderNames.CONTENT_RANGE,
@@ -162,7 +164,7 @@ final class HubApi {
     HttpResponseStatus status =
         asked == null ? HttpResponseStatus.OK : HttpResponseStatus.PARTIAL_CONTENT;
     try {
-      send(client, exchange, status, found, file, sent);
+      send(client, exchange, status, found, file, sent, check);
     } catch (TensorholdException e) {
       if (e.reason().equals("VERSION_UNKNOWN")) {
         revisions.changed(found.snapshot().model()); // `model` need not stay on the heap
@@ -192,15 +194,15 @@ final class HubApi {
       HttpResponseStatus status,
       Revision found,
       ModelFile file,
-      Range range)
+      Range range,
+      HashChecks.@Nullable Check check)
       throws IOException {
     if (exchange.is(HttpMethod.HEAD) || range.empty()) {
       exchange.begin(status);
       exchange.end();
       return;
     }
-    // Only blocks that are pulled count against a rate, not those that are sent where they lie.
-    boolean paced = client.access().whoAmI().getIdentity().getLimits().getBytesPerSecond() > 0;
+    boolean paced = isPaced(client);
     long asked = System.nanoTime();
     exchange.rest();
     try (var _ = hold(exchange, found.snapshot());
@@ -212,7 +214,7 @@ final class HubApi {
         boolean allowed = !paced && System.nanoTime() - asked < ALLOWED_NANOS;
         LocalBytes localBytes = allowed ? found.snapshot().localBytes(blocks, file, at, end) : null;
         ChannelFuture sent;
-        if (localBytes != null && piece.isLarge()) {
+        if (localBytes != null && piece.isLarge() && check == null) {
           begin(exchange, status);
           sent = exchange.piece(localBytes.bytes().toArray(ByteBuffer[]::new));
           var _ = sent.addListener(done -> localBytes.frame().close());
@@ -224,15 +226,27 @@ final class HubApi {
             try (var _ = exchange.reading()) {
               found.snapshot().read(found.reader(), file, at, read);
             }
-            asked = System.nanoTime();
+            if (!allowed && !paced) {
+              paced = isPaced(client);
+            }
+            asked = allowed ? asked : System.nanoTime();
+          }
+          read.flip();
+          if (check != null) {
+            check.accept(read);
           }
           begin(exchange, status);
-          sent = exchange.piece(read.flip());
+          sent = exchange.piece(read);
         }
         piece.sending(sent, end - at);
       }
       exchange.end();
     }
+  }
+
+  /** Only blocks that are pulled count against a rate, not those that are sent where they lie. */
+  private static boolean isPaced(TensorholdClient client) {
+    return client.access().whoAmI().getIdentity().getLimits().getBytesPerSecond() > 0;
   }
 
   private Exchange.Taken hold(Exchange exchange, Snapshot snapshot) {

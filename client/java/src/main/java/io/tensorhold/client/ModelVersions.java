@@ -416,8 +416,8 @@ public final class ModelVersions {
   }
 
   /**
-   * As {@link #nextEdition}, with the hashes that the specification has of its files. No server
-   * checks them: they must be those of the bytes that the edition is published with.
+   * As {@link #nextEdition}, with the hashes that the specification has of its files. They must be
+   * those of the bytes that the edition is published with, or downloads over HTTP fail.
    */
   public NextEdition nextHashedEdition(ModelSpec spec, @Nullable Version base) {
     CreateModelRequest.Builder request =
