@@ -122,6 +122,8 @@ def start_server(
     It ends with this process at the latest, also when that is killed. Its data are in `data_dir`,
     where the next server finds them, or in a temporary folder that goes with it.
 
+    All users of this machine can read and change its models: see docs/access.md.
+
     `config` has keys of docs/configuration.md, such as `{"memory.budget": "8GiB"}`.
     """
     command = _command()

@@ -7,12 +7,15 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.AliasSpec;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
 import java.lang.foreign.MemorySegment;
+import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -47,6 +50,25 @@ class HubHeapTest {
   @Test
   void ggufEntriesBeyondTheHeapAreRefused() throws Exception {
     assertRefused(model("long-entries", bytes("entries.gguf", 2_000_000_000).setAttachment(true)));
+  }
+
+  /** Their objects would take nine times the bytes that a request is charged. */
+  @Test
+  void ggufEntriesWithTensorsAreNotParsed() throws Exception {
+    ByteBuffer entries = ByteBuffer.allocate(24).order(ByteOrder.LITTLE_ENDIAN);
+    entries.putInt(0x46554747).putInt(3).putLong(240_000).putLong(0);
+    ModelHandle model =
+        client.create(model("listing", bytes("entries.gguf", 24).setAttachment(true)).build());
+    try (Session session = client.openSession("hub")) {
+      MemorySegment content = MemorySegment.ofArray(entries.array());
+      var _ =
+          session
+              .push(model.attachments().get("entries.gguf"), Operation.ASSIGN, Codec.RAW, content)
+              .join();
+    }
+    assertThat(hub.get("/api/models/listing").said())
+        .startsWith("400")
+        .contains("has 240000 tensors, the limit is 0");
   }
 
   @Test

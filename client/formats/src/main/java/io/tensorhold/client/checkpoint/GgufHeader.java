@@ -60,7 +60,19 @@ record GgufHeader(
   record Located(TensorEntry entry, long start) {}
 
   static GgufHeader parse(OpenFile file) throws IOException {
-    Reader reader = new Reader(file);
+    return parse(file, false);
+  }
+
+  /**
+   * The alignment that a file without tensors asks for. It takes no memory that grows with the
+   * file, since servers call it for any request; so a key may be there twice.
+   */
+  static int alignment(OpenFile entries) throws IOException {
+    return parse(entries, true).alignment();
+  }
+
+  private static GgufHeader parse(OpenFile file, boolean entriesOnly) throws IOException {
+    Reader reader = new Reader(file, entriesOnly);
     try {
       return reader.read();
     } catch (EOFException e) {
@@ -81,6 +93,7 @@ record GgufHeader(
   /** The state of reading one header. */
   private static final class Reader {
     private final OpenFile file;
+    private final boolean entriesOnly;
     private final FileBytes in;
     private final HeapBudget heap;
     private final Set<String> names = new HashSet<>();
@@ -91,8 +104,9 @@ record GgufHeader(
     /** What is being read, for the message if the file ends in it. */
     private String what = "the header";
 
-    Reader(OpenFile file) {
+    Reader(OpenFile file, boolean entriesOnly) {
       this.file = file;
+      this.entriesOnly = entriesOnly;
       this.in = new FileBytes(file, 0, file.size());
       this.heap = new HeapBudget(file.path());
     }
@@ -113,8 +127,9 @@ record GgufHeader(
       }
       long tensors = in.i8();
       long entries = in.i8();
-      if (tensors < 0 || tensors > SafetensorsHeader.MAX_TENSORS) {
-        throw tooMany("tensors", tensors, SafetensorsHeader.MAX_TENSORS);
+      long maxTensors = entriesOnly ? 0 : SafetensorsHeader.MAX_TENSORS;
+      if (tensors < 0 || tensors > maxTensors) {
+        throw tooMany("tensors", tensors, maxTensors);
       }
       if (entries < 0 || entries > MAX_ENTRIES) {
         throw tooMany("entries", entries, MAX_ENTRIES);
@@ -129,7 +144,7 @@ record GgufHeader(
 
     private void entry() throws IOException {
       String key = name("the key of an entry");
-      if (!names.add(key)) {
+      if (!entriesOnly && !names.add(key)) {
         throw bad("the key " + quote(key) + " is there twice");
       }
       what = "the value of " + quote(key);

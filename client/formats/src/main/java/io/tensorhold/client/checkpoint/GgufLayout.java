@@ -105,7 +105,7 @@ public record GgufLayout(
   /** The alignment that the entries ask for; they are checked as those of a file from outside. */
   private static int alignment(ByteBuffer entries, Path target) throws IOException {
     try {
-      return GgufHeader.parse(OpenFile.of(target, entries)).alignment();
+      return GgufHeader.alignment(OpenFile.of(target, entries));
     } catch (CheckpointException e) {
       throw new CheckpointException(target, "the model's GGUF entries: " + e.getMessage(), e);
     }
