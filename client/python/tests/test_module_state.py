@@ -308,3 +308,16 @@ def test_weights_that_are_set_between_steps_count(client, name, way):
                 train(net, optimizer, range(step, step + 1))
     for one, two in zip(ours.parameters(), theirs.parameters(), strict=True):
         torch.testing.assert_close(one, two, rtol=0, atol=1e-6)
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+def test_editing_rounded_weights_after_each_step_is_warned_of(client, name, caplog, dtype):
+    net = torch.nn.Linear(4, 1, bias=False)
+    create_from_module(client, name, net, optimizer=torch.optim.SGD(net.parameters(), lr=1e-3))
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, weights_dtype=dtype)
+        for _ in range(4):
+            net.weight.sum().backward()
+            optimizer.step()
+            net.weight.data.mul_(1 - 1e-5)
+    assert caplog.text.count("smaller updates are lost") == (dtype == torch.bfloat16)

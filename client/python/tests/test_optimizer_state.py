@@ -187,3 +187,20 @@ def test_values_of_the_program_stay_in_the_state(client, name):
         assert (optimizer.state["epoch"], optimizer.state.get("best")) == (3, None)
         assert optimizer.state["losses"] == {"first": 2}
         assert optimizer.state[net.bias]["step"] == 1
+
+
+def test_a_momentum_that_is_set_to_none_begins_anew(client, name):
+    plain, net = torch.nn.Linear(1, 1), torch.nn.Linear(1, 1)
+    net.load_state_dict(plain.state_dict())
+    options = {"lr": 0.1, "momentum": 0.9, "dampening": 0.5}
+    create_from_module(client, name, net, optimizer=torch.optim.SGD(net.parameters(), **options))
+    with client.join(name, 0, 1) as worker:
+        optimizers = torch.optim.SGD(plain.parameters(), **options), RemoteOptimizer(net, worker)
+        for module, optimizer in zip((plain, net), optimizers, strict=True):
+            for _ in range(3):
+                for state in optimizer.state.values():
+                    state["momentum_buffer"] = None
+                optimizer.zero_grad()
+                module.bias.sum().backward()
+                optimizer.step()
+    torch.testing.assert_close(net.bias, plain.bias)

@@ -92,7 +92,7 @@ class AsyncClient:
         self._row_streams: dict[tuple[str, bool], RowStream] = {}
 
     def _in_child(self) -> AsyncClient:
-        """The same client for a forked process, with connections and a session of its own."""
+        """The same client with connections and a session of its own, as for a forked process."""
         return AsyncClient(self.cluster.anew(), self.room)
 
     async def __aenter__(self) -> AsyncClient:

@@ -112,6 +112,9 @@ class Edits:
         self._peers: weakref.WeakSet[Edits] = weakref.WeakSet()
         """Those of the model's other workers in this process that train the same tensors."""
         self._told_of_overwriting = False
+        self._told_of_rounding = False
+        self._rounded_at: dict[str, int] = {}
+        """By name, the last step after which most of its rounded values were edited."""
         self._replace_earlier()
         add_holder(worker, self)
 
@@ -202,7 +205,8 @@ class Edits:
                     f"{name} has a gradient, and a later RemoteOptimizer of this worker trains "
                     f"another tensor of that name: make a new RemoteOptimizer of this one",
                 )
-        if self.any():
+        # A reader in another thread may be sending values that the program has put back since.
+        if self._turn.locked() or self.any():
             self._loop.run(self.send_all())
         self._sent.clear()
 
@@ -317,6 +321,8 @@ class Edits:
             wanted = torch.where(changed, now.float(), there)
             if wanted.equal(there):
                 continue
+            if self._latest[name].itemsize < now.itemsize <= there.itemsize:
+                self._tell_of_rounding(name, changed)
             if not together and not self._told_of_overwriting:
                 self._tell_of_overwriting(name, there, changed & (wanted != there))
             # No sum leads back from NaN or infinity.
@@ -334,6 +340,22 @@ class Edits:
                 await self._core.change(values, operation)
         self._sent.update(changes)  # first: `end_step` then leaves these in `_latest`
         self._latest.update(changes)  # in their own dtype, which may have more digits
+
+    def _tell_of_rounding(self, name: str, edited: torch.Tensor) -> None:
+        """Warns if rounded weights replace the store's step after step."""
+        if 2 * edited.count_nonzero() <= edited.numel():
+            return
+        step = self._core.last_step
+        again = self._rounded_at.get(name) == step - 1
+        self._rounded_at[name] = step
+        if again and not self._told_of_rounding:
+            self._told_of_rounding = True
+            logger.warning(
+                "the program edits most of %s after each step, and the store takes these values, "
+                "which were rounded to %s: smaller updates are lost; use weights_dtype=float32",
+                name,
+                self._latest[name].dtype,
+            )
 
     def _tell_of_overwriting(self, name: str, there: torch.Tensor, edited: torch.Tensor) -> None:
         latest = self._latest[name]

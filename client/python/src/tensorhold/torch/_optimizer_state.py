@@ -77,7 +77,9 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         same_steps = {
             name
             for name, one in tensors.items()
-            if now.get(one) and self._pulled is not None and sent.has_step_of(self._pulled, one)
+            if any(slot is not None for slot in now.get(one, {}).values())
+            and self._pulled is not None
+            and sent.has_step_of(self._pulled, one)
         }
         await store_states(self._worker, tensors, now, with_values=False, same_steps=same_steps)
         if self._pulled is not None:

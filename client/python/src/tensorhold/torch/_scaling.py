@@ -11,6 +11,7 @@ import contextlib
 import functools
 import sys
 import warnings
+import weakref
 from typing import Any
 
 import torch
@@ -26,7 +27,11 @@ Divisors = dict[tuple[str, torch.amp.GradScaler | None], float]
 _DIVISORS: dict[tuple[str, int], Divisors] = {}
 """By cluster and model: those since the last step."""
 _WORKERS = "tensorhold_workers"
-"""Key in a scaler's state of an optimizer of rows: ids of the workers whose rows overflowed."""
+"""Key in a scaler's state of an optimizer of rows: ids of the workers whose rows overflowed.
+
+None stands for rows that are pushed without a worker."""
+_OVERFLOWED: weakref.WeakSet[torch.amp.GradScaler] = weakref.WeakSet()
+"""Scalers that were ever told of such an overflow."""
 
 
 def note_divisor(client: Client, table: Table, scaler: torch.amp.GradScaler | None) -> float:
@@ -101,8 +106,22 @@ def report_rows(
     # It was told since its last update, or has scaled no loss yet.
     with contextlib.suppress(RuntimeError, AssertionError):
         scaler.unscale_(optimizer)
-    if worker is not None and not finite:
-        scaler._per_optimizer_states[id(optimizer)].setdefault(_WORKERS, set()).add(id(worker.core))
+    if not finite:
+        state = scaler._per_optimizer_states[id(optimizer)]
+        state.setdefault(_WORKERS, set()).add(None if worker is None else id(worker.core))
+        _OVERFLOWED.add(scaler)
+
+
+def forget_overflow(worker: Worker) -> None:
+    """Has scalers forget an overflow of a worker's rows, whose gradients were dropped."""
+    for scaler in list(_OVERFLOWED):
+        for state in list(scaler._per_optimizer_states.values()):
+            if id(worker.core) in (workers := state.get(_WORKERS, set())):
+                workers.remove(id(worker.core))
+                if not workers:
+                    state["stage"] = OptState.READY
+                    for found in state["found_inf_per_device"].values():
+                        found.zero_()
 
 
 def report_overflow(scaler: torch.amp.GradScaler, optimizer: Any) -> None:

@@ -13,13 +13,17 @@ have written.
 from __future__ import annotations
 
 import base64
+import contextlib
 import dataclasses
 import io
 import json
+import logging
 import os
+import threading
 import uuid
 import warnings
-from collections.abc import Sequence
+from collections import Counter, OrderedDict
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -51,7 +55,11 @@ from tensorhold.model import Model, Tensor
 from tensorhold.torch._holders import send_before_restoring
 from tensorhold.torch.state import DTYPES, to_numpy, torch_dtype
 
+logger = logging.getLogger("tensorhold")
+
 OBJECTS = ".objects"
+_DICTS: dict[str, type[Any]] = {"Counter": Counter, "OrderedDict": OrderedDict}
+"""Kinds of dicts that come back as such; others come back plain."""
 _TEXT = "json"
 _RANK = "tensorhold.checkpoint_rank"
 """Metadata of a checkpoint that was saved with `use_collectives=False`: whose part it is."""
@@ -72,7 +80,7 @@ class StoreWriter(StorageWriter):
     """Writes a checkpoint into a model of the store.
 
     Args:
-        client: of this rank.
+        client: of this rank. A save has its own connection, so `async_save` outlives its close.
         name: of the model; it must not exist.
         overwrite: a model of that name is deleted first, and is gone if the save fails.
         codec: as for `create_from_module`.
@@ -88,7 +96,8 @@ class StoreWriter(StorageWriter):
         codec: str | Sequence[str] = "",
         allow_nonfinite: bool = False,
     ) -> None:
-        self._client = client
+        self._given = client
+        self._own: Client | None = None
         self._name = name
         self._overwrite = overwrite
         self._codec = codec
@@ -97,6 +106,29 @@ class StoreWriter(StorageWriter):
         self._model: Model | None = None
         self._only_rank = False
         """Whether no other rank writes to the model."""
+
+    @property
+    def _client(self) -> Client:
+        """The connection of the present save."""
+        if self._own is None:
+            self._own = Client(self._given._loop, self._given.core._in_child())
+        return self._own
+
+    def _disconnect(self) -> None:
+        own, self._own = self._own, None
+        if own is not None:
+            own.close()
+
+    @contextlib.contextmanager
+    def _saving(self) -> Iterator[None]:
+        """A part of a save, which ends it if it fails."""
+        try:
+            yield
+        except BaseException as failure:
+            if threading.current_thread() is not threading.main_thread():  # nobody may ask
+                logger.error('checkpoint "%s" was not saved: %s', self._name, failure)
+            self._disconnect()
+            raise
 
     def reset(self, checkpoint_id: str | os.PathLike[str] | None = None) -> None:
         if checkpoint_id is not None:
@@ -111,6 +143,10 @@ class StoreWriter(StorageWriter):
         return plan
 
     def prepare_global_plan(self, plans: list[SavePlan]) -> list[SavePlan]:
+        with self._saving():
+            return self._begin(plans)
+
+    def _begin(self, plans: list[SavePlan]) -> list[SavePlan]:
         if not all(getattr(plan, "usable", True) for plan in plans):
             raise error(
                 "REQUEST_INVALID",
@@ -159,15 +195,18 @@ class StoreWriter(StorageWriter):
         return Tensor(tuple(data.size), DTYPES[dtype])
 
     def write_data(self, plan: SavePlan, planner: SavePlanner) -> Future[list[WriteResult]]:
-        model = self._model or self._client.model(self._name, loading=True)
-        self._require_begun(model, plan.storage_data)
         done: Future[list[WriteResult]] = Future()
-        try:
-            done.set_result(self._write(model, plan, planner))
-        except BaseException as failure:
-            if self._only_rank:  # others would fail for want of the model, and hide the cause
-                self._client._loop.run(self._client.core._catalog.abandon(model, failure))
-            raise
+        with self._saving():
+            model = self._model or self._client.model(self._name, loading=True)
+            self._require_begun(model, plan.storage_data)
+            try:
+                done.set_result(self._write(model, plan, planner))
+            except BaseException as failure:
+                if self._only_rank:  # others would fail for want of the model, and hide the cause
+                    self._client._loop.run(self._client.core._catalog.abandon(model, failure))
+                raise
+        if self._model is None:  # only the coordinator finishes
+            self._disconnect()
         return done
 
     def _write(self, model: Model, plan: SavePlan, planner: SavePlanner) -> list[WriteResult]:
@@ -199,6 +238,11 @@ class StoreWriter(StorageWriter):
             raise error("STALE", f'model "{self._name}" is not the one that this save has begun')
 
     def finish(self, metadata: Metadata, results: list[list[WriteResult]]) -> None:
+        with self._saving():
+            self._publish(metadata, results)
+        self._disconnect()
+
+    def _publish(self, metadata: Metadata, results: list[list[WriteResult]]) -> None:
         assert self._model is not None
         # The objects of a save that has replaced this one are not to be touched.
         self._require_begun(self._client.model(self._name, loading=True), self._model.id)
@@ -365,7 +409,8 @@ def _plain(value: Any) -> Any:
     if type(value) is tuple:
         return {"tuple": [_plain(one) for one in value]}
     if isinstance(value, dict):
-        return {"dict": [[_plain(key), _plain(one)] for key, one in value.items()]}
+        kind = {"type": type(value).__name__} if type(value) in _DICTS.values() else {}
+        return {"dict": [[_plain(key), _plain(one)] for key, one in value.items()], **kind}
     raise TypeError(f"value={type(value).__name__}")
 
 
@@ -377,7 +422,8 @@ def _revived(value: Any) -> Any:
             return base64.b64decode(value["bytes"])
         if "tuple" in value:
             return tuple(_revived(one) for one in value["tuple"])
-        return {_revived(key): _revived(one) for key, one in value["dict"]}
+        plain = {_revived(key): _revived(one) for key, one in value["dict"]}
+        return _DICTS.get(value.get("type", ""), dict)(plain)
     return value
 
 

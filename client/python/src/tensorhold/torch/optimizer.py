@@ -52,6 +52,7 @@ from tensorhold.torch._refused import Attempt
 from tensorhold.torch._row_rates import RowRates
 from tensorhold.torch._saved_groups import aligned
 from tensorhold.torch._scaling import (
+    forget_overflow,
     has_waiting_ranks,
     leaves_step_to,
     report_overflow,
@@ -108,7 +109,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             torch.optim. By default they are gone then, and the next ones take their memory.
         weights_dtype: in which updated weights travel: float32, float16 or bfloat16. The last two
             halve what comes back, and this process computes with rounded weights, as in mixed
-            precision; the store updates its own, which are not.
+            precision; the store updates its own, which are not, unless the program edits them.
         module: whose parameters the tensors are; it is found if it is in this process.
 
     Example:
@@ -434,6 +435,11 @@ class RemoteOptimizer(torch.optim.Optimizer):
             with torch.enable_grad():
                 loss = closure()
         self._warn_of_replaced()
+        with self.worker._turn():
+            self._make_step()
+        return loss
+
+    def _make_step(self) -> None:
         note_step(self)
         if self.worker.unfinished is None:  # else that step is retried, which has its gradients
             self._begin_attempt()
@@ -467,7 +473,6 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._loader.stepped()
         if buffers := self._exchange.edits.buffers:
             buffers.stepped()
-        return loss
 
     def _begin_attempt(self) -> None:
         """Gives the step the rows; those of a refused one as long as it has its dense gradients."""
@@ -507,6 +512,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if self._overlap is not None:
             self._overlap.give_up()
         self.worker.core.forget_rows()
+        forget_overflow(self.worker)
         self._attempts.clear()
         # Gradients of zeros make steps, also those of parameters that the next batch doesn't use.
         # No attribute is assigned: `self` may be Lightning's wrapper, which forwards only reads.
