@@ -7,6 +7,11 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations: {summary: "The server {{ $labels.instance }} does not answer."}
+      - alert: TensorholdClusterDown
+        expr: max by (job) (up{job=~"tensorhold.*"}) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "No server of {{ $labels.job }} answers."}
       - alert: TensorholdServerUnreachable
         expr: max by (job) (tensorhold_servers_unreachable) > 0
         for: 5m

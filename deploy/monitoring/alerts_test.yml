@@ -59,6 +59,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: tensorhold, instance: a}
             exp_annotations: {summary: "The server a does not answer."}
+  - name: TensorholdClusterDown
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tensorhold",instance="a"}', values: '0x60'}
+      - {series: 'up{job="tensorhold",instance="b"}', values: '1x30 0x30'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: TensorholdClusterDown, exp_alerts: []}
+      - eval_time: 1h
+        alertname: TensorholdClusterDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: tensorhold}
+            exp_annotations: {summary: "No server of tensorhold answers."}
   - name: TensorholdServerUnreachable
     interval: 1m
     input_series:

@@ -256,6 +256,31 @@ class MetricsTest {
         .orElseThrow(() -> new AssertionError("no " + name + " in " + page));
   }
 
+  @Test
+  void aShardWhoseOnlyServerIsDownCountsAsLeaderless() throws Exception {
+    int port = LocalCluster.freePort();
+    try (LocalCluster processes = Replicas.processes()) {
+      processes.startServers(
+          1, "--shards=2", "--replication=1", "--metrics.listen=127.0.0.1:" + port);
+      Replicas.until("the founder", () -> Replicas.logged(processes, 0, "serves on"));
+      processes.startServers(1);
+      Replicas.until("the other", () -> Replicas.logged(processes, 1, "serves on"));
+      Replicas.until("a shard to move", () -> figure(port, "shards_held") == 1);
+      assertThat(figure(port, "shards_leaderless")).isZero();
+      processes.kill(1);
+      Replicas.until("its loss", () -> figure(port, "servers_unreachable") == 1);
+      assertThat(figure(port, "shards_leaderless")).isEqualTo(1);
+    }
+  }
+
+  private static double figure(int port, String name) {
+    try {
+      return figure(page(port, "/metrics", 200), name);
+    } catch (Exception e) {
+      throw new AssertionError(e);
+    }
+  }
+
   /** Kubernetes restarts a server whose probe fails. */
   @Test
   void oneAddressDoesNotKeepProbesOut() throws Exception {

@@ -173,8 +173,9 @@ public final class ServerMetrics implements MultiCollector {
             count(held, ShardStatus::leads))
         .gauge(
             "tensorhold_shards_leaderless",
-            "Shards that the server has a replica of and knows no leader of.",
-            count(held, one -> node.shard(one.shard()).leadership().leader() == null))
+            "Shards that the server has a replica of and knows no leader of; on the leader of the"
+                + " catalog also those without a majority of replicas that answer.",
+            leaderless(map, held, leadsCatalog ? survey.unreachable().keySet() : Set.of()))
         .gauge(
             "tensorhold_shards_underreplicated",
             "Shards led by the server with fewer live replicas than the cluster is to have.",
@@ -214,6 +215,22 @@ public final class ServerMetrics implements MultiCollector {
             "tensorhold_controller_tasks",
             "What the controller is busy with or can't do; tensorhold status has the words.",
             survey.work().size());
+  }
+
+  private int leaderless(ClusterMap map, List<ShardStatus> held, Set<String> unreachable) {
+    Set<Integer> shards = new HashSet<>();
+    for (int shard = 0; shard < map.getShardsCount(); shard++) {
+      List<String> replicas = map.getShards(shard).getReplicasList();
+      if (!replicas.isEmpty() && 2 * count(replicas, unreachable::contains) >= replicas.size()) {
+        shards.add(shard);
+      }
+    }
+    for (ShardStatus one : held) {
+      if (node.shard(one.shard()).leadership().leader() == null) {
+        shards.add(one.shard());
+      }
+    }
+    return shards.size();
   }
 
   /** As in {@code status}: there is one replica of a shard until there are servers for all. */
