@@ -29,6 +29,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicLong;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -420,5 +421,23 @@ class UploadTest extends Uploading {
     hub.commit(name, Map.of(), "code.bin").json();
     hub.commit(name, first).json();
     assertSame("again", hub.download(name, "main"), first);
+  }
+
+  @Test
+  @Tag("long")
+  void ofTwoThatCreateATagAtOnceOnlyOneSucceeds() throws Exception {
+    String name = created("team/raced");
+    hub.commit(name, Map.of("file", text("commit-1"))).json();
+    hub.commit(name, Map.of("file", text("commit-2"))).json();
+    for (int i = 0; i < 10; i++) {
+      Map<String, String> tag = Map.of("tag", "v" + i);
+      FutureTask<String> first =
+          new FutureTask<>(() -> hub.post("/api/models/" + name + "/tag/commit-1", tag).said());
+      Thread.startVirtualThread(first);
+      String second = hub.post("/api/models/" + name + "/tag/commit-2", tag).said();
+      assertThat(List.of(first.get(), second)).containsOnlyOnce("200");
+      assertThat(hub.download(name, "v" + i).get("file"))
+          .isEqualTo(text(second.equals("200") ? "commit-2" : "commit-1"));
+    }
   }
 }

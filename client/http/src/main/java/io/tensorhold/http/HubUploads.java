@@ -29,6 +29,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
@@ -70,6 +71,9 @@ final class HubUploads {
   private final Spool spool;
   private final Committer committer;
   private final HttpLimits limits;
+
+  /** Tags that are being created, each with the name of its model. */
+  private final Set<List<String>> tagging = ConcurrentHashMap.newKeySet();
 
   /** Answers a request of a caller who has shown a token, if that is needed. */
   interface Change {
@@ -368,15 +372,32 @@ final class HubUploads {
             "REQUEST_INVALID",
             "%s of \"%s\" is no version yet: seal one".formatted(revision, model.name()));
       }
-      if (versions.tags().containsKey(tag)
-          || versions.list().stream().anyMatch(one -> one.getName().equals(tag))) {
+      if (!createTag(model, versions, version, tag)) {
         conflict(
             exchange, "a tag or version %s exists: delete it, or take another name".formatted(tag));
         return;
       }
-      versions.tag(version.getName(), tag);
     }
     Answers.json(exchange, Map.of());
+  }
+
+  /** False if the name is taken. The catalog would move a tag that two requests create at once. */
+  private boolean createTag(
+      ModelHandle model, ModelVersions versions, Version version, String tag) {
+    List<String> key = List.of(model.name(), tag);
+    if (!tagging.add(key)) {
+      return false;
+    }
+    try {
+      if (versions.tags().containsKey(tag)
+          || versions.list().stream().anyMatch(one -> one.getName().equals(tag))) {
+        return false;
+      }
+      versions.tag(version.getName(), tag);
+      return true;
+    } finally {
+      tagging.remove(key);
+    }
   }
 
   /** The commit that main is; null if it is none, or one of a model that was loaded. */
