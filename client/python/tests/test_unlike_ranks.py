@@ -368,3 +368,17 @@ def test_a_rank_whose_step_failed_before_it_left_is_missing(client, name):
     with pytest.raises(tensorhold.StepError) as failure:
         step(zero, 1)
     assert all(f"rank {rank}" in str(failure.value) for rank in range(1, 5))
+
+
+def test_weights_are_averaged_over_the_ranks_that_send_some(client, name):
+    parameters = {"w": 0 * ONE, "rows": tensorhold.TableSpec(512, "zeros")}
+    optimizer = Optimizer("average", {"weight": 1})
+    model = client.create_model(name, parameters, optimizer=optimizer, consistency="bsp", workers=2)
+    sent = [
+        ({"w": ONE}, {"rows": ([1, 2], np.stack([ONE, ONE]))}),
+        ({"w": None}, {"rows": ([2], np.stack([3 * ONE]))}),
+    ]
+    with client.join(name, 0) as first, client.join(name, 1) as second:
+        together(lambda rank: (first, second)[rank].step(*sent[rank]), 2)
+    np.testing.assert_array_equal(client.pull(name)["w"], ONE)
+    np.testing.assert_allclose(client.pull_rows(model.table("rows"), [1, 2]), [ONE, 2 * ONE], 1e-6)

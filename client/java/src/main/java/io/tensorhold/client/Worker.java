@@ -222,7 +222,7 @@ public final class Worker implements AutoCloseable {
     return joined.getWorkers();
   }
 
-  /** The session that holds the rank. */
+  /** The session that holds the rank. Wait for a step before pushing to its tensors with it. */
   public Session session() {
     return session;
   }

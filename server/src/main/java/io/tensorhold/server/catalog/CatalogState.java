@@ -181,9 +181,10 @@ public final class CatalogState {
     return workers.wouldTakeFinishedRank(request);
   }
 
-  /** The rank for a request that names none; empty unless one is lost. */
-  public synchronized OptionalInt rankAfterLoss(JoinModelRequest request) {
-    return workers.rankAfterLoss(request);
+  /** The rank for a request that names none of a fixed number; empty: the lowest free one. */
+  public synchronized OptionalInt missingRank(JoinModelRequest request) {
+    StoredModel model = byId(request.getModelId());
+    return workers.missingRank(request, model == null ? 0 : model.workers());
   }
 
   /** Whether a worker's session has ended; of plain numbers only the latest are known. */

@@ -62,6 +62,14 @@ final class GoneRanks {
           && (!ownProcess || process == request.getProcess());
     }
 
+    /** Whether a request is that of the process and program whose worker was lost. */
+    boolean lostBy(JoinModelRequest request) {
+      return lost != null
+          && process != 0
+          && process == request.getProcess()
+          && lost.getSession().getLabel().equals(request.getLabel());
+    }
+
     /**
      * This mark when no worker is left.
      *
@@ -194,10 +202,14 @@ final class GoneRanks {
   }
 
   /**
-   * The rank for a request that names none, while one is lost: the lowest lost one, or the one that
-   * its process has finished.
+   * The rank for a request that names none, while one is lost: the one that its program has lost,
+   * or else has finished, or else the lowest lost one.
    */
   OptionalInt rankAfterLoss(JoinModelRequest request) {
+    OptionalInt ownLost = lowest(request, one -> one.lostBy(request));
+    if (ownLost.isPresent()) {
+      return ownLost;
+    }
     OptionalInt lost = lowest(request, one -> !one.finished);
     OptionalInt own =
         lowest(request, one -> one.continuedBy(request) && one.process == request.getProcess());

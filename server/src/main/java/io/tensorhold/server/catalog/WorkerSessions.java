@@ -23,6 +23,7 @@ import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.UnaryOperator;
+import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
@@ -321,9 +322,20 @@ final class WorkerSessions {
         && repeated(request) == null;
   }
 
-  /** See {@link GoneRanks#rankAfterLoss}. */
-  OptionalInt rankAfterLoss(JoinModelRequest request) {
-    return gone.rankAfterLoss(request);
+  /**
+   * The rank for a request that names none, if it is not the lowest free one: see {@link
+   * GoneRanks#rankAfterLoss}; or one that nobody has had, in place of a finished one.
+   */
+  OptionalInt missingRank(JoinModelRequest request, int workers) {
+    OptionalInt lost = gone.rankAfterLoss(request);
+    if (lost.isPresent() || !wouldTakeFinishedRank(request)) {
+      return lost;
+    }
+    Map<Integer, WorkerSession> held = ranks(request.getModelId());
+    Map<Integer, GoneRank> marked = gone().getOrDefault(request.getModelId(), Map.of());
+    return IntStream.range(0, workers)
+        .filter(rank -> !held.containsKey(rank) && !marked.containsKey(rank))
+        .findFirst();
   }
 
   /** Whether a session that was opened was a worker's, and is not live. */

@@ -28,7 +28,9 @@ import org.jspecify.annotations.Nullable;
 /**
  * The mean of several ranks' gradients: decoded to f32, added in the order of the ranks, then
  * multiplied by 1/n. So it does not depend on who came first. A gradient that some ranks do not
- * have counts as zeros of theirs; one that no rank has is not in the mean, and makes no step.
+ * have counts as zeros of theirs; one that no rank has is not in the mean, and makes no step. The
+ * optimizer {@code average} takes weights, for which zeros can't stand in: there n counts only the
+ * ranks that have sent some.
  *
  * <p>Elements whose sum overflows are added again in f64, so the mean of finite gradients is
  * finite. Scaling before adding would avoid that pass, but change the bits of all other means.
@@ -94,7 +96,8 @@ final class GradientMean {
       long at = 0;
       for (int i = 0; i < parts.size(); i++) {
         int partBytes = parts.get(i).payloadBytes();
-        gradients.mean(present.get(i), mean.payload().asSlice(at, partBytes));
+        boolean weights = takesWeights(parameters.get(parts.get(i).parameter()));
+        gradients.mean(present.get(i), weights, mean.payload().asSlice(at, partBytes));
         at += partBytes;
       }
     } catch (RuntimeException e) {
@@ -123,7 +126,13 @@ final class GradientMean {
     return null;
   }
 
-  private void mean(Item item, MemorySegment mean) {
+  private static boolean takesWeights(@Nullable ParameterRecord parameter) {
+    return parameter != null
+        && parameter.updates() != null
+        && parameter.rule().optimizer().kind().equals("average");
+  }
+
+  private void mean(Item item, boolean weights, MemorySegment mean) {
     List<Gradient> sent = new ArrayList<>();
     boolean divisible = true;
     for (Gradient gradient : item.gradients.values()) {
@@ -134,6 +143,7 @@ final class GradientMean {
       }
     }
     int elements = elements(mean);
+    int ranks = weights ? sent.size() : item.gradients.size();
     int chunk = divisible ? CHUNK_ELEMENTS : Math.max(1, elements);
     MemorySegment values = chunk <= CHUNK_ELEMENTS ? scratch : OffHeap.allocate(4L * chunk);
     try {
@@ -144,7 +154,7 @@ final class GradientMean {
           terms.add(Encoded.of(gradient, from));
         }
         MemorySegment ofChunk = mean.asSlice(4L * from, 4L * count);
-        average(terms, item.gradients.size(), ofChunk, values.asSlice(0, 4L * count));
+        average(terms, ranks, ofChunk, values.asSlice(0, 4L * count));
       }
     } finally {
       if (chunk > CHUNK_ELEMENTS) {
@@ -222,27 +232,34 @@ final class GradientMean {
     RefCountedMemory memory = RefCountedMemory.allocate(0, rowBytes * keys.length);
     MemorySegment mean = memory.content();
     MemorySegment scratch = OffHeap.allocate(rowBytes);
-    boolean[] begun = new boolean[keys.length];
+    int[] senders = new int[keys.length];
     try {
       for (int rank = 0; rank < ofRanks.size(); rank++) {
         RowPush push = ofRanks.get(rank);
         long sentBytes = push.codec().bytes(DType.F32, dim);
         for (int i : positions.get(rank)) {
           int row = Arrays.binarySearch(keys, push.keys()[i]);
-          MemorySegment target = begun[row] ? scratch : mean;
-          long at = begun[row] ? 0 : row * rowBytes;
+          boolean begun = senders[row]++ > 0;
+          MemorySegment target = begun ? scratch : mean;
+          long at = begun ? 0 : row * rowBytes;
           push.codec().decode(kernels, push.values(), i * sentBytes, target, at, dim);
-          if (begun[row]) {
+          if (begun) {
             kernels.add(mean, row * rowBytes, scratch, 0, dim);
           }
-          begun[row] = true;
         }
       }
-      kernels.scale(mean, 0, 1f / ofRanks.size(), keys.length * dim);
+      if (takesWeights(table)) {
+        for (int row = 0; row < keys.length; row++) {
+          kernels.scale(mean, row * rowBytes, 1f / senders[row], dim);
+        }
+      } else {
+        kernels.scale(mean, 0, 1f / ofRanks.size(), keys.length * dim);
+      }
       if (!isFinite(kernels, mean)) {
         for (int row = 0; row < keys.length; row++) {
           MemorySegment ofRow = mean.asSlice(row * rowBytes, rowBytes);
-          averageInF64(kernels, terms(ofRanks, keys[row], dim), ofRanks.size(), ofRow, scratch);
+          int ranks = takesWeights(table) ? senders[row] : ofRanks.size();
+          averageInF64(kernels, terms(ofRanks, keys[row], dim), ranks, ofRow, scratch);
         }
       }
       if (keys.length > 0) {

@@ -214,15 +214,15 @@ public final class Workers implements Roster {
   }
 
   /**
-   * Gives a worker a rank. If it names none of a fixed number, a lost rank comes first: under a
-   * finished one, a restarted worker would wait for its own. That is chosen here, so that logged
-   * requests keep their meaning.
+   * Gives a worker a rank. If it names none of a fixed number, a missing rank comes first: under a
+   * finished one, the worker would wait for that. That is chosen here, so that logged requests keep
+   * their meaning.
    */
   public CompletableFuture<JoinModelResponse> join(JoinModelRequest request, int connection) {
     StoredModel model = catalog.state().byId(request.getModelId());
     boolean chooses =
         !request.hasRank() && !request.getAlone() && model != null && model.workers() > 0;
-    OptionalInt lost = chooses ? catalog.state().rankAfterLoss(request) : OptionalInt.empty();
+    OptionalInt lost = chooses ? catalog.state().missingRank(request) : OptionalInt.empty();
     if (lost.isEmpty()) {
       if (chooses && catalog.state().wouldTakeFinishedRank(request)) {
         requireHoldersAlive(request);
@@ -233,7 +233,7 @@ public final class Workers implements Roster {
             request.toBuilder().setRank(lost.getAsInt()).setKeepHolder(true).build(), connection)
         .exceptionallyCompose(
             failure ->
-                catalog.state().rankAfterLoss(request).equals(lost)
+                catalog.state().missingRank(request).equals(lost)
                     ? CompletableFuture.failedFuture(failure)
                     : join(request, connection)); // another worker was first
   }

@@ -128,6 +128,7 @@ class WorkersTest {
   void newProcessGetsAFinishedRankOnlyIfTheOthersAreAlive(boolean alive) {
     long finished = joinAnyRank(1).getSession();
     long other = joinAnyRank(2).getSession();
+    end(joinAnyRank(4).getSession(), true);
     end(finished, true);
     pass(1);
 
@@ -139,6 +140,25 @@ class WorkersTest {
     pass(11);
 
     assertThat(joinAnyRank(3).getRank()).isEqualTo(alive ? 0 : 1);
+  }
+
+  @Test
+  void newProcessGetsARankThatNobodyHasHadBeforeAFinishedOne() {
+    long finished = joinAnyRank(1).getSession();
+    joinAnyRank(2);
+    end(finished, true);
+    assertThat(joinAnyRank(3).getRank()).isEqualTo(2);
+    assertThat(joinAnyRank(1).getRank()).isZero();
+  }
+
+  @Test
+  void processGetsTheRankThatItHasLostBeforeOneThatItHasFinished() {
+    long finished = joinAnyRank(1).getSession();
+    long failed = joinAnyRank(1).getSession();
+    joinAnyRank(1);
+    end(finished, true);
+    end(failed, false);
+    assertThat(joinAnyRank(1).getRank()).isEqualTo(1);
   }
 
   @Test
