@@ -151,16 +151,19 @@ class PartsAgain:
             pushes: all that were ever made of them, in their order; the list grows.
         """
         renewals: set[asyncio.Task[data_pb2.PushResponse]] = set()
-        answered = 0
+        answered, found = 0, -math.inf
         try:
             while True:
-                await asyncio.sleep(SILENT_SECONDS)
+                # Leaders name only the parts that fit their memory now: more follow these.
+                eager = time.monotonic() - found < SILENT_SECONDS
+                await asyncio.sleep(JOINING_POLL_SECONDS if eager else SILENT_SECONDS)
                 for renewal in [one for one in renewals if one.done()]:
                     renewals.remove(renewal)
                     renewal.result()  # the step can't be made
                 before, answered = answered, sum(push.answer is not None for push in pushes)
                 stands_still = 0 < answered == before and is_two_phase(model)
-                wanted = await _wanted_again(cluster, header) if stands_still else set()
+                wanted = await _wanted_again(cluster, header) if stands_still or eager else set()
+                found = time.monotonic() if wanted else found
                 last = {(push.shard, push.header.part): push.answer for push in pushes}
                 for i, message in enumerate(messages):
                     answer = last.get((message.shard, message.part))

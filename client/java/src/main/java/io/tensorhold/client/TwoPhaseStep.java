@@ -54,6 +54,9 @@ final class TwoPhaseStep {
 
   private static final Duration JOINING_POLL = Duration.ofMillis(100);
 
+  /** Polls that follow one which has found parts that leaders need again. */
+  private static final int EAGER_POLLS = 10;
+
   private final ModelHandle model;
   private final StepNeeds needs;
   private final List<PushMessage> messages;
@@ -66,6 +69,7 @@ final class TwoPhaseStep {
   private volatile long quietSince = began;
 
   private final AtomicBoolean renewing = new AtomicBoolean();
+  private volatile boolean ended;
   private final StepMessages submitted;
 
   /** The last push of each part; guarded by this. */
@@ -99,6 +103,7 @@ final class TwoPhaseStep {
         sender
             .submit(messages)
             .thenApplyAsync(step::finish, cluster.executor())
+            .whenComplete((done, failure) -> step.ended = true)
             .whenComplete((done, failure) -> sender.release(reserved));
     return sender.attend(step::sweep, made);
   }
@@ -114,31 +119,46 @@ final class TwoPhaseStep {
 
   private void renew() {
     try {
-      Set<ShardPart> wanted = wantedAgain();
-      for (int i = 0; i < answers.length; i++) {
-        PushResponse answer = measured(i);
-        if (answer != null && isLost(messages.get(i), answer, wanted)) {
-          measureAgain(i, answer);
-        }
+      Set<ShardPart> wanted = standsStill() ? wantedAgain() : Set.of();
+      renew(wanted);
+      // Leaders name only the parts that fit their memory now: more follow these.
+      int polls = wanted.isEmpty() ? 0 : EAGER_POLLS;
+      while (polls > 0 && !ended) {
+        LockSupport.parkNanos(JOINING_POLL.toNanos());
+        wanted = wantedAgain();
+        renew(wanted);
+        polls = wanted.isEmpty() ? polls - 1 : EAGER_POLLS;
       }
     } finally {
       renewing.set(false);
     }
   }
 
+  private void renew(Set<ShardPart> wanted) {
+    for (int i = 0; i < answers.length; i++) {
+      PushResponse answer = measured(i);
+      if (answer != null && isLost(messages.get(i), answer, wanted)) {
+        measureAgain(i, answer);
+      }
+    }
+  }
+
   /** Not if the step has gone on while the servers were asked: it may have ended. */
   private synchronized void measureAgain(int i, PushResponse lost) {
-    if (lost.equals(measured(i))) {
+    if (!ended && lost.equals(measured(i))) {
       var _ = again(i, null, true);
     }
   }
 
   private record ShardPart(int shard, int part) {}
 
-  /** The parts that leaders need again; they are asked only while the step stands still. */
+  private boolean standsStill() {
+    return System.nanoTime() - quietSince >= ReopenedStream.SILENCE.toNanos();
+  }
+
+  /** The parts that leaders need again. */
   private Set<ShardPart> wantedAgain() {
-    if (System.nanoTime() - quietSince < ReopenedStream.SILENCE.toNanos()
-        || IntStream.range(0, answers.length).allMatch(i -> measured(i) == null)) {
+    if (IntStream.range(0, answers.length).allMatch(i -> measured(i) == null)) {
       return Set.of();
     }
     quietSince = System.nanoTime();
