@@ -239,7 +239,10 @@ public final class Archive implements Closeable {
       LongConsumer progress)
       throws IOException {
     ArchiveWriter writer = new ArchiveWriter(client, store, lanes, progress);
-    return save(name, writer, () -> writer.writeExisting(models));
+    return save(
+        name,
+        writer,
+        () -> ManifestFile.requireReadable(store.toString(), writer.writeExisting(models)));
   }
 
   private interface Writing {

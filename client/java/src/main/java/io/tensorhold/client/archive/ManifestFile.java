@@ -1,5 +1,7 @@
 package io.tensorhold.client.archive;
 
+import static io.tensorhold.client.checkpoint.CheckpointException.quote;
+
 import com.google.protobuf.CodedInputStream;
 import com.google.protobuf.InvalidProtocolBufferException;
 import com.google.protobuf.WireFormat;
@@ -72,6 +74,29 @@ final class ManifestFile {
         .put(Sha256.of(ByteBuffer.wrap(message)).toBytes())
         .put(message)
         .flip();
+  }
+
+  /** Refuses a manifest that this process could not read again, and names its largest model. */
+  static Manifest requireReadable(String where, Manifest manifest) throws ArchiveException {
+    long all = 0;
+    long most = -1;
+    String largest = "";
+    for (ManifestModel model : manifest.getModelsList()) {
+      long heap = PARSED.of(Manifest.newBuilder().addModels(model).build().toByteArray());
+      all += heap;
+      largest = heap > most ? model.getSpec().getName() : largest;
+      most = Math.max(most, heap);
+    }
+    all +=
+        PARSED.of(Manifest.newBuilder().addAllPacks(manifest.getPacksList()).build().toByteArray());
+    long limit = Runtime.getRuntime().maxMemory() / 2;
+    if (all > limit) {
+      throw new ArchiveException(
+          where,
+          "no model is saved: to restore or prune would take %d bytes of the heap, limit=%d, and %d of them for model %s; raise TENSORHOLD_HEAP, or leave models out with --except"
+              .formatted(all, limit, most, quote(largest)));
+    }
+    return manifest;
   }
 
   /** Versions that know nothing of rows refuse manifests with rows, and read all others. */

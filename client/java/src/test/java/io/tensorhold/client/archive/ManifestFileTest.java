@@ -7,6 +7,7 @@ import com.google.protobuf.ByteString;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Manifest;
 import io.tensorhold.proto.v1.ManifestLayer;
+import io.tensorhold.proto.v1.ManifestModel;
 import io.tensorhold.proto.v1.ManifestPack;
 import io.tensorhold.proto.v1.ManifestTensor;
 import java.io.IOException;
@@ -138,6 +139,24 @@ class ManifestFileTest {
     file.put("THCKPT".getBytes(StandardCharsets.US_ASCII)).putShort((short) 1);
     file.putLong(models.length).put(MessageDigest.getInstance("SHA-256").digest(models));
     refusedBytes("half of this process's heap", file.put(models).flip());
+  }
+
+  @Test
+  @Tag("long")
+  void manifestThatCouldNotBeReadAgainNamesItsLargestModel() {
+    Manifest.Builder manifest = Manifest.newBuilder();
+    var large = ManifestModel.newBuilder();
+    for (int i = 0; i < 50_000; i++) {
+      large.getSpecBuilder().putMetadata("k" + i, "v");
+    }
+    ManifestModel usual = large.build();
+    large.getSpecBuilder().setName("largest");
+    manifest.addModels(large);
+    for (long i = Runtime.getRuntime().maxMemory() >> 23; i > 0; i--) {
+      manifest.addModels(usual);
+    }
+    assertThatThrownBy(() -> ManifestFile.requireReadable("archive", manifest.build()))
+        .hasMessageContainingAll("no model is saved", "\"largest\"");
   }
 
   /** A chunk of rows of a table that the model has besides. */
