@@ -3,12 +3,12 @@ groups:
   - name: tensorhold
     rules:
       - alert: TensorholdServerDown
-        expr: up{job=~"tensorhold.*"} == 0
+        expr: up{job=~".*tensorhold.*"} == 0
         for: 2m
         labels: {severity: warning}
         annotations: {summary: "The server {{ $labels.instance }} does not answer."}
       - alert: TensorholdClusterDown
-        expr: max by (job) (up{job=~"tensorhold.*"}) == 0
+        expr: max by (job) (up{job=~".*tensorhold.*"}) == 0
         for: 2m
         labels: {severity: critical}
         annotations: {summary: "No server of {{ $labels.job }} answers."}
@@ -70,7 +70,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "Memory for {{ $labels.use }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} of its limit."}
       - alert: TensorholdHeapFull
-        expr: jvm_memory_pool_collection_used_bytes{job=~"tensorhold.*",pool=~".*Old Gen"} / ignoring(pool, area) jvm_memory_max_bytes{area="heap"} > 0.6
+        expr: jvm_memory_pool_collection_used_bytes{job=~".*tensorhold.*",pool=~".*Old Gen"} / ignoring(pool, area) jvm_memory_max_bytes{area="heap"} > 0.6
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "The Java heap of {{ $labels.instance }} is nearly full."}

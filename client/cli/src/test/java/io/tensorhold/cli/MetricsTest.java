@@ -273,6 +273,23 @@ class MetricsTest {
     }
   }
 
+  /** Kubernetes evicts the next server as soon as this one is ready. */
+  @Test
+  void aNewServerIsNotReadyBeforeItVotesOnItsShards() throws Exception {
+    int port = LocalCluster.freePort();
+    try (LocalCluster processes = Replicas.processes()) {
+      processes.startServers(1, "--shards=4");
+      Replicas.until("the founder", () -> Replicas.logged(processes, 0, "serves on"));
+      processes.startServers(1);
+      Replicas.until("the second", () -> Replicas.logged(processes, 1, "serves on"));
+      processes.startServers(1, "--metrics.listen=127.0.0.1:" + port);
+      Replicas.until("the third", () -> Replicas.logged(processes, 2, "serves on"));
+      Replicas.until("its readiness", () -> figure(port, "ready") == 1);
+      assertThat(figure(port, "shards_held")).isEqualTo(4);
+      assertThat(figure(port, "catalog_voters")).isEqualTo(3);
+    }
+  }
+
   private static double figure(int port, String name) {
     try {
       return figure(page(port, "/metrics", 200), name);

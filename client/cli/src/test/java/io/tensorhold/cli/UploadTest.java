@@ -117,6 +117,9 @@ class UploadTest extends Uploading {
     hub.post("/api/models/" + name + "/tag/main", Map.of("tag", "v1")).json();
     assertThat(hub.post("/api/models/" + name + "/tag/main", Map.of("tag", "commit-1")).said())
         .startsWith("409");
+    assertThat(
+            hub.post("/api/models/" + name + "/tag/main", Map.of("tag", "refs/heads/main")).said())
+        .startsWith("400");
     assertThatThrownBy(() -> client.versions(client.model(name)).deleteTag("v2"))
         .hasMessageContainingAll("no tag named \"v2\"", "main, v1");
   }

@@ -358,7 +358,8 @@ final class HubUploads {
     ModelVersions versions = client.versions(model);
     boolean deletes = exchange.is(HttpMethod.DELETE);
     String tag = deletes ? revision : json(exchange).path("tag").asText("");
-    if (tag.equals(Revisions.MAIN) || (!deletes && tag.matches("\\p{XDigit}{40}"))) {
+    if (tag.equals(Revisions.MAIN)
+        || (!deletes && tag.matches("\\p{XDigit}{40}|refs/heads/main"))) {
       throw new TensorholdException(
           "NAME_INVALID", "%s is a branch or a commit, and no name of a tag".formatted(tag));
     }

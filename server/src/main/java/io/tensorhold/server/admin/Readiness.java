@@ -1,5 +1,6 @@
 package io.tensorhold.server.admin;
 
+import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardStatus;
@@ -17,12 +18,14 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
+import java.util.function.Supplier;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
  * Whether this server can be used: the cluster answers it, and each of its shards has a leader that
- * confirms within some seconds that the replica here has caught up.
+ * confirms within some seconds that the replica here has caught up. After its start it must also
+ * once have had no {@link MissingVotes}; later moves don't count, or all servers could be unready.
  *
  * <p>It is checked in the background, so that probes are cheap and never wait.
  */
@@ -57,7 +60,7 @@ public final class Readiness implements AutoCloseable {
   }
 
   private final ClusterLogs node;
-  private final BooleanSupplier clusterAnswers;
+  private final Supplier<ClusterMap> clusterMap;
   private final BooleanSupplier diskFull;
   private final List<String> lasting = new CopyOnWriteArrayList<>();
   private final ScheduledExecutorService checks =
@@ -65,17 +68,18 @@ public final class Readiness implements AutoCloseable {
           Thread.ofPlatform().name("readiness").daemon().factory());
   private volatile State state;
   private volatile boolean stopping;
+  private volatile boolean hasVoted;
 
   /**
    * Not ready until {@link #start}.
    *
-   * @param clusterAnswers asks the cluster that this server has joined, while it has no replica of
-   *     the catalog
+   * @param clusterMap asks the cluster that this server has joined, while it has no replica of the
+   *     catalog; has no servers if none answers
    * @param diskFull whether the disk is too full for writes
    */
-  public Readiness(ClusterLogs node, BooleanSupplier clusterAnswers, BooleanSupplier diskFull) {
+  public Readiness(ClusterLogs node, Supplier<ClusterMap> clusterMap, BooleanSupplier diskFull) {
     this.node = node;
-    this.clusterAnswers = clusterAnswers;
+    this.clusterMap = clusterMap;
     this.diskFull = diskFull;
     this.state = State.of("the server is starting");
   }
@@ -121,14 +125,25 @@ public final class Readiness implements AutoCloseable {
     }
     long deadline = System.nanoTime() + TIMEOUT.toNanos();
     List<String> catalog = new ArrayList<>();
+    ClusterMap map;
     if (!node.catalog().members().isEmpty()) {
       await("the catalog", node.catalog().fence(), deadline, catalog);
-    } else if (!clusterAnswers.getAsBoolean()) {
-      catalog.add("the cluster does not answer");
+      map = node.catalog().state().map();
+    } else {
+      map = clusterMap.get();
+      if (map.getServersCount() == 0) {
+        catalog.add("the cluster does not answer");
+      }
     }
     List<String> shards = new ArrayList<>();
     asked.forEach((name, answer) -> await(name, answer, deadline, shards));
     List<String> own = new ArrayList<>(lasting);
+    if (!hasVoted && catalog.isEmpty()) {
+      List<String> missing =
+          MissingVotes.of(node.me().getId(), map, node.catalog().members(), node.held());
+      hasVoted = missing.isEmpty();
+      own.addAll(missing);
+    }
     if (diskFull.getAsBoolean()) {
       own.add("the disk is full: less than disk.reserve is free");
     }

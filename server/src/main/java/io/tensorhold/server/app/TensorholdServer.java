@@ -1,6 +1,7 @@
 package io.tensorhold.server.app;
 
 import com.sun.management.OperatingSystemMXBean;
+import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.admin.ClusterSurvey;
 import io.tensorhold.server.admin.Controller;
@@ -192,7 +193,7 @@ public final class TensorholdServer implements AutoCloseable {
               node, data.files(), budget, traffic, disk, writePath::waitedMillis, exposure);
       var _ =
           add(AuditFile.open(ApiServer.AUDIT_LOG + me.getId(), data.files(), config.log().audit()));
-      Readiness ready = add(new Readiness(node, () -> answers(far), disk));
+      Readiness ready = add(new Readiness(node, () -> mapOf(far), disk));
       readiness = ready;
       if (identity.founder()) {
         var _ =
@@ -290,11 +291,11 @@ public final class TensorholdServer implements AutoCloseable {
     return part;
   }
 
-  private static boolean answers(ClusterClient cluster) {
+  private static ClusterMap mapOf(ClusterClient cluster) {
     try {
-      return cluster.map().getServersCount() > 0;
+      return cluster.map();
     } catch (Refusal silent) {
-      return false;
+      return ClusterMap.getDefaultInstance();
     }
   }
 
