@@ -12,7 +12,7 @@ from torch import nn
 
 import tensorhold
 from tensorhold import Optimizer
-from tensorhold.torch import RemoteOptimizer, create_from_module, follow, pull_state_dict
+from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module, follow, pull_state_dict
 
 
 class Net(nn.Module):
@@ -321,3 +321,33 @@ def test_editing_rounded_weights_after_each_step_is_warned_of(client, name, capl
             optimizer.step()
             net.weight.data.mul_(1 - 1e-5)
     assert caplog.text.count("smaller updates are lost") == (dtype == torch.bfloat16)
+
+
+@pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
+@pytest.mark.parametrize("kind", ["scripted layer", "traced copy"])
+def test_torchscript_does_not_keep_a_module_from_training(client, name, kind):
+    def layers():
+        return torch.nn.Sequential(torch.nn.Linear(1, 1), torch.nn.Identity())
+
+    first, net = layers(), layers()
+    create_from_module(client, name, first, optimizer=torch.optim.SGD(first.parameters(), lr=1))
+    if kind == "scripted layer":
+        net[1] = torch.jit.script(net[1])
+    used = torch.jit.trace(net, torch.ones(1)) if kind == "traced copy" else net
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        used(torch.ones(1)).sum().backward()
+        optimizer.step()
+    torch.testing.assert_close(net[0].bias, first[0].bias - 1)
+
+
+def test_diloco_warns_of_a_group_that_only_its_inner_optimizer_gets(client, name):
+    net = torch.nn.Linear(1, 1)
+    create_from_module(client, name, net, optimizer=torch.optim.SGD(net.parameters(), lr=1))
+    inner = torch.optim.SGD([net.bias], lr=1)
+    with client.join(name, 0, 1) as worker:
+        diloco = DiLoCo([net.bias], inner, worker, 1)
+        inner.add_param_group({"params": [net.weight]})
+        net(torch.ones(1)).sum().backward()
+        with pytest.warns(UserWarning, match="leave out 1 tensors that were added"):
+            diloco.step()

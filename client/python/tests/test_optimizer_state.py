@@ -204,3 +204,17 @@ def test_a_momentum_that_is_set_to_none_begins_anew(client, name):
                 module.bias.sum().backward()
                 optimizer.step()
     torch.testing.assert_close(net.bias, plain.bias)
+
+
+def test_a_loaded_state_goes_to_the_tensors_that_its_ids_name(client, name):
+    net = torch.nn.ParameterList([torch.zeros(1), torch.zeros(1)])
+    create_from_module(client, name, net, optimizer=torch.optim.SGD(net, lr=1, momentum=0.9))
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        (net[0] + 2 * net[1]).backward()
+        optimizer.step()
+        state = optimizer.state_dict()
+        state["param_groups"][0]["params"].reverse()
+        state["param_groups"][0].pop("param_names", None)
+        optimizer.load_state_dict(state)
+        assert [optimizer.state[one]["momentum_buffer"].item() for one in net] == [2, 1]

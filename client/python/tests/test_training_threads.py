@@ -14,10 +14,13 @@ import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 
+from tensorhold import Optimizer, TableSpec
 from tensorhold.torch import (
+    RemoteEmbedding,
     RemoteOptimizer,
     StoreReader,
     StoreWriter,
+    _optimizer_state,
     create_from_module,
     pull_state_dict,
 )
@@ -78,6 +81,51 @@ def test_optimizers_of_one_worker_take_turns(client, name, consistency):
         optimizers = [RemoteOptimizer(one.parameters(), worker) for one in net.values()]
         list(threads.map(train, net.values(), optimizers))
     assert all((one == 30).all() for one in (*client.pull(name).values(), *net.parameters()))
+
+
+def test_a_backward_pass_leaves_the_rows_of_a_running_step_alone(client, name):
+    net = torch.nn.ModuleDict({"a": _counter(), "b": _counter()})
+    tables = {"rows_" + key: TableSpec(1) for key in net}
+    options = {"optimizer": Optimizer("sgd", {"lr": 1}), "consistency": "bsp", "workers": 1}
+    model = create_from_module(client, name, net, tables=tables, **options)
+
+    def train(layer, embedding, optimizer):
+        for _ in range(100):
+            (embedding([0]).sum() + layer.weight.sum()).backward()
+            optimizer.step()
+
+    with client.join(name, 0, 1) as worker, ThreadPoolExecutor(2) as threads:
+        embeddings = [RemoteEmbedding(client, model.table(one), worker=worker) for one in tables]
+        optimizers = [RemoteOptimizer(one.parameters(), worker) for one in net.values()]
+        list(threads.map(train, net.values(), embeddings, optimizers))
+    assert [client.pull_rows(model.table(one), [0]).item() for one in tables] == [-100, -100]
+
+
+def test_two_readers_of_the_state_do_not_erase_it(client, name, monkeypatch):
+    net = _counter()
+    create_from_module(client, name, net, optimizer=torch.optim.Adam(net.parameters()))
+    with client.join(name, 0, 1) as worker, ThreadPoolExecutor(1) as monitor:
+        optimizer = RemoteOptimizer(net, worker)
+        net.weight.sum().backward()
+        optimizer.step()
+        looking, saved = threading.Event(), threading.Event()
+        checksums = _optimizer_state._checksums
+
+        def slowly(states):
+            if not looking.is_set():
+                looking.set()
+                saved.wait(0.5)  # in vain, if the other reader has to wait for this one
+            return checksums(states)
+
+        monkeypatch.setattr(_optimizer_state, "_checksums", slowly)
+        seen = monitor.submit(optimizer.state.get, net.weight)
+        assert looking.wait(60)
+        assert optimizer.state_dict()["state"][0]["step"] == 1
+        saved.set()
+        assert seen.result()["step"] == 1
+        net.weight.sum().backward()
+        optimizer.step()
+        assert optimizer.state[net.weight]["step"] == 2
 
 
 LAST_SAVE = """

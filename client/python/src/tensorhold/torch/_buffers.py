@@ -491,7 +491,7 @@ def _owners(modules: Iterable[Named]) -> dict[str, tuple[weakref.ref[torch.nn.Mo
     owners = {}
     for module, names in modules:
         for path, layer in module.named_modules(remove_duplicate=False):
-            for attribute in [*layer._parameters, *layer._buffers]:
+            for attribute in [*layer._parameters.keys(), *layer._buffers.keys()]:  # also of scripts
                 key = f"{path}.{attribute}" if path else attribute
                 owners[names.get(key, key)] = weakref.ref(layer), attribute
     return owners

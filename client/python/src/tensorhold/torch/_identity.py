@@ -187,6 +187,7 @@ def whole_module(
             parts += found
             if whole and module is made_of:
                 break
+    whole = [one for one in whole if one.module is given] or whole  # not its traces and copies
     container = None if whole or names else reassembled(model)
     if container is not None and ids <= {id(one) for one in container.parameters()}:
         return container, names

@@ -29,6 +29,10 @@ class StoredState(defaultdict[torch.Tensor, Any]):
     It is never empty: PyTorch's checkpoints would have such an optimizer make a step. Values
     that the program puts under keys of its own stay in this process.
 
+    Entries that are missing count as cleared by the program. So they are pulled and forgotten in
+    the worker's turn, `_pulled` is None while they are incomplete, and the client's loop, which
+    takes no turn, reads them through `_entries`.
+
     Args:
         tensors: that the optimizer trains, also later, by their names in the worker's model.
     """
@@ -49,11 +53,18 @@ class StoredState(defaultdict[torch.Tensor, Any]):
 
     def forget(self) -> None:
         """Frees what was pulled, because the store has another state now."""
-        self._pulled, self._shown = None, {}
-        self._edits.states.pop(id(self), None)
-        own = _own(dict(super().items()))
-        super().clear()
-        super().update(own)
+        with self._worker._turn():
+            self._pulled = None
+            self._shown = {}
+            self._edits.states.pop(id(self), None)
+            own = _own(dict(super().items()))
+            super().clear()
+            super().update(own)
+
+    def _entries(self) -> tuple[Origin, dict[str, torch.Tensor], States] | None:
+        """What was pulled, of which tensors, and what it is now; None if it was forgotten."""
+        pulled, shown, entries = self._pulled, self._shown, dict(super().items())
+        return (pulled, shown, entries) if pulled is not None and self._pulled is pulled else None
 
     def load_own(self, state_dict: Mapping[str, Any]) -> None:
         """Replaces the program's own entries by those of a state dict."""
@@ -64,13 +75,16 @@ class StoredState(defaultdict[torch.Tensor, Any]):
 
     def edited(self) -> bool:
         """Whether the program has changed what was pulled."""
-        now = {key: one for key, one in dict(super().items()).items() if torch.is_tensor(key)}
-        pulled = self._pulled
-        return pulled is not None and not pulled.is_of(now)
+        if (seen := self._entries()) is None:
+            return False
+        pulled, _, entries = seen
+        return not pulled.is_of({key: one for key, one in entries.items() if torch.is_tensor(key)})
 
     async def store(self) -> None:
         """Has the store take it over, without the weights: others may have made steps."""
-        tensors, entries = self._shown, dict(super().items())
+        if (seen := self._entries()) is None:
+            return
+        pulled, tensors, entries = seen
         # An entry of another tensor stays a change, for the case that the optimizer gets it next.
         now = {one: entries[one] for one in tensors.values() if one in entries}
         sent = Origin(now)
@@ -78,12 +92,10 @@ class StoredState(defaultdict[torch.Tensor, Any]):
             name
             for name, one in tensors.items()
             if any(slot is not None for slot in now.get(one, {}).values())
-            and self._pulled is not None
-            and sent.has_step_of(self._pulled, one)
+            and sent.has_step_of(pulled, one)
         }
         await store_states(self._worker, tensors, now, with_values=False, same_steps=same_steps)
-        if self._pulled is not None:
-            self._pulled = sent
+        pulled.become(sent)
 
     def extend(self) -> None:
         """Adds to what was pulled the state of tensors that the optimizer has got since."""
@@ -101,12 +113,14 @@ class StoredState(defaultdict[torch.Tensor, Any]):
                 self._replaced.add(name)
 
     def _look(self) -> StoredState:
-        if self._pulled is None:
-            self._edits.send_states()  # another optimizer may have the same tensors
-            pulled = states_of(self._worker, self._tensors)
-            super().update(pulled)
-            self._pulled, self._shown = Origin(pulled), dict(self._tensors)
-            self._edits.states[id(self)] = self
+        with self._worker._turn():
+            if self._pulled is None:
+                self._edits.send_states()  # another optimizer may have the same tensors
+                pulled = states_of(self._worker, self._tensors)
+                super().update(pulled)
+                self._shown = dict(self._tensors)
+                self._pulled = Origin(pulled)
+                self._edits.states[id(self)] = self
         return self
 
     def __bool__(self) -> bool:
@@ -122,7 +136,8 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         return dict.__contains__(self._look(), key)
 
     def __getitem__(self, key: Any) -> Any:
-        return super(StoredState, self._look()).__getitem__(key)
+        with self._worker._turn():  # a key that is forgotten meanwhile would get an empty entry
+            return super(StoredState, self._look()).__getitem__(key)
 
     def __setitem__(self, key: Any, value: Any) -> None:
         dict.__setitem__(self._look(), key, value)
@@ -135,7 +150,8 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         self.note_replaced()
 
     def get(self, key: Any, default: Any = None) -> Any:
-        return dict.get(self._look(), key, default)
+        with self._worker._turn():
+            return dict.get(self._look(), key, default)
 
     def pop(self, *arguments: Any) -> Any:
         return dict.pop(self._look(), *arguments)
@@ -199,6 +215,10 @@ class Origin:
     def add(self, states: Mapping[Any, Mapping[str, Any]]) -> None:
         """Takes the states of more tensors for a part of it."""
         self._checksums |= _checksums(states)
+
+    def become(self, other: Origin) -> None:
+        """Stands for another state from now on."""
+        self._checksums = other._checksums
 
     def is_of(self, states: Mapping[Any, Mapping[str, Any]]) -> bool:
         """Whether these have the values that it had, on whatever device."""

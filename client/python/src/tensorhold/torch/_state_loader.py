@@ -45,14 +45,15 @@ class StateLoader:
         # Accelerate loads what it has just read. Other workers may have made steps meanwhile.
         self._exchange.edits.send_states(but=self._stored_state)  # or they would follow this one
         moment, read = self._read or (None, Origin({}))
+        ids = [one for group in loaded["param_groups"] for one in group["params"]]
         if (
             moment == self._moment()
+            and ids == sorted(ids)
             and read.is_of(of_tensors(loaded))
             and not self._exchange.in_diloco()
         ):
             self._stored_state.forget()  # with what was changed there since
             return
-        ids = (one for group in loaded["param_groups"] for one in group["params"])
         tensors = (one for group in groups for one in group["params"])
         given = {one: loaded["state"].get(i, {}) for i, one in zip(ids, tensors, strict=True)}
         self._warn_of_overwritten()

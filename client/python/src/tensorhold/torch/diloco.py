@@ -98,6 +98,9 @@ class DiLoCo:
         self._parts = parts
         self._module, self._names = module, names
         self._optimizer = optimizer
+        self._inner = {one for group in optimizer.param_groups for one in group["params"]}
+        """Tensors that the inner optimizer was seen with, or that this was given."""
+        self._inner.update(tensors_of(listed))
         self._worker = worker
         self._every = every
         self._sent: dict[str, torch.Tensor] = {}
@@ -200,6 +203,23 @@ class DiLoCo:
                 stacklevel=3,
             )
 
+    def _warn_of_added(self) -> None:
+        added = [
+            one
+            for group in self._optimizer.param_groups
+            for one in group["params"]
+            if one not in self._inner
+        ]
+        self._inner.update(added)
+        trained = set(self._parts.tensors().values()) if added else set()
+        if left_out := [one for one in added if one not in trained]:
+            warnings.warn(
+                f"outer steps leave out {len(left_out)} tensors that were added to the inner "
+                f"optimizer, so each rank trains its own: give the DiLoCo the whole module, or "
+                f"make a new one",
+                stacklevel=3,
+            )
+
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As the inner optimizer's; rows' gradients since the last inner step are dropped too."""
         if not self._accumulates():
@@ -271,6 +291,7 @@ class DiLoCo:
             self._take_turn()
         self._add_thawed()
         self._warn_of_untrainable()
+        self._warn_of_added()
         require_own_memory(self._tensors)
         arguments = () if closure is None else (closure,)
         loss = None if overflow else self._optimizer.step(*arguments)

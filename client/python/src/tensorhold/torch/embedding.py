@@ -185,7 +185,8 @@ class _Rows(torch.nn.Module):
         module around it clears parameters alone."""
         super().zero_grad(set_to_none)
         if self._worker is not None:
-            self._worker.core._kept.forget(self.table)
+            with self._worker._turn():
+                self._worker.core._kept.forget(self.table)
 
     @not_compiled
     def prefetch(self, ids: torch.Tensor | Ids) -> None:
@@ -443,7 +444,8 @@ class _Rows(torch.nn.Module):
                 stacklevel=1,
             )
         elif self._worker is not None:
-            self._worker.core.keep_rows(self.table, keys, gradients)
+            with self._worker._turn():  # they would replace those of another thread's step
+                self._worker.core.keep_rows(self.table, keys, gradients)
         elif len(keys):
             hyper = present(self)
             self._note_push(self._push(keys, gradients, "gradient", hyper), embeddings)

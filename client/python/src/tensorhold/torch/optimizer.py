@@ -511,7 +511,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """
         if self._overlap is not None:
             self._overlap.give_up()
-        self.worker.core.forget_rows()
+        with self.worker._turn():
+            self.worker.core.forget_rows()
         forget_overflow(self.worker)
         self._attempts.clear()
         # Gradients of zeros make steps, also those of parameters that the next batch doesn't use.
@@ -521,20 +522,21 @@ class RemoteOptimizer(torch.optim.Optimizer):
         for one in () if set_to_none else self._freed:
             if one.grad is None:
                 with torch.inference_mode(False):  # backward adds to it
-                    one.grad = torch.zeros_like(one)
+                    one.grad = torch.zeros_like(one, dtype=getattr(one, "grad_dtype", None))
         self._freed.clear()
 
     def state_dict(self) -> dict[str, Any]:
         """As torch.optim's optimizer of the model's kind has it, with the state in the store."""
-        self._store_edited()
-        self._stored_state.forget()  # an ASP model's steps are also those of others
-        try:
-            state = super().state_dict()
-            if self._optimizer_state_dict_pre_hooks:  # they may have changed `self.state`
-                self._exchange.edits.send_states()
-        finally:
-            self._stored_state.forget()
-        self._loader.note_read(state)
+        with self.worker._turn():
+            self._store_edited()
+            self._stored_state.forget()  # an ASP model's steps are also those of others
+            try:
+                state = super().state_dict()
+                if self._optimizer_state_dict_pre_hooks:  # they may have changed `self.state`
+                    self._exchange.edits.send_states()
+            finally:
+                self._stored_state.forget()
+            self._loader.note_read(state)
         return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
@@ -561,6 +563,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._follow_groups()
         before = self.param_groups
         with (  # between the program's hooks
+            self.worker._turn(),
             self.register_load_state_dict_pre_hook(take_state),
             self.register_load_state_dict_post_hook(store_state, prepend=True),
         ):
