@@ -212,6 +212,14 @@ class ContainerTest {
   }
 
   @Test
+  void serverThatHasLostOnlyItsIdentityEndsBeforeItAsksTheOthers() throws Exception {
+    Files.createFile(Files.createDirectories(volume(1).resolve("raft/group")).resolve("log"));
+    start(1);
+    assertThat(servers[1].waitFor()).isNotZero();
+    assertThat(log(1)).content().contains("has no IDENTITY").doesNotContain("no data yet");
+  }
+
+  @Test
   void serverWhoseVolumeCanNotBeReadEndsBeforeItAsksTheOthers() throws Exception {
     Files.createSymbolicLink(volume(1), machine.directory().resolve("unmounted/data"));
     start(1);
