@@ -15,6 +15,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import picocli.CommandLine.Command;
 import picocli.CommandLine.Mixin;
@@ -41,6 +42,9 @@ import picocli.CommandLine.Parameters;
       "  tensorhold checkpoint --all /backups/models --except words"
     })
 final class CheckpointCommand implements Callable<Integer> {
+  /** Credentials before a URL's host, and its query: an address with these is refused. */
+  private static final Pattern SECRETS = Pattern.compile("(?<=//)([^/]*|[^/:]+:.*)@|\\?.*");
+
   private static final DateTimeFormatter NAME =
       DateTimeFormatter.ofPattern("yyyyMMdd'T'HHmmss.SSS'Z'").withZone(ZoneOffset.UTC);
 
@@ -198,7 +202,11 @@ final class CheckpointCommand implements Callable<Integer> {
 
   /** The collector reads whole files alone, whose names end with {@code .prom}. */
   private void writeMetrics(Path file, Instant ended) throws IOException {
-    String archive = named.getLast().replace("\\", "\\\\").replace("\"", "\\\"");
+    String where = named.getLast();
+    String archive =
+        (where.contains("://") ? SECRETS.matcher(where).replaceAll("") : where)
+            .replace("\\", "\\\\")
+            .replace("\"", "\\\"");
     Path whole = file.resolveSibling(file.getFileName() + ".new");
     Files.writeString(
         whole,

@@ -72,4 +72,13 @@ class ScriptedCommandsTest {
     assertThat(RanCommand.of(backUp).status()).isOne();
     assertThat(file).hasContent(written);
   }
+
+  @Test
+  void metricOfARefusedAddressHasNoSecret() throws IOException {
+    Path file = folder.resolve("refused.prom");
+    String archive = "s3://KEY:SE/CRET@bucket/x?token=SECRET";
+    assertThat(RanCommand.of("checkpoint", "m", archive, server, "--metrics-file=" + file).status())
+        .isNotZero();
+    assertThat(file).content().endsWith("{archive=\"s3://bucket/x\"} 0\n");
+  }
 }
