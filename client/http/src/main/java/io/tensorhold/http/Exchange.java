@@ -91,6 +91,10 @@ final class Exchange {
     if (request.uri().chars().filter(one -> "/&;".indexOf(one) >= 0).count() > URL_PARTS) {
       throw new IllegalArgumentException("parts of a URL: limit=" + URL_PARTS);
     }
+    List<String> codings = request.headers().getAll(HttpHeaderNames.TRANSFER_ENCODING);
+    if (!codings.isEmpty() && !String.join(",", codings).equalsIgnoreCase("chunked")) {
+      throw new IllegalArgumentException("Transfer-Encoding: allowed=chunked"); // RFC 9112, 6.3
+    }
     this.channel = channel;
     this.request = request;
     this.body = body;

@@ -119,7 +119,8 @@ final class GitIgnore {
 
   private boolean matchesCharacter(String token, int character) {
     if (token.length() == 1) {
-      return token.equals("?") || token.charAt(0) == character;
+      boolean unclosed = token.equals("["); // with which a rule of git matches nothing
+      return token.equals("?") || (!unclosed && token.charAt(0) == character);
     }
     spend(token.length());
     int[] set = token.codePoints().toArray();

@@ -9,6 +9,7 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.http.Snapshot.LocalBytes;
+import io.tensorhold.proto.v1.Identity;
 import io.tensorhold.server.app.HttpListener;
 import java.io.IOException;
 import java.nio.ByteBuffer;
@@ -202,11 +203,13 @@ final class HubApi {
       exchange.end();
       return;
     }
-    boolean paced = isPaced(client);
+    Identity caller = client.access().whoAmI().getIdentity();
+    Object holder = List.of(exchange.client(), caller.getName()); // a proxy has many identities
+    boolean paced = isPaced(caller);
     long asked = System.nanoTime();
     exchange.rest();
-    try (var _ = hold(exchange, found.snapshot());
-        DownloadBuffers.Sending pieces = memory.begin(exchange.client())) {
+    try (var _ = hold(holder, found.snapshot());
+        DownloadBuffers.Sending pieces = memory.begin(holder)) {
       long end;
       for (long at = range.begin(); at < range.end(); at = end) {
         DownloadBuffers.Piece piece = pieces.next();
@@ -227,7 +230,7 @@ final class HubApi {
               found.snapshot().read(found.reader(), file, at, read);
             }
             if (!allowed && !paced) {
-              paced = isPaced(client);
+              paced = isPaced(client.access().whoAmI().getIdentity());
             }
             asked = allowed ? asked : System.nanoTime();
           }
@@ -245,13 +248,12 @@ final class HubApi {
   }
 
   /** Only blocks that are pulled count against a rate, not those that are sent where they lie. */
-  private static boolean isPaced(TensorholdClient client) {
-    return client.access().whoAmI().getIdentity().getLimits().getBytesPerSecond() > 0;
+  private static boolean isPaced(Identity caller) {
+    return caller.getLimits().getBytesPerSecond() > 0;
   }
 
-  private Exchange.Taken hold(Exchange exchange, Snapshot snapshot) {
-    Exchange.Taken held =
-        limits.descriptions.hold(exchange.client(), snapshot, snapshot.heapBytes());
+  private Exchange.Taken hold(Object holder, Snapshot snapshot) {
+    Exchange.Taken held = limits.descriptions.hold(holder, snapshot, snapshot.heapBytes());
     if (held == null) {
       throw new TensorholdException(
           "UNAVAILABLE",

@@ -442,7 +442,9 @@ final class HubUploads {
     }
     Revision main = uploaded(client, model);
     List<Map<String, Object>> objects = new ArrayList<>();
-    String identity = Repositories.owner(client);
+    var who = client.access().whoAmI();
+    Object identity = who.getEnforced() ? who.getIdentity().getName() : exchange.client();
+    List<Runnable> linking = new ArrayList<>();
     Runnable check = stillWritable(exchange, model.name());
     long all = 0;
     for (JsonNode asked : body.path("objects")) {
@@ -453,11 +455,15 @@ final class HubUploads {
       if (!spool.has(key) && (main == null || main.withSha256(sha256, "") == null)) {
         all += Math.clamp(bytes, 0, Long.MAX_VALUE / 2);
         spool.requireSpace(all);
-        String link = exchange.url("/" + LINKS + "/" + spool.link(key, bytes, identity, check));
-        object.put("actions", Map.of("upload", Map.of("href", link)));
+        linking.add(
+            () -> {
+              String link = "/" + LINKS + "/" + spool.link(key, bytes, identity, check);
+              object.put("actions", Map.of("upload", Map.of("href", exchange.url(link))));
+            });
       }
       objects.add(object);
     }
+    linking.forEach(Runnable::run); // once all have space: a link keeps earlier files here
     Answers.json(exchange, Map.of("transfer", "basic", "objects", objects));
   }
 

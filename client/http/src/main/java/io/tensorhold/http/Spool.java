@@ -67,10 +67,10 @@ final class Spool {
   record Key(String repository, ByteString sha256) {}
 
   /** What a link is for. */
-  private record Link(Key key, long bytes, String identity, Runnable check) {}
+  private record Link(Key key, long bytes, Object identity, Runnable check) {}
 
   /** A file that has come, and who asked for its link. */
-  private record Waiting(File file, String link, String identity) {}
+  private record Waiting(File file, String link, Object identity) {}
 
   /** The body of a request, up to a number of bytes. */
   interface Body {
@@ -146,21 +146,25 @@ final class Spool {
 
   /** Whether a file is here; then it stays for another {@link #IDLE}. */
   synchronized boolean has(Key key) {
-    touch(key.repository());
-    return waiting.containsKey(key);
+    boolean here = waiting.containsKey(key);
+    if (here) { // else requests that are refused for lack of space would keep it from being freed
+      touch(key.repository());
+    }
+    return here;
   }
 
   /**
    * The last part of a link by which a file can be sent.
    *
+   * @param identity of the caller, or its address if the cluster is open
    * @param check throws once the caller may no longer upload
    */
-  synchronized String link(Key key, long bytes, String identity, Runnable check) {
-    touch(key.repository());
+  synchronized String link(Key key, long bytes, Object identity, Runnable check) {
     if (!places.take(identity, 1)) {
       throw new TensorholdException(
           "UNAVAILABLE", "too many files of this identity wait for their commits: try again later");
     }
+    touch(key.repository());
     String link = secret();
     links.put(link, new Link(key, bytes, identity, check));
     return link;

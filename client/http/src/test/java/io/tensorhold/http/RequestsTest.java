@@ -10,6 +10,8 @@ import io.netty.channel.embedded.EmbeddedChannel;
 import io.netty.handler.codec.DecoderException;
 import io.netty.handler.codec.http.DefaultHttpRequest;
 import io.netty.handler.codec.http.HttpMethod;
+import io.netty.handler.codec.http.HttpRequest;
+import io.netty.handler.codec.http.HttpResponse;
 import io.netty.handler.codec.http.HttpVersion;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
@@ -71,11 +73,27 @@ class RequestsTest {
     idle.get(20, TimeUnit.SECONDS);
   }
 
+  /** Its body would be taken for the next request. */
+  @Test
+  void anUnknownTransferCodingClosesTheConnection() throws Exception {
+    HttpRequest request = new DefaultHttpRequest(HttpVersion.HTTP_1_1, HttpMethod.POST, "/");
+    request.headers().set("Transfer-Encoding", "gzip");
+    EmbeddedChannel channel =
+        requested(new Requests(new HttpLimits(), new Backlog(), _ -> true), request);
+    assertThat(channel.<HttpResponse>readOutbound().status().code()).isEqualTo(400);
+    assertThat(channel.isOpen()).isFalse();
+  }
+
   private static EmbeddedChannel requested(Requests requests) throws Exception {
+    return requested(requests, new DefaultHttpRequest(HttpVersion.HTTP_1_1, HttpMethod.GET, "/"));
+  }
+
+  private static EmbeddedChannel requested(Requests requests, HttpRequest request)
+      throws Exception {
     EmbeddedChannel channel = new EmbeddedChannel(false, false, requests);
     channel.config().setRecvByteBufAllocator(new ReadSize());
     channel.register();
-    channel.writeInbound(new DefaultHttpRequest(HttpVersion.HTTP_1_1, HttpMethod.GET, "/"));
+    channel.writeInbound(request);
     return channel;
   }
 }

@@ -69,6 +69,17 @@ class SpoolTest {
   }
 
   @Test
+  void askingForOtherFilesKeepsNone() throws IOException {
+    Spool spool = spool();
+    var _ = sent(spool, "refused");
+    now.addAndGet(Spool.IDLE.toNanos());
+    assertThat(spool.has(new Spool.Key("refused", ByteString.EMPTY))).isFalse();
+    now.incrementAndGet();
+    spool.expire();
+    assertThat(folder).isEmptyDirectory();
+  }
+
+  @Test
   void fileEndsWhenItsSenderLosesItsRights() throws IOException {
     Spool spool = spool();
     Runnable check =
