@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import concurrent.futures
+import contextlib
 import threading
 from collections.abc import Coroutine, Iterable, Mapping
 from typing import Any
@@ -37,7 +38,7 @@ class Session(Closing):
 
     def __init__(self, loop: LoopThread, core: SessionCore) -> None:
         self._loop, self.core = loop, core
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler may close the session
         self._pushes: collections.deque[Started[None]] = collections.deque()
         """In order, from the oldest that was pending when the latest began."""
         self._failed: list[Started[None]] = []
@@ -76,7 +77,7 @@ class Session(Closing):
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> Started[None]:
         push = self._loop.start_push(work)
-        with self._lock:
+        with self._lock, contextlib.suppress(IndexError):  # of such a handler
             self._pushes.append(push)
             while self._pushes and self._pushes[0].done():
                 ended = self._pushes.popleft()

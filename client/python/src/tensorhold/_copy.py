@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping
 from contextlib import aclosing
 from functools import partial
@@ -15,6 +14,7 @@ from tensorhold._arrays import NATIVE, Array, memory, pull_targets
 from tensorhold._calls import crc32c
 from tensorhold._cluster import Cluster
 from tensorhold._layout import whole
+from tensorhold._loop import in_thread
 from tensorhold._model import Model, Table
 from tensorhold._pull import BlockPull, Key, Target
 from tensorhold._scan import RowScan
@@ -178,7 +178,7 @@ async def read_rows(
     def merge() -> CopiedRows:
         return old.updated(np.concatenate(keys), values, np.concatenate(evicted))
 
-    return await asyncio.to_thread(merge)  # the loop has other things to do
+    return await in_thread(merge)  # the loop has other things to do
 
 
 async def read_changed_rows(

@@ -120,7 +120,7 @@ class Followers:
             except ClosedError as why:
                 self._tell(why)
                 return
-            except (TensorholdError, MemoryError) as why:
+            except Exception as why:
                 self._tell(why)
                 if isinstance(why, TensorholdError) and why.reason == "MODEL_UNKNOWN":
                     pause = 0 if await self._found_again() else ABSENT_SECONDS

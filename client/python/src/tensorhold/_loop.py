@@ -7,6 +7,7 @@ import atexit
 import concurrent.futures
 import contextlib
 import multiprocessing
+import operator
 import os
 import sys
 import threading
@@ -24,6 +25,13 @@ LOCK_SECONDS = 0.01
 """How long the loop waits for a future's lock, and then does other work before it tries again."""
 
 
+class _Condition(threading.Condition):
+    """One whose `with` runs no Python while it has the lock: Ctrl-C there would leak it."""
+
+    __enter__ = property(operator.attrgetter("_lock.__enter__"))
+    __exit__ = property(operator.attrgetter("_lock.__exit__"))
+
+
 class Started(concurrent.futures.Future[T]):
     """The result of a coroutine that runs in the loop.
 
@@ -33,6 +41,7 @@ class Started(concurrent.futures.Future[T]):
 
     def __init__(self, thread: LoopThread, work: Coroutine[Any, Any, T]) -> None:
         super().__init__()
+        self._condition = _Condition()
         self._thread = thread
         self._task: asyncio.Task[T] | None = None
         self.asked = False
@@ -309,18 +318,26 @@ def _exit_after_threads() -> None:
     def others() -> list[threading.Thread]:
         own = threading.main_thread(), threading.current_thread()
         alive = [one for one in threading.enumerate() if not one.daemon and one.is_alive()]
-        return [one for one in alive if one not in own]
+        return [one for one in alive if one not in own and not _is_idle_in_pool(one)]
 
     def end() -> None:
         while threads := others():
-            threads[0].join()
+            threads[0].join(LOCK_SECONDS)
         LoopThread.exit(failed)
 
-    # Threads of pools never end by themselves, and this process may first wait for its children.
-    if any(one not in pools._threads_queues for one in others()):
+    if others():
         threading.Thread(target=end, name="tensorhold-exit", daemon=False).start()
     else:
         LoopThread.exit()
+
+
+def _is_idle_in_pool(thread: threading.Thread) -> bool:
+    """Such a thread ends only after this process's children, which may wait for its workers."""
+    queue: Any = pools._threads_queues.get(thread)
+    if queue is None or not queue.empty():
+        return False
+    frame = sys._current_frames().get(thread.ident or 0)
+    return frame is not None and frame.f_code is pools._worker.__code__
 
 
 atexit.register(LoopThread.exit)

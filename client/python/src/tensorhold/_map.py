@@ -154,7 +154,7 @@ class CachedMap:
         for server in self._seeds:
             try:
                 host = server.rpartition(":")[0].strip("[]")
-                await asyncio.get_running_loop().getaddrinfo(host, None)
+                await in_thread(partial(socket.getaddrinfo, host, None))
                 return
             except (OSError, UnicodeError) as unknown:
                 if getattr(unknown, "errno", None) == socket.EAI_AGAIN:

@@ -13,7 +13,7 @@ import grpc
 
 from tensorhold._calls import Call, GrpcCall, Receive, SocketCall
 from tensorhold._http2 import Connection
-from tensorhold._loop import LoopThread
+from tensorhold._loop import LoopThread, in_thread
 from tensorhold._loop_call import LoopCall
 from tensorhold._pool import Pool
 from tensorhold._shared import SharedSlots
@@ -184,7 +184,7 @@ class Transport:
         """
         if self.tls is None:
             return
-        greetings = (asyncio.to_thread(self.tls.greet, one, seconds) for one in addresses)
+        greetings = (in_thread(partial(self.tls.greet, one, seconds)) for one in addresses)
         for failure in await asyncio.gather(*greetings, return_exceptions=True):
             if isinstance(failure, TlsError):
                 raise failure

@@ -126,7 +126,7 @@ class StoreWriter(StorageWriter):
             yield
         except BaseException as failure:
             if threading.current_thread() is not threading.main_thread():  # nobody may ask
-                logger.error('checkpoint "%s" was not saved: %s', self._name, failure)
+                logger.error('checkpoint "%s" was not saved: %r', self._name, failure)
             self._disconnect()
             raise
 

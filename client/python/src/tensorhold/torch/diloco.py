@@ -226,6 +226,14 @@ class DiLoCo:
             self._worker.core.forget_rows()
         self._optimizer.zero_grad(set_to_none)
 
+    def state_dict(self) -> dict[str, Any]:
+        """The inner optimizer's; the outer one's state is in the store."""
+        return self._optimizer.state_dict()
+
+    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
+        """As the inner optimizer's."""
+        self._optimizer.load_state_dict(state_dict)
+
     def _accumulates(self) -> bool:
         """Whether the inner optimizer is Accelerate's wrapper, and makes no step of this batch."""
         state = getattr(self._optimizer, "gradient_state", None)

@@ -435,6 +435,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             with torch.enable_grad():
                 loss = closure()
         self._warn_of_replaced()
+        self._follow_groups()  # not in the turn: it may wait for hooks that look at the state
         with self.worker._turn():
             self._make_step()
         return loss
@@ -527,6 +528,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     def state_dict(self) -> dict[str, Any]:
         """As torch.optim's optimizer of the model's kind has it, with the state in the store."""
+        self._follow_groups()
         with self.worker._turn():
             self._store_edited()
             self._stored_state.forget()  # an ASP model's steps are also those of others
