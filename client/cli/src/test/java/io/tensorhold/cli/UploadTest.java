@@ -421,6 +421,10 @@ class UploadTest extends Uploading {
         .isInstanceOf(bytes < MIB ? AssertionError.class : IOException.class);
     assertThat(hub.get(file).said()).startsWith("400").contains("which has other bytes");
     assertSame("pinned", hub.download(name, "commit-1"), first);
+    if (bytes > 10 * MIB) { // it gets no link, and would be copied
+      assertThat(hub.commit(name, Map.of("copy.bin", first.get("code.bin"))).said())
+          .contains("which has other bytes");
+    }
     hub.commit(name, Map.of(), "code.bin").json();
     hub.commit(name, first).json();
     assertSame("again", hub.download(name, "main"), first);
@@ -429,7 +433,7 @@ class UploadTest extends Uploading {
   @Test
   @Tag("long")
   void ofTwoThatCreateATagAtOnceOnlyOneSucceeds() throws Exception {
-    String name = created("team/raced");
+    String name = created("team/tagged-twice");
     hub.commit(name, Map.of("file", text("commit-1"))).json();
     hub.commit(name, Map.of("file", text("commit-2"))).json();
     for (int i = 0; i < 10; i++) {

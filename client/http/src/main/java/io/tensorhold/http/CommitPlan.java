@@ -246,7 +246,7 @@ final class CommitPlan {
         } else {
           kept.remove(path);
           if (!copiesByHash.containsKey(sha256)) {
-            copiesByHash.put(sha256, copy(from, same));
+            copiesByHash.put(sha256, checked(copy(from, same), known, same));
           }
           sent.put(path, copiesByHash.get(sha256));
         }
@@ -268,6 +268,17 @@ final class CommitPlan {
         }
       }
     }
+  }
+
+  /** A commit that came over gRPC can list any hash for the file that was copied. */
+  private static Spool.File checked(Spool.File copy, Known known, ModelFile source) {
+    if (!copy.sha256().equals(known.sha256())) {
+      throw new TensorholdException(
+          "CHECKSUM",
+          "a commit lists the hash of %s for %s, which has other bytes: delete that file, and upload again"
+              .formatted(VisibleText.quote(known.path()), VisibleText.quote(source.name())));
+    }
+    return copy;
   }
 
   private boolean isSame(ModelFile former, Spool.File file) throws IOException {
