@@ -1,6 +1,5 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.client.Reason;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.archive.Archive;
@@ -9,6 +8,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.Callable;
 import org.jspecify.annotations.Nullable;
 import picocli.CommandLine.Command;
@@ -33,6 +33,16 @@ import picocli.CommandLine.Parameters;
       "  tensorhold restore s3://backups/models bert --name epoch-1 --as bert-1"
     })
 final class RestoreCommand implements Callable<Integer> {
+  /** Reasons for which the next models would fail too, or the cluster may be the wrong one. */
+  private static final Set<String> ENDING =
+      Set.of(
+          "MODEL_EXISTS",
+          "UNAVAILABLE",
+          "DEADLINE_EXCEEDED",
+          "NOT_LEADER",
+          "UNAUTHENTICATED",
+          "DISK_FULL");
+
   @Mixin private Globals globals = new Globals();
 
   @Parameters(index = "0", paramLabel = "ARCHIVE", description = "A folder or s3://BUCKET/FOLDER.")
@@ -77,26 +87,7 @@ final class RestoreCommand implements Callable<Integer> {
       long bytes = held.stream().mapToLong(Archive.Held::bytes).sum();
       try (TensorholdClient client = globals.connect();
           Progress progress = new Progress("restore", bytes)) {
-        for (String model : wanted) {
-          String target = as == null ? model : as;
-          try {
-            archive.restore(
-                client, checkpoint, model, target, archiveOptions.lanes(), progress::add);
-          } catch (java.io.IOException | RuntimeException e) {
-            List<String> done = wanted.subList(0, wanted.indexOf(model));
-            if (!done.isEmpty()) {
-              Output.error("before the error, these were restored: " + String.join(", ", done));
-            }
-            if (as == null
-                && e instanceof TensorholdException refusal
-                && refusal.is(Reason.MODEL_EXISTS)) {
-              throw new CliFailure(
-                  "%s; to keep both: tensorhold restore %s --name %s %s --as NAME"
-                      .formatted(Main.text(e), where, checkpoint, model));
-            }
-            throw e;
-          }
-        }
+        restore(archive, client, checkpoint, wanted, progress);
         Map<String, Object> document =
             new HashMap<>(Map.of("name", checkpoint, "models", wanted, "bytes", bytes));
         if (as != null) {
@@ -117,6 +108,46 @@ final class RestoreCommand implements Callable<Integer> {
       }
     }
     return 0;
+  }
+
+  /** Goes on after a model that is refused for what it is, and fails at the end. */
+  private void restore(
+      Archive archive,
+      TensorholdClient client,
+      String checkpoint,
+      List<String> wanted,
+      Progress progress)
+      throws java.io.IOException {
+    List<String> done = new ArrayList<>();
+    List<String> refused = new ArrayList<>();
+    for (String model : wanted) {
+      String target = as == null ? model : as;
+      try {
+        archive.restore(client, checkpoint, model, target, archiveOptions.lanes(), progress::add);
+        done.add(model);
+      } catch (java.io.IOException | RuntimeException e) {
+        String reason = e instanceof TensorholdException refusal ? refusal.reason() : "";
+        if (wanted.size() > 1 && !reason.isEmpty() && !ENDING.contains(reason)) {
+          Output.error("%s is not restored: %s".formatted(model, Main.text(e)));
+          refused.add(model);
+          continue;
+        }
+        if (!done.isEmpty()) {
+          Output.error("before the error, these were restored: " + String.join(", ", done));
+        }
+        if (as == null && reason.equals("MODEL_EXISTS")) {
+          throw new CliFailure(
+              "%s; to keep both: tensorhold restore %s --name %s %s --as NAME"
+                  .formatted(Main.text(e), where, checkpoint, model));
+        }
+        throw e;
+      }
+    }
+    if (!refused.isEmpty()) {
+      throw new CliFailure(
+          "%d of %d models were restored, all but: %s"
+              .formatted(done.size(), wanted.size(), String.join(", ", refused)));
+    }
   }
 
   /** The checkpoint of a name, or the latest. */

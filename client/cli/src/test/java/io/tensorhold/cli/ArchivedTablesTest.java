@@ -1,5 +1,7 @@
 package io.tensorhold.cli;
 
+import static io.tensorhold.cli.AccessTest.connect;
+import static io.tensorhold.cli.AccessTest.grant;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
@@ -15,6 +17,8 @@ import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.wire.BearerToken;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
@@ -340,5 +344,35 @@ class ArchivedTablesTest {
     Files.write(table, Arrays.copyOf(bytes, bytes.length - 1));
     assertThat(run("load", exported, "--name", "unfit too").err()).contains("truncated");
     assertThat(client.list("unfit too", true)).isEmpty();
+  }
+
+  @Test
+  void anOverflowedRowAndTheLongestNameAreRestoredBesideAModelThatIsRefused() throws Exception {
+    String name = "n".repeat(512);
+    Table rows = client.create(spec(name)).table("rows");
+    float[] large = new float[DIM];
+    Arrays.fill(large, 3e38f);
+    try (Session session = client.openSession("test")) {
+      for (int i = 0; i < 2; i++) {
+        session.pushRows(rows, Operation.ADD, new long[] {7}, large).join();
+      }
+    }
+    String archive = folder.resolve("overflowed").toString();
+    try (Archive opened = Archive.open(archive)) {
+      client.create(spec("forbidden"));
+      var _ = opened.save(client, "one", List.of("forbidden", name), 1, _ -> {});
+    }
+    try (LocalServer closed = new LocalServer(folder.resolve("data"), "32MiB", "1MiB", 1);
+        TensorholdClient open = closed.connect();
+        TensorholdClient admin = connect(closed, BearerToken.of(open.access().init(false)))) {
+      String token = admin.access().createToken("n", null, List.of(grant(Permission.MANAGE, "n*")));
+      Path file = Files.writeString(folder.resolve("token"), token);
+      RanCommand restore =
+          RanCommand.of(
+              "restore", archive, "--servers=" + closed.address(), "--token-file=" + file);
+      assertThat(restore.status()).isOne();
+      assertThat(restore.err()).contains("1 of 2 models were restored, all but: forbidden");
+      same(admin, name, stored(client, rows));
+    }
   }
 }

@@ -54,6 +54,9 @@ import org.jspecify.annotations.Nullable;
  * future. The client is thread-safe.
  */
 public final class TensorholdClient implements AutoCloseable {
+  /** The longest label that servers take: one with a model's name in it can be longer. */
+  private static final int LABEL_CHARS = 512;
+
   private final ClusterConnection cluster;
   private final Reader leaders;
   private final List<Session> sessions = new CopyOnWriteArrayList<>();
@@ -369,10 +372,11 @@ public final class TensorholdClient implements AutoCloseable {
    * Opens a session for pushes outside a worker's steps: ADD, ASSIGN, and uncounted gradients of
    * asynchronous models.
    *
-   * @param label informational: host, process, job
+   * @param label informational: host, process, job; a long one is cut
    */
   public Session openSession(String label) {
-    OpenSessionRequest request = OpenSessionRequest.newBuilder().setLabel(label).build();
+    String cut = label.substring(0, Math.min(label.length(), LABEL_CHARS));
+    OpenSessionRequest request = OpenSessionRequest.newBuilder().setLabel(cut).build();
     return session(cluster.catalog(stub -> stub.openSession(request)).getSession(), false);
   }
 

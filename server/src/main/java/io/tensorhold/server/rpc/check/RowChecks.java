@@ -328,22 +328,21 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
       }
     }
     if (cached.model().getSpec().getAllowNonfinite()
-        || command.operation() == Push.Operation.EVICT) {
+        || command.operation() == Push.Operation.EVICT
+        || command.operation() == Push.Operation.RESTORE) { // a stored row may have overflowed
       return;
     }
     ParameterRecord table = cached.record(header.getTableId());
     int dim = table.settings().dim();
     Codec codec = command.codec();
     int rows = command.keys().length;
-    boolean whole = command.operation() == Push.Operation.RESTORE;
-    long rowBytes = whole ? table.restoredRowBytes() : codec.bytes(DType.F32, dim);
-    long first = whole ? Integer.BYTES : 0;
+    long rowBytes = codec.bytes(DType.F32, dim);
     int bad = -1;
-    if (codec.group() == 1 && !whole) {
+    if (codec.group() == 1) {
       bad = codec.firstNonFinite(Kernels.best(), values, 0, rows * dim);
     } else {
       for (int row = 0; row < rows && bad < 0; row++) {
-        int at = codec.firstNonFinite(Kernels.best(), values, row * rowBytes + first, dim);
+        int at = codec.firstNonFinite(Kernels.best(), values, row * rowBytes, dim);
         bad = at < 0 ? -1 : row * dim + at;
       }
     }
