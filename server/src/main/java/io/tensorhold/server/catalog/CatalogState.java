@@ -176,7 +176,7 @@ public final class CatalogState {
     return workers.lost(session);
   }
 
-  /** Whether a request of a new process would get a rank that the others go on without. */
+  /** Whether a request of a new process would get another's rank, beside live workers. */
   public synchronized boolean wouldTakeFinishedRank(JoinModelRequest request) {
     return workers.wouldTakeFinishedRank(request);
   }

@@ -309,14 +309,15 @@ final class WorkerSessions {
     return gone.lost(session);
   }
 
-  /** Whether a request of a new process would get a rank that the others go on without. */
+  /** Whether a request of a new process would get another's rank, beside live workers. */
   boolean wouldTakeFinishedRank(JoinModelRequest request) {
     Map<Integer, WorkerSession> held = ranks(request.getModelId());
     int free = 0;
     while (held.containsKey(free)) {
       free++;
     }
-    return gone().getOrDefault(request.getModelId(), Map.of()).get(free) == GoneRank.FINISHED
+    return gone().getOrDefault(request.getModelId(), Map.of()).containsKey(free)
+        && !held.isEmpty()
         && request.getProcess() != 0
         && !gone.knows(request)
         && repeated(request) == null;

@@ -247,7 +247,7 @@ public final class Overlay {
         () -> {
           List<byte[]> entries = new ArrayList<>();
           if (steps.contains(model)) {
-            entries.add(EntryFormat.steps(model, steps.toBytes(model)));
+            entries.add(EntryFormat.steps(model, steps.checkpointed(model)));
           }
           SessionTable ofModel = sessions.getOrDefault(model, new SessionTable());
           List<AppliedPushes> entry = new ArrayList<>();

@@ -71,6 +71,11 @@ public final class ModelSteps {
   private StepProgress closed = new StepProgress();
 
   /**
+   * Blocks of the step that a rank has completed last, for others to share. No part of the state.
+   */
+  private StepContents usual = new StepContents();
+
+  /**
    * The ranks that all pushes of the latest step of {@code closed} are made of; null if none of it
    * is applied, or its content is known by numbers.
    */
@@ -209,6 +214,7 @@ public final class ModelSteps {
       }
       rank.progress.add(message, step.numbered());
       complete |= rank.progress.whole() == step.step();
+      share(rank.progress);
       if (step.together() && step.numbered() && closed.inProgress(step.step())) {
         closed.add(new Message(0, message.part(), message.parts(), 0), true);
       }
@@ -219,6 +225,13 @@ public final class ModelSteps {
     if (step.factors() != null) {
       factored = step.step();
       factors = step.factors();
+    }
+  }
+
+  private void share(StepProgress progress) {
+    if (progress.latest() == progress.whole() && !progress.contents.isEmpty()) {
+      progress.contents.shareWith(usual);
+      usual = progress.contents.sharedBlocks();
     }
   }
 
@@ -360,11 +373,21 @@ public final class ModelSteps {
   }
 
   byte[] toBytes() {
+    return toBytes(false);
+  }
+
+  /**
+   * Encodes it.
+   *
+   * @param lean without the content of complete steps. Their own session then gets CONFLICT for one
+   *     that it sends again in other messages
+   */
+  byte[] toBytes(boolean lean) {
     ByteArrayOutputStream bytes = new ByteArrayOutputStream();
     try (DataOutputStream out = new DataOutputStream(bytes)) {
       write(out);
       if (extended()) {
-        writeExtension(out);
+        writeExtension(out, lean);
       }
     } catch (IOException e) {
       throw new UncheckedIOException(e);
@@ -443,14 +466,14 @@ public final class ModelSteps {
    * each rank: see {@link StepProgress#writeExtension}
    * </pre>
    */
-  void writeExtension(DataOutput out) throws IOException {
+  void writeExtension(DataOutput out, boolean lean) throws IOException {
     out.writeInt(members == null ? -1 : members.size());
     for (int member : members == null ? Set.<Integer>of() : members) {
       out.writeInt(member);
     }
-    closed.writeExtension(out);
+    closed.writeExtension(out, lean);
     for (Rank rank : ranks.values()) {
-      rank.progress.writeExtension(out);
+      rank.progress.writeExtension(out, lean);
     }
   }
 
@@ -463,6 +486,7 @@ public final class ModelSteps {
     closed.readExtension(in);
     for (Rank rank : ranks.values()) {
       rank.progress.readExtension(in);
+      share(rank.progress);
     }
   }
 }

@@ -21,7 +21,11 @@ import java.util.TreeMap;
  * messages.
  */
 final class StepContents {
-  private final TreeMap<Long, BitSet> blocks = new TreeMap<>(Long::compareUnsigned);
+  private TreeMap<Long, BitSet> blocks = new TreeMap<>(Long::compareUnsigned);
+
+  /** Whether others may have the same {@link #blocks}, which then must not change. */
+  private boolean shared;
+
   private final TreeMap<Long, List<RowRange>> rows = new TreeMap<>(Long::compareUnsigned);
 
   boolean isEmpty() {
@@ -29,8 +33,30 @@ final class StepContents {
   }
 
   void clear() {
-    blocks.clear();
+    blocks = new TreeMap<>(Long::compareUnsigned);
+    shared = false;
     rows.clear();
+  }
+
+  /**
+   * Keeps its blocks in the memory of another's, if they are the same. They take 100 bytes for each
+   * tensor, and most ranks send the same tensors.
+   */
+  void shareWith(StepContents other) {
+    if (blocks.equals(other.blocks)) {
+      blocks = other.blocks;
+      shared = true;
+      other.shared = true;
+    }
+  }
+
+  /** Contents with the blocks that this has now, in the same memory. */
+  StepContents sharedBlocks() {
+    StepContents same = new StepContents();
+    same.blocks = blocks;
+    same.shared = true;
+    shared = true;
+    return same;
   }
 
   /** Adds the content of a push. */
@@ -51,6 +77,11 @@ final class StepContents {
   }
 
   private void add(long parameter, int block) {
+    if (shared) {
+      blocks = new TreeMap<>(blocks);
+      blocks.replaceAll((_, ofParameter) -> (BitSet) ofParameter.clone());
+      shared = false;
+    }
     blocks.computeIfAbsent(parameter, id -> new BitSet()).set(block);
   }
 

@@ -169,13 +169,13 @@ final class StepProgress {
    *
    * <pre>u32 n, n × u64 numbered messages, the first in the lowest bit; contents</pre>
    */
-  void writeExtension(DataOutput out) throws IOException {
+  void writeExtension(DataOutput out, boolean lean) throws IOException {
     long[] words = numbered.toLongArray();
     out.writeInt(words.length);
     for (long word : words) {
       out.writeLong(word);
     }
-    contents.write(out);
+    (lean && latest == whole ? new StepContents() : contents).write(out);
   }
 
   static StepProgress read(DataInput in) throws IOException {

@@ -1,6 +1,7 @@
 package io.tensorhold.server.shard.metadata;
 
 import io.tensorhold.server.base.IdRanges;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.shard.command.Command;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.Push;
@@ -78,6 +79,12 @@ public final class StepTable {
     return steps == null ? new byte[0] : steps.toBytes();
   }
 
+  /** Encodes the steps of a model for a checkpoint, whose entry of the log has a limited size. */
+  public byte[] checkpointed(long model) {
+    byte[] whole = toBytes(model);
+    return whole.length <= Limits.ENTRY_TARGET_BYTES ? whole : get(model).toBytes(true);
+  }
+
   /** Encodes what a version keeps of its model's steps; empty if the table does not contain it. */
   public byte[] sealedBy(Command.VersionChange seal) {
     long model = seal.first();
@@ -122,7 +129,7 @@ public final class StepTable {
       out.writeLong(entry.getKey());
       entry.getValue().write(out);
       if (extended) {
-        entry.getValue().writeExtension(out);
+        entry.getValue().writeExtension(out, false);
       }
     }
   }

@@ -65,6 +65,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
   private final PushSink sink;
   private final Roster roster;
   private final LongSupplier nanos;
+  private final RecentWaits recentWaits;
   private final GradientBuffer buffer;
 
   /** Whether entries must be readable by servers that know messages by their numbers alone. */
@@ -92,6 +93,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
     this.memory = new StepMemory(sink, roster);
     this.roster = roster;
     this.nanos = nanos;
+    this.recentWaits = new RecentWaits(nanos);
     this.numbered = numbered;
   }
 
@@ -615,6 +617,10 @@ public final class BspBarrier implements GradientBuffer.Holder {
    * has to be patient; so all are here that wait for something but the log.
    */
   public List<StepWait> waits(long model) {
+    return recentWaits.of(model, this::presentWaits);
+  }
+
+  private List<StepWait> presentWaits(long model) {
     List<StepWait.Builder> waits = locked(() -> steps.waits(model, nanos.getAsLong()));
     buffer
         .dropped(model, shard)

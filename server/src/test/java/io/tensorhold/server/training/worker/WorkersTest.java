@@ -15,6 +15,7 @@ import io.tensorhold.server.training.AwakeClock;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -159,6 +160,17 @@ class WorkersTest {
     end(finished, true);
     end(failed, false);
     assertThat(joinAnyRank(1).getRank()).isEqualTo(1);
+  }
+
+  @Test
+  void restartDoesNotTakeTheRankOfAProcessBetweenTwoEpochs() {
+    List<Long> first = Stream.of(1, 2, 3).map(one -> joinAnyRank(one).getSession()).toList();
+    first.forEach(session -> end(session, true));
+    int killed = joinAnyRank(2).getRank();
+    pass(1);
+    assertThatThrownBy(() -> joinAnyRank(4)).hasMessageContaining("restart of rank " + killed);
+    pass(15);
+    assertThat(joinAnyRank(4).getRank()).isEqualTo(killed);
   }
 
   @Test
