@@ -1,11 +1,14 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.ClientOptions;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.ClusterMap;
@@ -71,6 +74,31 @@ class LostCatalogTest {
                       .contains("catalog"));
         }
         processes.resume(0);
+      }
+    }
+  }
+
+  /** It has only its last snapshot then, in which a name may stand for a former model. */
+  @Test
+  void aServerThatIsRestartedWithoutItLooksUpNoNames() throws Exception {
+    try (LocalCluster processes = Replicas.processes()) {
+      processes.startServers(2, "--shards=2", "--replication=1");
+      try (TensorholdClient client = Replicas.connect(processes)) {
+        Replicas.until("a shard on the other server", () -> leads(client, processes.address(1)));
+        client.create(new NewModel("deleted").tensor("w", SIZE));
+        for (int i = 0; i < 300; i++) { // until there is a snapshot
+          client.openSession("entry").close();
+        }
+        client.delete("deleted", false);
+      }
+      processes.kill(0);
+      processes.kill(1);
+      processes.restart(1);
+      ClientOptions options = new ClientOptions(List.of(processes.address(1)));
+      try (TensorholdClient client =
+          TensorholdClient.connect(options.withDeadline(Duration.ofSeconds(20)))) {
+        Replicas.until("it to give up the leader", () -> client.map().getAgeMs() > 0);
+        assertThatThrownBy(() -> client.model("deleted")).isInstanceOf(TensorholdException.class);
       }
     }
   }

@@ -47,6 +47,8 @@ final class CatalogReplica implements CatalogLog {
   /** Whether a leader was heard since the start, from which this replica got what it lacked. */
   private volatile boolean followed;
 
+  private volatile boolean caughtUp;
+
   /** Calls of {@link #listen} since a leader was heard: a pause of this process does not count. */
   private volatile int silentSeconds;
 
@@ -154,7 +156,12 @@ final class CatalogReplica implements CatalogLog {
 
   @Override
   public CompletableFuture<Void> fence() {
-    return raft.fence(group, this::leadership);
+    return raft.fence(group, this::leadership).thenRun(() -> caughtUp = true);
+  }
+
+  @Override
+  public boolean hasCaughtUp() {
+    return caughtUp;
   }
 
   @Override

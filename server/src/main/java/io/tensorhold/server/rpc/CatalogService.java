@@ -217,10 +217,12 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
 
   /**
    * Completes when this server's catalog is current. If there is no leader to ask, what it has is
-   * good enough to read models by: shards may live on without the catalog.
+   * good enough to read models by, once it has caught up: shards may live on without the catalog.
    */
   private CompletableFuture<Void> current() {
-    return catalog.silence().isZero() ? catalog.fence() : CompletableFuture.completedFuture(null);
+    return catalog.silence().isZero() || !catalog.hasCaughtUp()
+        ? catalog.fence()
+        : CompletableFuture.completedFuture(null);
   }
 
   private static CatalogCommand.Builder command() {
