@@ -355,6 +355,10 @@ final class AccessCommand implements Callable<Integer> {
 
     @Override
     public Integer call() {
+      if (Main.TOKEN.matcher(name).find()) { // it would stand in the audit log, and stay valid
+        throw new CliFailure(
+            "NAME is a token: give its identity, which `access whoami` shows with it, and --token ID of `access list`");
+      }
       // An empty id, as of a variable that is not set, would revoke the whole identity.
       if (token != null && !token.matches("(\\p{XDigit}{2})+")) {
         throw new CliFailure(

@@ -15,6 +15,7 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletionException;
 import java.util.logging.Level;
 import java.util.logging.Logger;
+import java.util.regex.Pattern;
 import picocli.CommandLine;
 import picocli.CommandLine.Command;
 import picocli.CommandLine.Help.Ansi;
@@ -80,6 +81,9 @@ import picocli.CommandLine.Unmatched;
       RemoveServerCommand.class
     })
 public final class Main implements Callable<Integer> {
+  /** A token, as a cluster makes them. */
+  static final Pattern TOKEN = Pattern.compile("tensorhold_[A-Za-z0-9_-]{43}");
+
   private static final Logger GRPC_LOG = Logger.getLogger("io.grpc");
 
   /** What people try first, and the command that does it. */
@@ -259,8 +263,14 @@ public final class Main implements Callable<Integer> {
     return 1;
   }
 
-  /** What a user is told of a failure. */
+  /**
+   * What a user is told of a failure, without tokens that were given in place of something else.
+   */
   static String text(Throwable failure) {
+    return TOKEN.matcher(whole(failure)).replaceAll("tensorhold_...");
+  }
+
+  private static String whole(Throwable failure) {
     return switch (failure) {
       case TensorholdException e -> "%s (%s)".formatted(e.getMessage(), e.reason());
       case CliFailure e -> String.valueOf(e.getMessage());

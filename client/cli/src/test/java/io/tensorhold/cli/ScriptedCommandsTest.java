@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.wire.BearerToken;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -80,5 +81,16 @@ class ScriptedCommandsTest {
     assertThat(RanCommand.of("checkpoint", "m", archive, server, "--metrics-file=" + file).status())
         .isNotZero();
     assertThat(file).content().endsWith("{archive=\"s3://bucket/x\"} 0\n");
+  }
+
+  @Test
+  void aTokenInPlaceOfANameOrAFileIsNeitherSentNorPrinted() {
+    String token = BearerToken.random();
+    assertThat(RanCommand.of("access", "revoke", token, server).err())
+        .contains("is a token")
+        .doesNotContain(token);
+    assertThat(RanCommand.of("ls", "--token-file=" + token, server).err())
+        .contains("tensorhold_...")
+        .doesNotContain(token);
   }
 }
