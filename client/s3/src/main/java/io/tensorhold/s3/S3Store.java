@@ -229,8 +229,7 @@ final class S3Store implements ObjectStore {
     try {
       ListObjectsV2Response page;
       do {
-        ListObjectsV2Request next = request.build();
-        page = clients.send(this, client -> client.listObjectsV2(next));
+        page = page(request.build());
         for (S3Object object : page.contents()) {
           String name = object.key().substring(folder.length());
           if (!name.isEmpty() && !name.endsWith("/")) { // folders, as web consoles make them
@@ -263,6 +262,24 @@ final class S3Store implements ObjectStore {
       // Google's store says so, where Amazon's succeeds.
     } catch (SdkException e) {
       throw failed("delete", name, e);
+    }
+  }
+
+  /**
+   * A page of a listing. The SDK takes any body with status 200 for one, also none or a gateway's
+   * HTML; and to a prune, the packs of checkpoints that are not listed are nobody's.
+   */
+  private ListObjectsV2Response page(ListObjectsV2Request request) throws IOException {
+    for (int attempt = 1; ; attempt++) {
+      ListObjectsV2Response page = clients.send(this, client -> client.listObjectsV2(request));
+      if (page.isTruncated() != null || page.name() != null || page.hasContents()) {
+        return page;
+      }
+      if (attempt == ATTEMPTS) {
+        throw new IOException(
+            "can't list %s: the store answers 200 without a listing".formatted(this));
+      }
+      pause(attempt);
     }
   }
 

@@ -27,6 +27,7 @@ import java.security.KeyStore;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Base64;
+import java.util.Iterator;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -110,6 +111,26 @@ class S3RetryTest {
       ByteBuffer part = ByteBuffer.allocate(2);
       store.read("pack", 2, part);
       assertThat(part.array()).containsExactly(2, 3);
+    }
+  }
+
+  @Test
+  void anAnswerThatIsNoListingIsNotTakenForAnEmptyOne() throws IOException {
+    Iterator<String> bodies =
+        List.of(
+                "",
+                "<html><body>maintenance</body></html>",
+                "<ListBucketResult><Contents><Key>one</Key><Size>1</Size></Contents></ListBucketResult>")
+            .iterator();
+    HttpHandler faulty =
+        exchange -> {
+          try (exchange) {
+            exchange.sendResponseHeaders(200, 0);
+            exchange.getResponseBody().write(bodies.next().getBytes(StandardCharsets.UTF_8));
+          }
+        };
+    try (S3Store store = open(faulty)) {
+      assertThat(store.list("")).hasSize(1);
     }
   }
 

@@ -317,6 +317,11 @@ public final class Archive implements Closeable {
     try (ArchiveLock lock = ArchiveLock.delete(store)) {
       requireOnlyCheckpoints();
       List<String> kept = new ArrayList<>(unordered());
+      if (!Set.copyOf(kept).equals(Set.copyOf(unordered()))) { // nobody writes meanwhile
+        throw new ArchiveException(
+            store.toString(),
+            "lists other checkpoints each time, so nothing is deleted: try again");
+      }
       for (String name : names) {
         checkName(name);
         if (!kept.remove(name)) {
