@@ -305,6 +305,10 @@ final class MembershipReconciler {
         requireIntact(shard, holders);
       }
       prepare(shard.group(), members, isReachable);
+      if (groups.members(shard.group()).size() == 1) {
+        // From now on its lead depends on others, and a slow one can cost it the overlays.
+        beforeHandOver.accept(shard.shard());
+      }
       groups.reconfigure(shard.group(), members, List.of());
     }
     if (!holders.contains(me.getId())) {
