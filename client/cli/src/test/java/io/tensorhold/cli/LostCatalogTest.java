@@ -18,6 +18,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Server;
+import java.io.File;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
@@ -100,6 +101,23 @@ class LostCatalogTest {
         Replicas.until("it to give up the leader", () -> client.map().getAgeMs() > 0);
         assertThatThrownBy(() -> client.model("deleted")).isInstanceOf(TensorholdException.class);
       }
+    }
+  }
+
+  @Test
+  void aServerWithoutItThatJoinsItselfByAnotherNameDoesNotAskItselfWithoutEnd() throws Exception {
+    try (LocalCluster processes = Replicas.processes()) {
+      processes.startServers(2, "--shards=1");
+      Replicas.until("the second", () -> Replicas.logged(processes, 1, "serves on"));
+      processes.kill(1);
+      String itself = processes.address(1).replace("127.0.0.1", "localhost");
+      processes.restart(1, "--join=" + itself + "," + processes.address(0));
+      ClientOptions options = new ClientOptions(List.of(processes.address(1)));
+      try (TensorholdClient client =
+          TensorholdClient.connect(options.withDeadline(Duration.ofMinutes(2)))) {
+        assertThat(client.map().getServersCount()).isEqualTo(2);
+      }
+      assertThat(new File("/proc/%d/task".formatted(processes.pid(1))).list()).hasSizeLessThan(150);
     }
   }
 

@@ -115,10 +115,11 @@ public final class ApiServer implements AutoCloseable {
     executor =
         Executors.newCachedThreadPool(Thread.ofPlatform().name("rpc-", 0).daemon().factory());
     threads = new FairExecutor(executor, Limits.CLIENT_THREADS, Limits.CALL_THREADS);
+    RelayedMap relayed = new RelayedMap(remoteMap);
     Supplier<ClusterMap> map =
         () -> {
           ClusterMap own = withLeaders(node);
-          return (own.getServersCount() > 0 ? own : remoteMap.get())
+          return (own.getServersCount() > 0 ? own : relayed.get())
               .toBuilder()
                   .setAnsweredBy(me)
                   .setLocalSocket(local == null ? "" : local.toString())

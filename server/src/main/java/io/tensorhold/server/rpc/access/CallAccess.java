@@ -25,6 +25,7 @@ import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.wire.frame.Frame;
 import java.util.Locale;
 import java.util.Objects;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
@@ -43,8 +44,8 @@ import org.jspecify.annotations.Nullable;
 public final class CallAccess<Q, A> {
   private static final long NONE = 0;
 
-  /** Has no limits: a worker that is slowed down must not lose its session. */
-  private static final String HEARTBEAT = "Training/Heartbeat";
+  /** Have no limits: a worker or a load that is slowed down must not lose its lease. */
+  private static final Set<String> HEARTBEATS = Set.of("Training/Heartbeat", "Catalog/KeepLoading");
 
   /** Says why a server has no catalog, so that of an open cluster does not wait for one. */
   private static final String STATUS = "Cluster/GetServerStatus";
@@ -137,7 +138,7 @@ public final class CallAccess<Q, A> {
         throw why;
       }
     }
-    if (table.initialized() && !anybody && !always && !method.equals(HEARTBEAT)) {
+    if (table.initialized() && !anybody && !always && !HEARTBEATS.contains(method)) {
       beginCounting(table);
     }
   }
