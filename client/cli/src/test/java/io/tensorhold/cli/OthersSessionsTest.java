@@ -7,9 +7,11 @@ import com.google.protobuf.ByteString;
 import io.grpc.ManagedChannel;
 import io.grpc.stub.StreamObserver;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.client.Worker;
 import io.tensorhold.proto.v1.BlocksGrpc;
 import io.tensorhold.proto.v1.CatalogGrpc;
 import io.tensorhold.proto.v1.Codec;
@@ -21,6 +23,8 @@ import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushRequest;
 import io.tensorhold.proto.v1.PushResponse;
+import io.tensorhold.server.base.SessionNumber;
+import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.channel.ChannelSettings;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
@@ -29,7 +33,10 @@ import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Path;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
+import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.Future;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -188,5 +195,23 @@ class OthersSessionsTest {
     }
     assertThat(reason(sendOne(session.id(), 2, 2))).isEqualTo("SESSION_EXPIRED");
     requireAllApplied();
+  }
+
+  /** Else it could reconnect until it shares a group with another team's worker, and evict that. */
+  @Test
+  void workersOfAnIdentityKeepToItsGroups(@TempDir Path data) throws Exception {
+    try (LocalServer closed = new LocalServer(data, "64MiB", "1MiB", 1);
+        TensorholdClient open = closed.connect()) {
+      open.create(new NewModel("m").tensor("w", 1).optimizer("sgd", Map.of("lr", 1.0)));
+      BearerToken token = BearerToken.of(open.access().init(false));
+      Set<Integer> groups = new HashSet<>();
+      for (int rank = 0; rank < 12; rank++) {
+        try (TensorholdClient client = AccessTest.connect(closed, token);
+            Worker worker = client.joinModel("m", rank, 0)) {
+          groups.add(SessionNumber.group(worker.session().id()));
+        }
+      }
+      assertThat(groups).hasSizeLessThanOrEqualTo(8);
+    }
   }
 }

@@ -129,6 +129,7 @@ final class HubListings {
 
   /** None for a model that is no repository, or no longer there. */
   private List<String> tags(TensorholdClient client, String name) {
+    Lookup.requireWanted();
     try {
       Revision main = revisions.main(client, revisions.model(client, name));
       return ModelCard.of(main).tags(main.snapshot().files().keySet());

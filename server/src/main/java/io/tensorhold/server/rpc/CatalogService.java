@@ -80,9 +80,9 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
   }
 
   /** Shards forget sessions of the group with the most. An identity can fill only 8 of the 256. */
-  private int sessionGroup() {
+  static int sessionGroup(AccessTable access) {
     int connection = Call.current().connection().number;
-    return catalog.state().access().enforced()
+    return access.enforced()
         ? (Call.current().caller().name().hashCode() << 3) | (connection & 7)
         : connection;
   }
@@ -145,7 +145,7 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
         reply,
         () -> {
           checkLabel(request.getLabel());
-          NewSession session = catalog.state().newSession(sessionGroup());
+          NewSession session = catalog.state().newSession(sessionGroup(catalog.state().access()));
           return append(command().setOpenSession(request).setNewSession(session))
               .thenApply(done -> OpenSessionResponse.newBuilder().setSession(done.getId()).build());
         });

@@ -19,7 +19,6 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.lookup.CatalogCache;
-import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import org.slf4j.Logger;
@@ -46,7 +45,7 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
           return server
               .writePath()
               .workers()
-              .join(request, Call.current().connection().number)
+              .join(request, CatalogService.sessionGroup(server.node().catalog().state().access()))
               .thenApply(
                   joined -> {
                     log(request.getLabel(), joined.getRank(), "joins", request.getModelId());
