@@ -49,9 +49,9 @@ def test_weights_that_are_put_back_while_a_reader_sends_them_do_not_stay(client,
         change = worker.core.change
 
         async def late_change(*arguments):
+            await change(*arguments)
             sending.set()
             await asyncio.to_thread(put_back.wait)
-            await change(*arguments)
 
         worker.core.change = late_change
         net.weight.data.add_(1000)  # as SAM's ascent
