@@ -22,14 +22,17 @@ def _output(program, *arguments):
 
 
 CHILD_WITH_POOL = """
-import multiprocessing, sys, time, numpy, tensorhold
+import multiprocessing.util, sys, threading, numpy, tensorhold
 from concurrent.futures import ThreadPoolExecutor
 
+exiting = threading.Event()
+
 def save(client):
-    time.sleep(0.3)  # until the child's target has returned
+    exiting.wait()
     client.create_model(sys.argv[2], {"w": numpy.ones(1, "f4")})
 
 def work():
+    multiprocessing.util.Finalize(None, exiting.set, exitpriority=-1)  # after the client's
     ThreadPoolExecutor(1).submit(save, tensorhold.connect(sys.argv[1]))
 
 child = multiprocessing.get_context("fork").Process(target=work)
