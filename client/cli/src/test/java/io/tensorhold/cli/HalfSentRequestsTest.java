@@ -29,6 +29,7 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.wire.WireLimits;
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.time.Duration;
@@ -112,15 +113,15 @@ class HalfSentRequestsTest {
         for (int i = 0; i < 600; i++) {
           hanging.add(withPartOfAFrame(processes.address(0)));
         }
+        // The writes only reached the kernel, and the server pauses before it ends connections.
+        Replicas.until("a connection to be ended", () -> hasEndedOne(processes));
         var _ =
             client.create(
                 AccessTest.model("large").toBuilder()
                     .putMetadata("notes", "x".repeat(900_000))
                     .build());
       }
-      assertThat(processes.log(0))
-          .doesNotContain("OutOfMemoryError")
-          .contains("bytes of requests that are not whole");
+      assertThat(processes.log(0)).doesNotContain("OutOfMemoryError");
     } finally {
       for (Socket socket : hanging) {
         socket.close();
@@ -161,6 +162,14 @@ class HalfSentRequestsTest {
         assertThat(client.list("", false)).isEmpty();
       }
       assertThat(processes.log(0)).doesNotContain("OutOfMemoryError");
+    }
+  }
+
+  private static boolean hasEndedOne(LocalCluster processes) {
+    try {
+      return processes.log(0).contains("bytes of requests that are not whole");
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
     }
   }
 
