@@ -9,8 +9,11 @@ import java.io.InterruptedIOException;
 import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
 import java.util.UUID;
 import org.jspecify.annotations.Nullable;
 import software.amazon.awssdk.core.exception.ApiCallTimeoutException;
@@ -227,9 +230,10 @@ final class S3Store implements ObjectStore {
         ListObjectsV2Request.builder().bucket(bucket).prefix(folder + prefix);
     List<Entry> entries = new ArrayList<>();
     try {
-      ListObjectsV2Response page;
+      Set<String> tokens = new HashSet<>();
+      String next;
       do {
-        page = page(request.build());
+        ListObjectsV2Response page = page(request.build());
         for (S3Object object : page.contents()) {
           String name = object.key().substring(folder.length());
           if (!name.isEmpty() && !name.endsWith("/")) { // folders, as web consoles make them
@@ -239,17 +243,24 @@ final class S3Store implements ObjectStore {
             entries.add(new Entry(name, object.size(), object.lastModified(), cold));
           }
         }
-        if (Boolean.TRUE.equals(page.isTruncated()) && page.nextContinuationToken() == null) {
+        next = continuation(page);
+        if (next != null && (next.isEmpty() || !tokens.add(next))) {
           throw new IOException(
               "%s: the store lists a part of its objects, and not where the others begin: it needs ListObjectsV2"
                   .formatted(this));
         }
-        request.continuationToken(page.nextContinuationToken());
-      } while (Boolean.TRUE.equals(page.isTruncated()));
+        request.continuationToken(next);
+      } while (next != null);
     } catch (SdkException e) {
       throw failed("list", prefix, e);
     }
     return entries;
+  }
+
+  /** The token of the next page: null after the last one, empty if the store does not give it. */
+  private static @Nullable String continuation(ListObjectsV2Response page) {
+    String token = Objects.requireNonNullElse(page.nextContinuationToken(), "");
+    return Objects.requireNonNullElse(page.isTruncated(), !token.isEmpty()) ? token : null;
   }
 
   @Override

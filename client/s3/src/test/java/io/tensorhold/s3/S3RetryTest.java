@@ -135,6 +135,37 @@ class S3RetryTest {
   }
 
   @Test
+  void aListingGoesOnWhereverItNamesANextPage() throws IOException {
+    try (S3Store store =
+        open(pages("<NextContinuationToken>a</NextContinuationToken>", "<Name>bucket</Name>"))) {
+      assertThat(store.list("")).hasSize(2);
+    }
+  }
+
+  @Test
+  void aListingThatGoesInACircleEnds() throws IOException {
+    String more = "<IsTruncated>true</IsTruncated><NextContinuationToken>a</NextContinuationToken>";
+    try (S3Store store = open(pages(more, more, "<IsTruncated>false</IsTruncated>"))) {
+      assertThatThrownBy(() -> store.list("")).hasMessageContaining("ListObjectsV2");
+    }
+  }
+
+  /** Answers with pages of one object each, which begin with these elements. */
+  private static HttpHandler pages(String... heads) {
+    Iterator<String> next = List.of(heads).iterator();
+    String page =
+        "<ListBucketResult>%s<Contents><Key>one</Key><Size>1</Size></Contents></ListBucketResult>";
+    return exchange -> {
+      try (exchange) {
+        exchange.sendResponseHeaders(200, 0);
+        exchange
+            .getResponseBody()
+            .write(page.formatted(next.next()).getBytes(StandardCharsets.UTF_8));
+      }
+    };
+  }
+
+  @Test
   void aBucketIsFollowedToItsRegion() throws IOException {
     HttpHandler regional =
         exchange -> {
