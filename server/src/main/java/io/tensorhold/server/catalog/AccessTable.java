@@ -53,6 +53,7 @@ public final class AccessTable {
   private record Holder(Principal principal, long expires) {}
 
   private final AccessRules rules;
+  private final SessionGroups sessionGroups;
   private final Map<String, Principal> byName = new HashMap<>();
   private final Map<ByteString, Holder> byToken = new HashMap<>();
 
@@ -72,6 +73,23 @@ public final class AccessTable {
         byToken.put(token.getSha256(), new Holder(principal, token.getExpiresUnixMs()));
       }
     }
+    this.sessionGroups =
+        new SessionGroups(
+            rules.getIdentitiesList().stream()
+                .filter(AccessTable::pushes)
+                .map(Identity::getName)
+                .toList());
+  }
+
+  private static boolean pushes(Identity identity) {
+    return identity.getGrantsList().stream()
+        .map(Grant::getPermission)
+        .anyMatch(granted -> granted == Permission.PUSH || granted == Permission.MANAGE);
+  }
+
+  /** The {@link SessionGroups group} of a session that a caller opens over a connection. */
+  public int sessionGroup(String name, int connection) {
+    return enforced() ? sessionGroups.of(name, connection) : connection;
   }
 
   /** Whether there is access control, enforced or not. */

@@ -79,12 +79,8 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
         });
   }
 
-  /** Shards forget sessions of the group with the most. An identity can fill only 8 of the 256. */
   static int sessionGroup(AccessTable access) {
-    int connection = Call.current().connection().number;
-    return access.enforced()
-        ? (Call.current().caller().name().hashCode() << 3) | (connection & 7)
-        : connection;
+    return access.sessionGroup(Call.current().caller().name(), Call.current().connection().number);
   }
 
   /** The identity whose limits a new model counts for. */

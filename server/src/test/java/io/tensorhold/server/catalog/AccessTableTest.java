@@ -12,10 +12,16 @@ import io.tensorhold.proto.v1.Identity;
 import io.tensorhold.proto.v1.IdentityLimits;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.server.base.SessionNumber;
 import io.tensorhold.server.catalog.log.CatalogCommand;
+import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Identities, grants and tokens as a part of the catalog. */
 class AccessTableTest {
@@ -232,5 +238,28 @@ class AccessTableTest {
   void newTokenNeedsNoFreeCatalogMemory() {
     init();
     assertThat(check(add(identity("a").addTokens(token(2, 0))))).isZero();
+  }
+
+  /** Who shares a group with another team's worker can have shards forget that worker. */
+  @ParameterizedTest
+  @ValueSource(ints = {31, 32, 100, 255})
+  void identitiesThatPushShareNoGroupOfSessions(int teams) {
+    init();
+    List<String> names = new ArrayList<>(List.of("operator"));
+    for (int i = 0; i < teams; i++) {
+      names.add("team-" + i);
+      assertThat(change(0, add(identity("team-" + i).addGrants(grant(Permission.PUSH, "*")))))
+          .isEmpty();
+      assertThat(change(0, add(identity("reader-" + i).addGrants(grant(Permission.READ, "*")))))
+          .isEmpty();
+    }
+    Map<Integer, String> owners = new HashMap<>();
+    for (String name : names) {
+      for (int connection = -10; connection < 300; connection++) {
+        int group = state.access().sessionGroup(name, connection);
+        assertThat(group).isBetween(0, SessionNumber.CLIENTS - 1);
+        assertThat(owners.computeIfAbsent(group, _ -> name)).isEqualTo(name);
+      }
+    }
   }
 }
