@@ -264,11 +264,12 @@ from tensorhold.torch._allocator import SETTINGS, keep_freed_memory
 for setting in SETTINGS:  # they may be there for the servers of tests, and would be respected
     os.environ.pop(setting, None)
 keep_freed_memory([torch.ones(2)])
-for _ in range(3):  # what was allocated behind the first can leave it too short, by its alignment
+faults = []
+for _ in range(24):  # what is allocated behind the first few leaves them too short, by alignment
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
     torch.ones(16 << 20)
-before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
-torch.ones(16 << 20)
-print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+    faults.append(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+print(sorted(faults)[len(faults) // 2])
 """
 
 
