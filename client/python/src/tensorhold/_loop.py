@@ -117,7 +117,7 @@ class Leaving(Protocol):
     """A worker, which leaves its model when it is closed."""
 
     async def close(
-        self, leave: bool = True, finished: bool = True, patient: bool = True
+        self, leave: bool = True, finished: bool = True, patient: bool = True, crashed: bool = False
     ) -> None: ...
 
 
@@ -181,7 +181,8 @@ class LoopThread:
         finished = not (failed or _failed(cls._child))
         workers = list(cls.to_close.items())
         closing = [
-            thread.start(one.close(finished=finished, patient=False)) for one, thread in workers
+            thread.start(one.close(finished=finished, patient=False, crashed=not finished))
+            for one, thread in workers
         ]
         pending = set(cls._to_finish)
         concurrent.futures.wait([*closing, *pending])
@@ -303,8 +304,14 @@ def _failed(child: FrameType | None) -> bool:
         return True
     # In a notebook or at a prompt, the last exception is that of any earlier input.
     last = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
-    raised = sys.exc_info()[1] or last
-    return raised is not None and not (isinstance(raised, SystemExit) and not raised.code)
+    return is_crash(sys.exc_info()[1] or last)
+
+
+def is_crash(raised: object = None) -> bool:
+    """Whether an exception is another end than `sys.exit(0)`, or that of a generator."""
+    if isinstance(raised, SystemExit):
+        return bool(raised.code)
+    return raised is not None and not isinstance(raised, GeneratorExit)
 
 
 def _exit_child(_: object = None) -> None:

@@ -24,6 +24,7 @@ from tensorhold._checkpoint import checkpoint
 from tensorhold._cluster import Cluster
 from tensorhold._existing import require_same
 from tensorhold._hyper import Hyper
+from tensorhold._loop import is_crash
 from tensorhold._map import MAP_SECONDS
 from tensorhold._rows import Keys, RowStream, pending_key, pull_rows, row_of
 from tensorhold._scan import RowScan, export
@@ -98,14 +99,14 @@ class AsyncClient:
     async def __aenter__(self) -> AsyncClient:
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
+    async def __aexit__(self, kind: object, *details: object) -> None:
         if kind is not None:
-            await self._leave(finished=False)
+            await self._leave(finished=False, crashed=is_crash(*details[:1]))
         await self.close()
 
-    async def _leave(self, finished: bool) -> list[BaseException | None]:
+    async def _leave(self, finished: bool, crashed: bool = False) -> list[BaseException | None]:
         """Has its workers leave their models, as `WorkerCore.close` does; returns the failures."""
-        workers = (worker.close(finished=finished) for worker in self._workers)
+        workers = (worker.close(finished=finished, crashed=crashed) for worker in self._workers)
         return await asyncio.gather(*workers, return_exceptions=True)
 
     async def close(self) -> None:

@@ -13,7 +13,7 @@ from tensorhold import aio
 from tensorhold._arrays import Array
 from tensorhold._blocking import Session, close_all
 from tensorhold._hyper import Hyper
-from tensorhold._loop import LoopThread
+from tensorhold._loop import LoopThread, is_crash
 from tensorhold.gradients import GradientCodec
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor
 from tensorhold.serving import ModelSnapshot, ServingCopy
@@ -118,7 +118,7 @@ class Client(Closing):
                 close_all(self._sessions)
             else:
                 self._sessions = []  # `close` waits for none
-                self._loop.run(self.core._leave(finished=False))
+                self._loop.run(self.core._leave(finished=False, crashed=is_crash(value)))
         finally:
             super().__exit__(kind, value, trace)
 

@@ -17,7 +17,7 @@ from tensorhold._cluster import Cluster
 from tensorhold._heartbeat import keep_alive
 from tensorhold._hyper import Hyper
 from tensorhold._kept_rows import KeptRows
-from tensorhold._loop import LoopThread, together
+from tensorhold._loop import LoopThread, is_crash, together
 from tensorhold._push_check import require_optimizer
 from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
@@ -556,10 +556,12 @@ class WorkerCore:
     async def __aenter__(self) -> WorkerCore:
         return self
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        await self.close(finished=kind is None)
+    async def __aexit__(self, kind: object, *details: object) -> None:
+        await self.close(finished=kind is None, crashed=is_crash(*details[:1]))
 
-    async def close(self, leave: bool = True, finished: bool = True, patient: bool = True) -> None:
+    async def close(
+        self, leave: bool = True, finished: bool = True, patient: bool = True, crashed: bool = False
+    ) -> None:
         """Leaves the model; without `leave`, its session ends with its lease.
 
         Args:
@@ -567,6 +569,7 @@ class WorkerCore:
                 one has failed. Otherwise it is missing, as if killed.
             patient: if no server answers, a finished one tries to leave until its lease is over.
                 One that others would wait for always tries for the client's deadline.
+            crashed: the program was interrupted anywhere, so weights that it has set are dropped.
         """
         if self.closed:
             return
@@ -576,7 +579,7 @@ class WorkerCore:
         try:
             if leave and finished and self.before_leaving is not None:
                 await self.before_leaving()
-            if leave and send_local_state is not None:
+            if leave and send_local_state and (not crashed or await self.edits.survive_crash()):
                 await send_local_state()
         except ConnectionError:
             leave = False  # nobody would hear it

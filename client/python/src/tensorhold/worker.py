@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from tensorhold._arrays import Array, new_array
 from tensorhold._hyper import Hyper
-from tensorhold._loop import LoopThread
+from tensorhold._loop import LoopThread, is_crash
 from tensorhold._steps import StepCore, StepRecord
 from tensorhold.errors import error
 from tensorhold.gradients import GradientCodec, StepPlan
@@ -81,7 +81,7 @@ class Worker(Closing):
     ) -> None:
         if value is not None:
             with contextlib.suppress(Exception):
-                self._loop.run(self.core.close(finished=False))
+                self._loop.run(self.core.close(finished=False, crashed=is_crash(value)))
         super().__exit__(kind, value, trace)
 
     @property

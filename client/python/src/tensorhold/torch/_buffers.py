@@ -11,17 +11,16 @@ import asyncio
 import time
 import warnings
 import weakref
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Container, Iterable, Mapping
 from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 import torch
 from torch.nn import Parameter
 
 from tensorhold import aio
-from tensorhold._calls import crc32c
 from tensorhold._catalog import Catalog
 from tensorhold._copy import differing
 from tensorhold._loop import Started, in_thread
@@ -38,6 +37,8 @@ from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
 from tensorhold.torch._loading import load_copies, state_of
+from tensorhold.torch._marks import Mark, checksum
+from tensorhold.torch._sources import source_of
 from tensorhold.torch.state import (
     Array,
     _check_assignment,
@@ -53,17 +54,21 @@ PERIOD_SECONDS = 1.0
 """Least time between two looks at the buffers during training."""
 SHARE = 20
 """They take at most one part in so many of the time."""
-SAMPLES = 64
-"""Elements of a frozen parameter that are compared."""
+EXACT_BYTES = 64 << 20
+"""Of parameters that such a look compares whole, in turns; it samples the others."""
+SLOWEST_RATE = 10 << 20
+"""Bytes a second. A push that is slower has waited for a server, which is no cost of the look."""
 
 _IN_STATE_DICT = ContextVar("in_state_dict", default=False)
 """Set for calls of the client from a module's `state_dict()`, while buffers are compared."""
 
 
 class _Change(NamedTuple):
-    mark: _Mark
+    mark: Mark
     values: Array | torch.Tensor
     """A copy, or the tensor itself if its dtype was converted."""
+    partial: bool = False
+    """Others may train it, so only the elements are sent in which its marks' values differ."""
 
 
 Changes = dict[str, _Change]
@@ -85,6 +90,7 @@ class Buffers:
     interrupted or run beside another one, and holds no lock that a signal handler could wait for.
 
     Args:
+        trained: names of the tensors that the optimizer is about to train.
         outer: the worker's DiLoCos; None for a RemoteOptimizer.
     """
 
@@ -93,6 +99,7 @@ class Buffers:
         module: torch.nn.Module | None,
         worker: Worker,
         names: Mapping[str, str],
+        trained: Container[str],
         outer: Outer | None = None,
     ) -> None:
         self._core, self._loop = worker.core, worker._loop
@@ -113,11 +120,15 @@ class Buffers:
             tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))
         others = [one for one in edits.modules if not _state([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
-        self._marks: dict[str, _Mark | None] = {}
+        self._marks: dict[str, Mark | None] = {}
         self._dtypes: dict[str, torch.dtype] = {}
         """The first that each tensor had."""
         self._sent: set[str] = set()
         self._first = frozenset(_state(self._modules))
+        is_source = module is not None and module is source_of(worker.model)
+        self._added = {key for key in known if is_source and key not in worker.model}
+        """Names that the module has got since the model was created of it."""
+        self._trained_first = trained
         self._first_owners = _owners(self._modules)
         self._left_out = edits.told
         """Names of what the model has no place for, and the program was told of."""
@@ -169,7 +180,12 @@ class Buffers:
         for stored, tensor in _state(self._modules).items():
             kept = _fits(model, stored, tensor) and not self._is_trained(model[stored].name)
             if kept and filled(tensor):
-                self._marks[model[stored].name] = _Mark(tensor)
+                self._marks[model[stored].name] = self._mark(model[stored].name, tensor)
+
+    def _mark(self, name: str, tensor: torch.Tensor) -> Mark:
+        if name in self._trained_first:
+            return Mark(tensor, rounded=False)
+        return Mark(tensor, copied=tensor.requires_grad and self._core.model[name]._trainable)
 
     def send_now(self) -> None:
         """Sends what this worker has changed, whoever keeps it."""
@@ -247,10 +263,14 @@ class Buffers:
             await self._push(changed, began, partly=True)
 
     async def _push(self, changed: Changes, began: float, partly: bool = False) -> None:
+        sizes = (self._core.model[name].elements for name in changed)
+        longest = time.monotonic() - began + PERIOD_SECONDS / SHARE + 4 * sum(sizes) / SLOWEST_RATE
         try:
             if changed and await self._counts():
                 store = self._store_valid if partly else self._core.change
-                await store(await self._unrounded(changed))
+                whole = {key: one for key, one in changed.items() if not one.partial}
+                await store(await self._unrounded(whole))
+                await self._set_elements(changed)
                 self._settle(changed)
             else:
                 self._send_later(changed)
@@ -259,7 +279,18 @@ class Buffers:
             raise
         finally:
             now = time.monotonic()
-            self._next = now + max(PERIOD_SECONDS, SHARE * (now - began))
+            self._next = now + max(PERIOD_SECONDS, SHARE * min(now - began, longest))
+
+    async def _set_elements(self, changed: Changes) -> None:
+        for name, one in changed.items():
+            before = self._marks.get(name)  # now: another look may have sent some meanwhile
+            if one.partial and one.mark.values is not None:
+                if before is None or before.values is None:
+                    await self._core.change(
+                        {name: _to_stored(self._core.model[name], one.mark.values)}
+                    )
+                else:
+                    await self._edits.set_elements({name: one.mark.values}, {name: before.values})
 
     async def _store_valid(self, values: dict[str, Array]) -> None:
         """Assigns values. One that is refused, as for a NaN, raises when the others are stored."""
@@ -287,6 +318,8 @@ class Buffers:
     def _send_later(self, changed: Changes, lost: bool = False) -> None:
         """Has changes found again at the next look; with `lost`, also all that were sent."""
         for key in list(self._marks):
+            if key in changed and changed[key].partial:
+                continue  # its mark differs still, and tells the elements
             if key in changed or (lost and key in self._sent):
                 self._marks[key] = None
 
@@ -294,7 +327,7 @@ class Buffers:
         """The changes without those of a conversion: it takes no digits from what is stored."""
         model, client = self._core.model, aio.AsyncClient(self._core.cluster, aio.ROOM)
         values: dict[str, Array] = {}
-        for name, (_, one) in changed.items():
+        for name, (_, one, _) in changed.items():
             if not isinstance(one, torch.Tensor):
                 values[name] = one
                 continue
@@ -309,8 +342,8 @@ class Buffers:
         """What differs from its mark.
 
         Args:
-            exactly: look at every element; otherwise parameters, which may be most of a large
-                model, are sampled.
+            exactly: look at every element; otherwise most parameters, which may be most of a
+                large model, are sampled.
         """
         model = self._core.model
         changed: Changes = {}
@@ -319,7 +352,7 @@ class Buffers:
         self._warn_of_truncated(state)
         if exactly:
             self._warn_of_removed(state)
-        moved = self._moved(state)
+        moved, due = self._moved(state), self._due(state)
         for stored, tensor in state.items():
             if not _fits(model, stored, tensor) or self._is_trained(model[stored].name):
                 continue
@@ -333,16 +366,37 @@ class Buffers:
             # A layer that is added may have the name of one that another process trains.
             is_new = stored not in self._first and not model[stored]._trainable
             if key not in self._marks and not converted and not is_new:
-                self._marks[key] = _Mark(tensor)
+                self._marks[key] = self._mark(key, tensor)
                 continue
             mark = self._marks.get(key)
-            if mark is None or mark.differs(tensor, exactly):
+            whole = exactly or stored in due or not isinstance(tensor, Parameter)
+            if mark is None or mark.differs(tensor, whole):
+                if mark is not None and mark.is_only_converted(tensor):
+                    self._marks[key] = self._mark(key, tensor)
+                    continue
                 self._sent.add(key)
+                if mark is not None and mark.values is not None:
+                    changed[key] = _Change(Mark(tensor, copied=True), tensor, partial=True)
+                    continue
                 changed[key] = _Change(
-                    _Mark(tensor),
+                    self._mark(key, tensor),
                     tensor if converted else np.array(_to_stored(model[stored], tensor)),
                 )
         return changed
+
+    def _due(self, state: Mapping[str, torch.Tensor]) -> set[str]:
+        """The parameters whose turn it is to be compared whole: those that have waited longest."""
+        waiting = [
+            (mark.compared, name)
+            for name, mark in self._marks.copy().items()
+            if mark and isinstance(state.get(name), Parameter) and not self._is_trained(name)
+        ]
+        due, size = set(), 0
+        for _, name in sorted(waiting):
+            due.add(name)
+            if (size := size + state[name].numel() * state[name].itemsize) >= EXACT_BYTES:
+                break
+        return due
 
     def _moved(self, state: Mapping[str, torch.Tensor]) -> dict[str, str]:
         """Former names of the tensors whose layers were renumbered, by their present names.
@@ -418,7 +472,8 @@ class Buffers:
                 continue
             shape = f'{name} has the shape {list(tensor.shape)} now, and model "{model.name}" has'
             if name not in model:
-                if name not in self._first and id(tensor) not in trained:  # else it was renamed
+                is_new = name not in self._first or (replaced and name in self._added)
+                if is_new and id(tensor) not in trained:  # else it was renamed
                     reasons[name] = f"{shape} none"
                 elif replaced and name not in self._first and "parametrizations" in name.split("."):
                     reasons[name] = f'the parametrization of {name} is newer than "{model.name}"'
@@ -499,40 +554,3 @@ def _owners(modules: Iterable[Named]) -> dict[str, tuple[weakref.ref[torch.nn.Mo
 
 async def _ended(work: Awaitable[None]) -> None:
     await work
-
-
-class _Mark:
-    """What a tensor was like.
-
-    Changes of buffers and through `.data` leave no trace in autograd's counter.
-    """
-
-    def __init__(self, tensor: torch.Tensor) -> None:
-        self._sample, self._checksum = sample(tensor), checksum(tensor)
-        self._dtype = tensor.dtype
-
-    def differs(self, tensor: torch.Tensor, exactly: bool) -> bool:
-        if tensor.dtype != self._dtype:  # it may have changed before it was converted
-            return True
-        look = exactly or not isinstance(tensor, Parameter)
-        return (look or sample(tensor) != self._sample) and checksum(tensor) != self._checksum
-
-
-def checksum(tensor: torch.Tensor) -> int:
-    """CRC-32C of a tensor's elements."""
-    return crc32c(_bytes(tensor))
-
-
-def _bytes(tensor: torch.Tensor) -> Array:
-    flat = tensor.detach().reshape(-1).cpu().resolve_conj().resolve_neg()
-    if flat.stride(0) != 1:  # `contiguous` leaves the stride of a single element
-        flat = flat.clone(memory_format=torch.contiguous_format)
-    return flat.view(torch.uint8).numpy()
-
-
-def sample(tensor: torch.Tensor) -> Any:
-    """Some elements, and autograd's counter of changes."""
-    flat = tensor.detach().reshape(-1)
-    some = flat[:: max(1, len(flat) // SAMPLES)]
-    counter = None if tensor.is_inference() else tensor._version
-    return counter, _bytes(some).tobytes()

@@ -280,6 +280,22 @@ class Edits:
         states = list(self.states.values()) if self._counts else []
         return [one for one in states if one is not but and one.edited()]
 
+    async def survive_crash(self) -> bool:
+        """Whether what a module has is to be stored, though the program ends by an exception.
+
+        Not if weights were set since the last step: they may stand in for the trained ones for a
+        while, as an average does for validation, and so may the buffers.
+        """
+        if changes := await in_thread(self.changes):
+            warnings.warn(
+                f'a worker of model "{self._core.model.name}" ends by an exception, so the model '
+                f"keeps the weights of its last step: what the program has set in "
+                f"{', '.join([*changes][:5])} since then is not stored, nor are the latest "
+                f"buffers; push_state_dict stores them",
+                stacklevel=1,
+            )
+        return not changes
+
     def any(self) -> bool:
         """Whether there are changes that were not sent."""
         return bool(self.changes() or self._edited_states())
@@ -307,6 +323,14 @@ class Edits:
 
     async def _send(self, changes: Mapping[str, torch.Tensor]) -> None:
         """Sends changes; if this fails, they are changes still."""
+        await self.set_elements(changes, self._latest)
+        self._sent.update(changes)  # first: `end_step` then leaves these in `_latest`
+        self._latest.update(changes)  # in their own dtype, which may have more digits
+
+    async def set_elements(
+        self, changes: Mapping[str, torch.Tensor], before: Mapping[str, torch.Tensor]
+    ) -> None:
+        """Sets those elements in the store in which tensors differ from their former values."""
         model = self._core.model
         client = aio.AsyncClient(self._core.cluster, aio.ROOM)
         # Another Model, because the worker's remembers what its gradients are computed at.
@@ -316,15 +340,15 @@ class Edits:
         added: dict[str, Array] = {}
         rest: dict[str, Array] = {}
         for name, now in changes.items():
-            there = torch.from_numpy(stored[name])
-            changed = now != self._latest[name].to(now.dtype)
+            there, latest = torch.from_numpy(stored[name]), before[name]
+            changed = now != latest.to(now.dtype)
             wanted = torch.where(changed, now.float(), there)
             if wanted.equal(there):
                 continue
-            if self._latest[name].itemsize < now.itemsize <= there.itemsize:
-                self._tell_of_rounding(name, changed)
+            if latest.itemsize < now.itemsize <= there.itemsize:
+                self._tell_of_rounding(name, latest.dtype, changed)
             if not together and not self._told_of_overwriting:
-                self._tell_of_overwriting(name, there, changed & (wanted != there))
+                self._tell_of_overwriting(name, latest, there, changed & (wanted != there))
             # No sum leads back from NaN or infinity.
             if together or not (difference := wanted - there).isfinite().all():
                 assigned[name] = wanted.numpy()
@@ -338,10 +362,8 @@ class Edits:
         for values, operation in (assigned, "assign"), (added, "add"), (rest, "add"):
             if values:
                 await self._core.change(values, operation)
-        self._sent.update(changes)  # first: `end_step` then leaves these in `_latest`
-        self._latest.update(changes)  # in their own dtype, which may have more digits
 
-    def _tell_of_rounding(self, name: str, edited: torch.Tensor) -> None:
+    def _tell_of_rounding(self, name: str, dtype: torch.dtype, edited: torch.Tensor) -> None:
         """Warns if rounded weights replace the store's step after step."""
         if 2 * edited.count_nonzero() <= edited.numel():
             return
@@ -354,11 +376,12 @@ class Edits:
                 "the program edits most of %s after each step, and the store takes these values, "
                 "which were rounded to %s: smaller updates are lost; use weights_dtype=float32",
                 name,
-                self._latest[name].dtype,
+                dtype,
             )
 
-    def _tell_of_overwriting(self, name: str, there: torch.Tensor, edited: torch.Tensor) -> None:
-        latest = self._latest[name]
+    def _tell_of_overwriting(
+        self, name: str, latest: torch.Tensor, there: torch.Tensor, edited: torch.Tensor
+    ) -> None:
         if (edited & (there.to(latest.dtype) != latest)).any():
             self._told_of_overwriting = True
             logger.warning(

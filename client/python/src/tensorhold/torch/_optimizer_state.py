@@ -14,8 +14,8 @@ from tensorhold._optimizer_state import Slots, State, pull_states, push_states
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
-from tensorhold.torch._buffers import checksum
 from tensorhold.torch._edits import Edits
+from tensorhold.torch._marks import checksum
 from tensorhold.torch.state import Array, _to_stored
 from tensorhold.worker import Worker
 

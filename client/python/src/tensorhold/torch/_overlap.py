@@ -8,18 +8,17 @@ from collections.abc import Callable, MutableMapping
 from typing import Any
 
 import torch
-from torch.utils.weak import WeakIdKeyDictionary
 
 from tensorhold._hyper import Hyper
 from tensorhold._steps import StepCore
 from tensorhold.errors import TensorholdError, error
 from tensorhold.gradients import GradientCodec
-from tensorhold.torch._buffers import sample
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._exchange import Exchange
+from tensorhold.torch._marks import sample
 
-_HOOKS: MutableMapping[torch.Tensor, Any] = WeakIdKeyDictionary()
-"""By tensor the hook that sends its gradients."""
+_HOOKS: MutableMapping[int, Any] = weakref.WeakValueDictionary()
+"""The hook that sends a tensor's gradients, by its id: a weak reference breaks `swap_tensors`."""
 
 _LEFT = "that left during backward: to use or change gradients before step(), use overlap=False"
 
@@ -84,15 +83,15 @@ class Overlap:
     def watch(self, name: str) -> None:
         """Sends a tensor's gradients from now on, in place of an earlier optimizer."""
         tensor = self._exchange.tensors[name]
-        earlier = _HOOKS.get(tensor)
+        earlier = _HOOKS.get(id(tensor))
         if earlier is not None:
             earlier.remove()
         if not tensor.requires_grad:
             return  # it is frozen; once it is thawed, step() sends its gradients
-        _HOOKS[tensor] = tensor.register_post_accumulate_grad_hook(  # type: ignore[no-untyped-call]
+        _HOOKS[id(tensor)] = handle = tensor.register_post_accumulate_grad_hook(  # type: ignore[no-untyped-call]
             lambda _: self._computed(name)
         )
-        self._handles.append(_HOOKS[tensor])
+        self._handles.append(handle)
 
     def close(self) -> None:
         """Takes its hooks off the tensors."""

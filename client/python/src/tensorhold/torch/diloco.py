@@ -119,7 +119,9 @@ class DiLoCo:
     def _take_turn(self) -> None:
         """Begins at the model's values, in place of other optimizers of its tensors."""
         Edits.of(self._worker).claim(self._tensors.values())
-        self._buffers = Buffers(self._module, self._worker, self._names, self._parts)
+        self._buffers = Buffers(
+            self._module, self._worker, self._names, {*self._tensors}, self._parts
+        )
         self._buffers.trains(self._tensors)
         self._received = {
             name: one.detach().to("cpu", torch.float32, copy=True).contiguous()

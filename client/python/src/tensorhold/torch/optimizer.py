@@ -235,7 +235,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     def _take_turn(self) -> Buffers:
         """Begins at the model's values, in place of other optimizers of its tensors."""
-        buffers = Buffers(self._module, self.worker, self._names)
+        buffers = Buffers(self._module, self.worker, self._names, {*self._exchange.tensors})
         for name, tensor in self._exchange.tensors.items():
             self._exchange.edits.watch(name, tensor)
         buffers.trains(self._exchange.tensors)

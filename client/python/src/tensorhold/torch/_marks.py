@@ -1,0 +1,84 @@
+"""Telling whether the program has changed a tensor, mostly without a copy of it."""
+
+from __future__ import annotations
+
+import itertools
+from typing import Any
+
+import torch
+
+from tensorhold._arrays import Array
+from tensorhold._calls import crc32c
+
+SAMPLES = 64
+"""Elements of a parameter that every look compares."""
+
+_FLOATS = (torch.float64, torch.float32, torch.float16, torch.bfloat16)
+_PORTION = 1 << 20
+"""Elements that are converted at once."""
+_CLOCK = itertools.count()
+
+
+class Mark:
+    """What a tensor was like.
+
+    Changes of buffers and through `.data` leave no trace in autograd's counter.
+
+    Args:
+        copied: keep its values, which tell the elements that have changed.
+        rounded: keep the checksums that tell a conversion to fewer digits from a change.
+    """
+
+    def __init__(self, tensor: torch.Tensor, copied: bool = False, rounded: bool = True) -> None:
+        self._sample = sample(tensor)
+        self.values = tensor.detach().to("cpu", copy=True) if copied else None
+        marked = tensor if self.values is None else self.values
+        self._checksum, self._dtype = checksum(marked), marked.dtype
+        rounds = rounded and not copied and self._dtype in _FLOATS
+        narrower = [one for one in _FLOATS if rounds and one.itemsize <= self._dtype.itemsize]
+        self._rounded = {one: _checksums(marked, one) for one in narrower if one != self._dtype}
+        self.compared = next(_CLOCK)
+        """Ascends with the time at which all elements were compared last."""
+
+    def differs(self, tensor: torch.Tensor, exactly: bool) -> bool:
+        """Whether a tensor has changed; unless `exactly`, as far as a sample of it tells."""
+        if tensor.dtype != self._dtype:  # it may have changed before it was converted
+            return True
+        if not exactly and sample(tensor) == self._sample:
+            return False
+        self.compared = next(_CLOCK)
+        return checksum(tensor) != self._checksum
+
+    def is_only_converted(self, tensor: torch.Tensor) -> bool:
+        """Whether a tensor has the marked values, in another dtype of floats."""
+        if tensor.dtype == self._dtype or not {tensor.dtype, self._dtype} <= {*_FLOATS}:
+            return False
+        if tensor.dtype in self._rounded:
+            return _checksums(tensor, tensor.dtype) == self._rounded[tensor.dtype]
+        back = tensor.detach().to(self._dtype)
+        return checksum(back) == self._checksum and back.to(tensor.dtype).equal(tensor)
+
+
+def _checksums(tensor: torch.Tensor, dtype: torch.dtype) -> list[int]:
+    flat = tensor.detach().reshape(-1)
+    return [checksum(flat[at : at + _PORTION].to(dtype)) for at in range(0, len(flat), _PORTION)]
+
+
+def checksum(tensor: torch.Tensor) -> int:
+    """CRC-32C of a tensor's elements."""
+    return crc32c(_bytes(tensor))
+
+
+def _bytes(tensor: torch.Tensor) -> Array:
+    flat = tensor.detach().reshape(-1).cpu().resolve_conj().resolve_neg()
+    if flat.stride(0) != 1:  # `contiguous` leaves the stride of a single element
+        flat = flat.clone(memory_format=torch.contiguous_format)
+    return flat.view(torch.uint8).numpy()
+
+
+def sample(tensor: torch.Tensor) -> Any:
+    """Some elements, and autograd's counter of changes."""
+    flat = tensor.detach().reshape(-1)
+    some = flat[:: max(1, len(flat) // SAMPLES)]
+    counter = None if tensor.is_inference() else tensor._version
+    return counter, _bytes(some).tobytes()
