@@ -18,6 +18,7 @@ import io.tensorhold.client.Worker;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Grant;
+import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinRequest;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.OptimizerSpec;
@@ -25,6 +26,7 @@ import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.PullHeader;
 import io.tensorhold.proto.v1.PullRequest;
+import io.tensorhold.proto.v1.TrainingGrpc;
 import io.tensorhold.server.app.ServerConfig;
 import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.channel.ChannelSettings;
@@ -369,6 +371,31 @@ class AccessTest {
       assertThat(Files.readAllLines(data.resolve("server/audit.log")))
           .filteredOn(line -> line.contains("Cluster/Join"))
           .hasSizeBetween(1, 51);
+    }
+  }
+
+  @Test
+  void aLockOnAModelOutlastsARevocationOnlyIfItIsAManagers() throws Exception {
+    try (LocalServer server = new LocalServer(data, "64MiB", "1MiB", 1);
+        TensorholdClient open = server.connect();
+        TensorholdClient admin = connect(server, BearerToken.of(open.access().init(false)))) {
+      ManagedChannel channel = channel(server.address());
+      try {
+        for (Permission permission : List.of(Permission.PUSH, Permission.MANAGE)) {
+          String name = permission.name();
+          String token = admin.access().createToken(name, null, List.of(grant(permission, name)));
+          JoinModelRequest.Builder join = JoinModelRequest.newBuilder().setAlone(true);
+          join.setModelId(admin.create(model(name)).id()).setLeaseMs(3_600_000);
+          assertThat(
+                  TrainingGrpc.newBlockingStub(channel)
+                      .withInterceptors(new TokenHeader(BearerToken.of(token)))
+                      .joinModel(join.build())
+                      .getLeaseMs())
+              .isEqualTo(permission == Permission.PUSH ? 15_000 : 3_600_000);
+        }
+      } finally {
+        channel.shutdownNow();
+      }
     }
   }
 }

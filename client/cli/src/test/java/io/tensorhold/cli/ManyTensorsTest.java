@@ -2,15 +2,22 @@ package io.tensorhold.cli;
 
 import static io.tensorhold.cli.UploadedFiles.safetensors;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
+import static org.assertj.core.api.InstanceOfAssertFactories.THROWABLE;
 
 import io.tensorhold.cli.UploadedFiles.Tensor;
+import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.OptimizerSpec;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.FutureTask;
+import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Tag;
@@ -83,5 +90,38 @@ class ManyTensorsTest {
           spec.getParameters(0).toBuilder().setName("model.layers.mlp.experts." + i + ".weight"));
     }
     return spec.build();
+  }
+
+  /** Each tensor that differs is described with a whole optimizer. */
+  @Test
+  void hyperParametersLeaveAModelThatCanBeOpened() throws Exception {
+    try (LocalCluster server = Replicas.processes("-Xmx336m", "-XX:+ExitOnOutOfMemoryError")) {
+      server.startServers(1, "--shards=1", "--memory.budget=128MiB");
+      try (TensorholdClient client = Replicas.connect(server)) {
+        OptimizerSpec adamw = OptimizerSpec.newBuilder().setKind("adamw").build();
+        client.create(experts(NAME, 70_000).toBuilder().setOptimizer(adamw).build());
+        assertThatThrownBy(() -> client.setOptimizer(NAME, rates(0, 70_000)))
+            .hasMessageContaining("bytes of a model's specification");
+
+        List<FutureTask<ModelHandle>> halves =
+            Stream.of(rates(0, 25_000), rates(25_000, 50_000))
+                .map(rates -> new FutureTask<>(() -> client.setOptimizer(NAME, rates)))
+                .toList();
+        halves.forEach(Thread::startVirtualThread);
+        assertThat(halves.stream().map(half -> catchThrowable(half::get)).filter(Objects::nonNull))
+            .singleElement(THROWABLE)
+            .hasMessageContaining("bytes of a model's specification");
+        assertThat(client.model(NAME).parameters()).hasSize(70_001);
+      }
+    }
+  }
+
+  /** A rate of its own for each of some experts. */
+  private static Map<String, Map<String, Double>> rates(int from, int to) {
+    return IntStream.range(from, to)
+        .boxed()
+        .collect(
+            Collectors.toMap(
+                i -> "model.layers.mlp.experts." + i + ".weight", i -> Map.of("lr", 1.0 + i)));
   }
 }

@@ -14,6 +14,7 @@ import io.tensorhold.proto.v1.SetOptimizerRequest;
 import io.tensorhold.proto.v1.TagVersionRequest;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RefusedModel;
@@ -284,7 +285,8 @@ final class CatalogCommands {
       }
       model = models.requireReady(request.getModelId());
     }
-    StoredModel changed = model.with(request.getHyperList(), atIndex);
+    long maxBytes = logged ? Long.MAX_VALUE : Limits.MODEL_BYTES;
+    StoredModel changed = model.with(request.getHyperList(), atIndex, maxBytes);
     return new Plan(
         Math.max(0, changed.heldBytes() - model.heldBytes()),
         reply -> {

@@ -2,6 +2,7 @@ package io.tensorhold.server.catalog;
 
 import static io.tensorhold.wire.VisibleText.quote;
 
+import com.google.protobuf.CodedOutputStream;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.UpdateRule;
@@ -80,8 +81,13 @@ public final class ModelHyper {
 
   /** Estimated heap of what a step has given; 0 for those of the model itself. */
   public long stepHeapBytes() {
-    long bytes = given.isEmpty() ? 0 : (long) Integer.BYTES * changes.size();
-    for (HyperGroup group : given) {
+    return given.isEmpty() ? 0 : (long) Integer.BYTES * changes.size() + heapBytes(given);
+  }
+
+  /** Estimated heap of groups. */
+  static long heapBytes(List<HyperGroup> groups) {
+    long bytes = 0;
+    for (HyperGroup group : groups) {
       bytes +=
           GROUP_BYTES
               + VALUE_BYTES * group.getHyperCount()
@@ -357,22 +363,56 @@ public final class ModelHyper {
 
   /** The specification of a model that is created with these. */
   ModelSpec applied() {
-    ModelSpec.Builder applied = spec.toBuilder();
-    Map<String, Double> shared = Map.of();
-    for (int i = created.size() - 1; i >= 0; i--) {
-      if (created.get(i).isPresent() && !spec.getParameters(i).hasOptimizer()) {
-        shared = changes.get(i);
-      }
-    }
-    applied.setOptimizer(with(spec.getOptimizer(), shared));
+    Map<String, Double> shared = shared();
+    ModelSpec.Builder applied = spec.toBuilder().setOptimizer(with(spec.getOptimizer(), shared));
+    Map<List<Object>, OptimizerSpec> made = new HashMap<>();
     for (int i = 0; i < created.size(); i++) {
-      boolean own = spec.getParameters(i).hasOptimizer();
-      if (created.get(i).isPresent() && !changes.get(i).equals(own ? Map.of() : shared)) {
-        OptimizerSpec changed = with(optimizer(spec, i), changes.get(i));
-        applied.getParametersBuilder(i).setOptimizer(changed);
+      if (differs(i, shared)) {
+        OptimizerSpec before = optimizer(spec, i);
+        Map<String, Double> own = changes.get(i);
+        OptimizerSpec changed = made.computeIfAbsent(List.of(before, own), _ -> with(before, own));
+        applied.setParameters(i, spec.getParameters(i).toBuilder().setOptimizer(changed).build());
       }
     }
     return applied.build();
+  }
+
+  /** Bytes of {@link #applied}, without its heap. */
+  long appliedBytes() {
+    Map<String, Double> shared = shared();
+    long bytes =
+        spec.toBuilder()
+            .setOptimizer(with(spec.getOptimizer(), shared))
+            .build()
+            .getSerializedSize();
+    for (int i = 0; i < created.size(); i++) {
+      if (differs(i, shared)) {
+        ParameterSpec before = spec.getParameters(i);
+        ParameterSpec changed =
+            before.toBuilder().setOptimizer(with(optimizer(spec, i), changes.get(i))).build();
+        bytes +=
+            CodedOutputStream.computeMessageSizeNoTag(changed)
+                - CodedOutputStream.computeMessageSizeNoTag(before);
+      }
+    }
+    return bytes;
+  }
+
+  /** The changes to the model's own optimizer: those of the first parameter that has it. */
+  private Map<String, Double> shared() {
+    for (int i = 0; i < created.size(); i++) {
+      if (created.get(i).isPresent() && !spec.getParameters(i).hasOptimizer()) {
+        return changes.get(i);
+      }
+    }
+    return Map.of();
+  }
+
+  /** Whether a parameter is described with another optimizer than it was created with. */
+  private boolean differs(int parameter, Map<String, Double> shared) {
+    boolean own = spec.getParameters(parameter).hasOptimizer();
+    return created.get(parameter).isPresent()
+        && !changes.get(parameter).equals(own ? Map.of() : shared);
   }
 
   private static OptimizerSpec with(OptimizerSpec optimizer, Map<String, Double> changes) {

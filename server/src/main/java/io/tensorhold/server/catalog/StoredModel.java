@@ -12,6 +12,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Parent;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogModel;
@@ -37,6 +38,9 @@ public final class StoredModel {
   private static final int PARAMETER_BYTES = 128;
 
   private static final int PARENT_BYTES = 192;
+
+  /** More than an encoded optimizer has with all its options, and those of its schedule. */
+  private static final int MAX_OPTIMIZER_BYTES = 1024;
 
   /** Held to decode a specification for a call, so that many calls take the heap of one. */
   private static final Object DESCRIBING = new Object();
@@ -210,11 +214,21 @@ public final class StoredModel {
   /**
    * The model with changed hyper-parameters.
    *
-   * @throws io.tensorhold.server.base.Refusal OPTIMIZER_INVALID if an optimizer can't have them
+   * @param maxBytes to which its specification may grow, as clients get it
+   * @throws Refusal OPTIMIZER_INVALID if an optimizer can't have them; LIMIT
    */
-  StoredModel with(List<HyperGroup> changes, long catalogIndex) {
-    ModelHyper changed = ModelHyper.of(spec(), hyper()).with(changes);
+  StoredModel with(List<HyperGroup> changes, long catalogIndex, long maxBytes) {
+    ModelHyper present = ModelHyper.of(spec(), hyper());
+    ModelHyper changed = present.with(changes);
     changed.requireLasting();
+    long bytes = changed.appliedBytes();
+    if (bytes > maxBytes && bytes > present.appliedBytes()) {
+      throw Refusal.limit(
+          "model-bytes",
+          bytes,
+          maxBytes,
+          "bytes of a model's specification, in which each parameter that differs from the first has an optimizer of its own: value=%d limit=%d; change fewer, or give the values with each step");
+    }
     return new StoredModel(
         model.toBuilder()
             .clearHyper()
@@ -222,6 +236,11 @@ public final class StoredModel {
             .setCatalogIndex(catalogIndex)
             .build(),
         summary);
+  }
+
+  /** Whether hyper-parameters could make its specification too large for a message. */
+  public boolean canOutgrowMessage() {
+    return model.getSpec().size() + (long) MAX_OPTIMIZER_BYTES * parameters() > Limits.MODEL_BYTES;
   }
 
   StoredModel withEvictionPaused(boolean paused) {
@@ -380,6 +399,7 @@ public final class StoredModel {
     return OBJECT_BYTES
         + 2L * summary.name.length()
         + model.getSerializedSize()
+        + ModelHyper.heapBytes(hyper())
         + (long) PARAMETER_BYTES * summary.parameters
         + (long) PARENT_BYTES * summary.parents.size();
   }

@@ -147,6 +147,7 @@ public final class CatalogCache {
     }
     remove(model.id());
     long size = MODEL + (long) model.parameters() * (PARENTS + model.parents().size()) / PARENTS;
+    size += model.hyper().size(); // a group takes about as much as a parameter
     if (parameters + size > maxParameters) {
       models.clear();
       parameters = 0;

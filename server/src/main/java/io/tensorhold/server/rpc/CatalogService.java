@@ -34,7 +34,9 @@ import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.CatalogSync;
 import java.time.Duration;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -47,6 +49,9 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
   private final Errors errors;
   private final ModelLoaders loaders;
   private final CatalogSync sync;
+
+  /** Ids of the large models whose hyper-parameters are being changed. */
+  private final Set<Long> changingHyper = ConcurrentHashMap.newKeySet();
 
   CatalogService(ServiceContext server, CatalogSync sync) {
     this.server = server;
@@ -130,9 +135,30 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
     errors.respond(
         reply,
         () ->
-            change(command().setSetOptimizer(request), "given other hyper-parameters")
+            changeHyper(request)
                 // Pushes name the catalog index of their own handle, which is from before.
                 .thenCompose(model -> sync.awaitOthers().thenApply(synced -> model)));
+  }
+
+  /** Changes are checked before the log: two at once could pass the model's size together. */
+  private CompletableFuture<Model> changeHyper(SetOptimizerRequest request) {
+    long id = request.getModelId();
+    StoredModel model = catalog.state().byId(id);
+    CatalogCommand.Builder command = command().setSetOptimizer(request);
+    String what = "given other hyper-parameters";
+    if (model == null || !model.canOutgrowMessage()) {
+      return change(command, what);
+    }
+    if (!changingHyper.add(id)) {
+      throw new Refusal(
+          Reason.UNAVAILABLE, "the model's hyper-parameters are being changed: try again");
+    }
+    try {
+      return change(command, what).whenComplete((_, _) -> changingHyper.remove(id));
+    } catch (RuntimeException e) {
+      changingHyper.remove(id);
+      throw e;
+    }
   }
 
   @Override

@@ -47,4 +47,12 @@ class ModelHyperTest {
             .toList();
     assertThat(model(2000).with(groups).of(1999, 1)).containsEntry("lr", 2.0);
   }
+
+  @Test
+  void theBytesOfADescriptionAreKnownWithoutIt() {
+    for (HyperGroup.Builder group : List.of(group(), group(0, 1), group(3, 100, 7, 2))) {
+      ModelHyper changed = model(200).with(List.of(group.build()));
+      assertThat(changed.appliedBytes()).isEqualTo(changed.applied().getSerializedSize());
+    }
+  }
 }

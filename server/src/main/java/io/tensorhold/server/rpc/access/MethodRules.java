@@ -212,7 +212,10 @@ final class MethodRules {
   }
 
   private void training() {
-    put(TrainingGrpc.getJoinModelMethod(), MethodRule.numbered(PUSH, JoinModelRequest::getModelId));
+    put(
+        TrainingGrpc.getJoinModelMethod(),
+        MethodRule.<JoinModelRequest, Object>numbered(PUSH, JoinModelRequest::getModelId)
+            .checking(MethodRules::withLongLocksForManagers));
     put(TrainingGrpc.getClaimRankMethod(), MethodRule.numbered(PUSH, ClaimRankRequest::getModelId));
     put(
         TrainingGrpc.getHeartbeatMethod(),
@@ -236,6 +239,14 @@ final class MethodRules {
     put(
         TrainingGrpc.getGetTrainingStatusMethod(),
         MethodRule.<Object, TrainingStatus>needing(Needs.IDENTITY).showing(MethodRules::shown));
+  }
+
+  /** Nobody can take over from a worker that has a model alone, not even after its revocation. */
+  private static JoinModelRequest withLongLocksForManagers(
+      JoinModelRequest request, Principal caller, ModelLookup models) {
+    return request.getAlone() && !models.may(caller, MANAGE, request.getModelId())
+        ? request.toBuilder().clearLeaseMs().build()
+        : request;
   }
 
   /** Who knows a session's number can use it, so it is shown to those that may push alone. */
