@@ -17,7 +17,7 @@ from conftest import BRIEF
 from test_processes import forked
 
 import tensorhold
-from tensorhold import _server
+from tensorhold import _map, _server
 from tensorhold.torch import RemoteOptimizer, create_from_module
 
 pytestmark = pytest.mark.long
@@ -156,3 +156,13 @@ def test_choosing_a_port_leaves_the_programs_random_numbers_alone() -> None:
     before = random.getstate()
     _server.free_port()
     assert random.getstate() == before
+
+
+def test_addresses_of_two_clusters_are_refused(server, monkeypatch):
+    query = _map.CachedMap.query
+    monkeypatch.setattr(_map.CachedMap, "query", lambda self, *_: query(self, 60, 60))  # for both
+    with (
+        tensorhold.start_server(config=SMALL) as other,
+        pytest.raises(tensorhold.InvalidError, match="different clusters"),
+    ):
+        tensorhold.connect(f"{server.address},{other.address}")

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import socket
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
 from tensorhold._local import use_socket
@@ -118,7 +118,7 @@ class CachedMap:
                     one.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
             self._unanswered = [] if maps else failures
             if maps:
-                self.latest = _merge(list(maps.values()))
+                self.latest = _merge(_of_one_cluster(maps, self.latest.cluster_id))
                 if not self._transport.through_grpcio:
                     for address, answer in maps.items():
                         await in_thread(partial(use_socket, self._transport.pool, address, answer))
@@ -162,6 +162,33 @@ class CachedMap:
         raise error(
             "REQUEST_INVALID", f"the host name can't be resolved: value={', '.join(self._seeds)}"
         )
+
+
+def _of_one_cluster(
+    maps: Mapping[str, cluster_pb2.ClusterMap], known: str
+) -> list[cluster_pb2.ClusterMap]:
+    """The maps of the known cluster, or else of the one that has all others' addresses as its own.
+
+    Those are of its servers that have lost their disks.
+    """
+    clusters: dict[str, list[cluster_pb2.ClusterMap]] = {}
+    for one in maps.values():
+        clusters.setdefault(one.cluster_id, []).append(one)
+    if known in clusters:
+        return clusters[known]
+
+    def covers(cluster: str, answer: cluster_pb2.ClusterMap) -> bool:
+        own = {server.address for one in clusters[cluster] for server in one.servers}
+        asked = (server.address for server in answer.servers if server.id == answer.answered_by)
+        return answer.cluster_id == cluster or not own.isdisjoint(asked)
+
+    whole = [cluster for cluster in clusters if all(covers(cluster, one) for one in maps.values())]
+    if len(whole) == 1:
+        return clusters[whole[0]]
+    each = ", ".join(f"{address} is of {maps[address].cluster_id}" for address in sorted(maps))
+    raise error(
+        "CLUSTER_MISMATCH", f"the servers are of different clusters: {each}; name those of one"
+    )
 
 
 def _merge(maps: Sequence[cluster_pb2.ClusterMap]) -> cluster_pb2.ClusterMap:

@@ -12,8 +12,10 @@ import io.tensorhold.proto.v1.Server;
 import io.tensorhold.proto.v1.Shard;
 import java.net.UnknownHostException;
 import java.time.Duration;
+import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.BlockingQueue;
@@ -187,22 +189,25 @@ final class CachedMap {
     } catch (RejectedExecutionException closed) {
       throw new TensorholdException("CANCELLED", "the client is closed");
     }
-    ClusterMap merged = null;
+    Map<String, ClusterMap> maps = new LinkedHashMap<>();
     TensorholdException failure = null;
     long until = deadline;
     for (int left = addresses.size(); left > 0; left--) {
       Answer next = next(answers, until);
-      if (next == null && merged == null) {
+      if (next == null && maps.isEmpty()) {
         throw late();
       }
       if (next == null) {
-        return known == null ? merged : merge(merged, withoutLostCatalog(known, merged));
+        ClusterMap merged = merged(maps, known);
+        return known == null || !known.getClusterId().equals(merged.getClusterId())
+            ? merged
+            : merge(merged, withoutLostCatalog(known, merged));
       }
       if (next.map != null) {
         long now = System.nanoTime();
         until =
-            merged == null ? now + Math.min(remaining.toNanos(), Math.max(0, until - now)) : until;
-        merged = merged == null ? next.map : merge(merged, next.map);
+            maps.isEmpty() ? now + Math.min(remaining.toNanos(), Math.max(0, until - now)) : until;
+        maps.put(next.address, next.map);
       } else if (next.failure != null
           && !tlsFailed(failure)
           && (failure == null || lasts(failure) || tlsFailed(next.failure))) {
@@ -214,12 +219,16 @@ final class CachedMap {
                 : next.failure;
       }
     }
-    if (merged == null) {
+    if (maps.isEmpty()) {
       throw failure == null
           ? new TensorholdException("UNAVAILABLE", "no server is known")
           : failure;
     }
-    return merged;
+    return merged(maps, known);
+  }
+
+  private static ClusterMap merged(Map<String, ClusterMap> answers, @Nullable ClusterMap known) {
+    return MapChoice.ofOneCluster(answers, known).stream().reduce(CachedMap::merge).orElseThrow();
   }
 
   /** The next answer; null if it does not come in time. */
@@ -233,7 +242,10 @@ final class CachedMap {
 
   /** Whether the next attempt would fail alike: no server can have that address. */
   static boolean lasts(TensorholdException failure) {
-    return failure.is(Reason.REQUEST_INVALID) || failure.is(Reason.INTERNAL) || tlsFailed(failure);
+    return failure.is(Reason.REQUEST_INVALID)
+        || failure.is(Reason.INTERNAL)
+        || failure.is(Reason.CLUSTER_MISMATCH)
+        || tlsFailed(failure);
   }
 
   private static boolean tlsFailed(@Nullable TensorholdException failure) {
