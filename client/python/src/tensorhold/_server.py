@@ -167,6 +167,6 @@ def _command() -> str:
         if (tree / "deploy" / "bin" / "built.sh").exists():
             return str(tree / "tensorhold")
         raise ModuleNotFoundError(
-            'start_server() needs the server: pip install "tensorhold[server]", with --find-links '
-            "and the folder if it is from ./build wheels"
+            "start_server() needs the server: pip install dist/tensorhold_server-*.whl, which "
+            "./build wheels makes"
         ) from None
