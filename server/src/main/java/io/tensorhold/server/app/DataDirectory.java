@@ -39,6 +39,9 @@ final class DataDirectory implements AutoCloseable {
   /** Marks a directory that users share, such as /tmp; none can rename another's entries there. */
   private static final int STICKY = 01000;
 
+  /** What a request for a cluster of one server has in its file. */
+  private static final String ALONE = "alone\n";
+
   private static final String PRIVATE = "rwx------";
   private static final String PRIVATE_FILE = "rw-------";
 
@@ -309,9 +312,10 @@ final class DataDirectory implements AutoCloseable {
   /**
    * Has the server of a directory without data create a cluster, now or at its next start.
    *
+   * @param alone whether that holds only as long as its settings name no other server
    * @throws StartFailure if a server has run there
    */
-  static void createCluster(Path path) {
+  static void createCluster(Path path, boolean alone) {
     DataFiles files = new DataFiles(path);
     if (Files.exists(files.identity())) {
       throw new StartFailure(
@@ -327,7 +331,7 @@ final class DataDirectory implements AutoCloseable {
       Files.deleteIfExists(files.create());
       FileOwnerAttributeView marker =
           Files.getFileAttributeView(
-              Files.createFile(files.create()),
+              Files.writeString(files.create(), alone ? ALONE : "", StandardOpenOption.CREATE_NEW),
               FileOwnerAttributeView.class,
               LinkOption.NOFOLLOW_LINKS);
       UserPrincipal owner = Files.getOwner(path);
@@ -340,9 +344,18 @@ final class DataDirectory implements AutoCloseable {
     }
   }
 
-  /** Whether an operator has asked for a new cluster here. */
-  boolean isToCreateCluster() {
-    return Files.exists(files.create());
+  /**
+   * Whether an operator has asked for a new cluster here. The package asks on each host for one of
+   * that host alone: if they are given each other's addresses before they start, none creates one.
+   *
+   * @param alone whether the server's settings name no other
+   */
+  boolean isToCreateCluster(boolean alone) {
+    try {
+      return !Files.readString(files.create()).equals(ALONE) || alone;
+    } catch (IOException e) {
+      return Files.exists(files.create());
+    }
   }
 
   /** The cluster is created, or there was one already. */

@@ -108,7 +108,7 @@ final class Membership {
    */
   private Identity firstIdentity() {
     if (config.joinAddresses().isEmpty()) {
-      createsUnasked = !data.isToCreateCluster();
+      createsUnasked = !data.isToCreateCluster(far.addresses().isEmpty());
       return founder();
     }
     ClusterMap cluster = retrying(this::clusterUnlessToCreate);
@@ -126,7 +126,7 @@ final class Membership {
       }
       return far.map();
     } catch (Refusal nobody) {
-      if (data.isToCreateCluster()) {
+      if (data.isToCreateCluster(far.addresses().isEmpty())) {
         return null;
       }
       String told =

@@ -8,6 +8,7 @@ import java.lang.invoke.MethodHandle;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
@@ -138,8 +139,10 @@ public final class ServerMain {
    */
   public static int createCluster(String[] args) {
     try {
-      Path data = Path.of(ConfigSource.read(args, System.getenv()).dataDir());
-      DataDirectory.createCluster(data);
+      ServerConfig config = ConfigSource.read(args, System.getenv());
+      Path data = Path.of(config.dataDir());
+      String own = config.advertise().isBlank() ? config.listen() : config.advertise();
+      DataDirectory.createCluster(data, config.joinAddresses().equals(List.of(own)));
       System.out.printf("the server of %s creates a cluster, now or as it starts%n", data);
       return 0;
     } catch (StartFailure e) {

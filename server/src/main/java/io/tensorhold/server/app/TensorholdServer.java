@@ -76,14 +76,18 @@ public final class TensorholdServer implements AutoCloseable {
    * @throws StartFailure if it can't, in words for its operator
    */
   public static TensorholdServer start(ServerConfig config) {
+    return start(config, HostRecord.of(System.getenv()));
+  }
+
+  static TensorholdServer start(ServerConfig config, HostRecord host) {
     try {
-      return new TensorholdServer(config);
+      return new TensorholdServer(config, host);
     } catch (IllegalArgumentException e) {
       throw new StartFailure("configuration: " + e.getMessage());
     }
   }
 
-  private TensorholdServer(ServerConfig config) {
+  private TensorholdServer(ServerConfig config, HostRecord host) {
     LogEncoder.format(config.log().format());
     Address api = Address.of("listen", config.listen());
     Address raft = Address.of("raft.listen", config.raft().listen());
@@ -124,6 +128,7 @@ public final class TensorholdServer implements AutoCloseable {
       Function<String, Server> serverOf =
           id ->
               Server.newBuilder().setId(id).setAddress(address).setRaftAddress(raftAddress).build();
+      host.requireLatest(data);
       Membership membership = new Membership(config, data, far, serverOf);
       DataDirectory.Identity identity = membership.identity();
       me = serverOf.apply(identity.serverId());
@@ -160,6 +165,7 @@ public final class TensorholdServer implements AutoCloseable {
       node.start();
       membership.beforeCreation(node.misaddressed());
       data.identify(identity);
+      host.add(clusterId);
       if (node.isAlone() && identity.founder()) {
         secret.give(ClusterSecret.draw(), node.catalog().state().formatLevel());
         node.createCluster(config.replication(), secret);

@@ -44,12 +44,16 @@ class StartTest {
   }
 
   private static TensorholdServer start(Path data, String... more) throws IOException {
+    return TensorholdServer.start(config(data, more));
+  }
+
+  private static ServerConfig config(Path data, String... more) throws IOException {
     List<String> flags = new ArrayList<>(List.of("--shards=1", "--memory.budget=32MiB"));
     flags.add("--data-dir=" + data);
     flags.add("--listen=" + port());
     flags.add("--raft.listen=" + port());
     flags.addAll(Arrays.asList(more));
-    return TensorholdServer.start(ConfigSource.read(flags.toArray(String[]::new), Map.of()));
+    return ConfigSource.read(flags.toArray(String[]::new), Map.of());
   }
 
   @Test
@@ -390,7 +394,7 @@ class StartTest {
     Path other = Files.writeString(folder.resolve("other"), "mine");
     Path data = Files.createDirectory(folder.resolve("data"));
     Files.createSymbolicLink(data.resolve("CREATE"), other);
-    DataDirectory.createCluster(data);
+    DataDirectory.createCluster(data, false);
     assertThat(other).hasContent("mine");
     assertThat(data.resolve("CREATE")).isEmptyFile();
   }
@@ -403,17 +407,48 @@ class StartTest {
     assertThatThrownBy(() -> start(folder, flags))
         .hasMessageContaining("create one: tensorhold create-cluster --data-dir " + folder);
 
-    DataDirectory.createCluster(folder);
+    DataDirectory.createCluster(folder, true);
     String cluster;
     try (TensorholdServer first = start(folder, flags)) {
       cluster = first.clusterId();
     }
     assertThat(folder.resolve("CREATE")).doesNotExist();
-    assertThatThrownBy(() -> DataDirectory.createCluster(folder))
+    assertThatThrownBy(() -> DataDirectory.createCluster(folder, true))
         .hasMessageContaining("has the data of a server already");
     try (TensorholdServer again = start(folder, flags)) {
       assertThat(again.clusterId()).isEqualTo(cluster);
     }
+  }
+
+  /** As the package asks on each host, which may get the others' addresses before it starts. */
+  @Test
+  void aRequestForAClusterOfOneHostEndsWhenOthersAreNamed() throws IOException {
+    String own = port();
+    String[] alone = {"--data-dir=" + folder, "--listen=" + own, "--join=" + own};
+    assertThat(ServerMain.createCluster(alone)).isZero();
+    String other = "x".repeat(64) + ":7070"; // too long for a name server to be asked
+    assertThatThrownBy(() -> start(folder, "--listen=" + own, "--join=" + own + "," + other))
+        .hasMessageContaining("create one: tensorhold create-cluster");
+    start(folder, "--listen=" + own, "--join=" + own).close();
+  }
+
+  /** Each folder stands for what is at the path of the data directory, with or without its disk. */
+  @Test
+  void whatAMountedDiskHasHiddenIsNotServedWithoutIt() throws IOException {
+    Path file = folder.resolve("clusters");
+    HostRecord host = HostRecord.of(Map.of(HostRecord.VARIABLE, file.toString()));
+    DataDirectory.createCluster(folder.resolve("unstarted"), true);
+    ServerConfig hidden = config(folder.resolve("hidden"));
+    ServerConfig mounted = config(folder.resolve("mounted"));
+    for (ServerConfig config : List.of(hidden, hidden, mounted, mounted)) {
+      TensorholdServer.start(config, host).close();
+    }
+    for (ServerConfig config : List.of(hidden, config(folder.resolve("unstarted")))) {
+      assertThatThrownBy(() -> TensorholdServer.start(config, host))
+          .hasMessageContainingAll("mount it", "delete " + file);
+    }
+    Files.delete(file);
+    TensorholdServer.start(hidden, host).close();
   }
 
   @Test
