@@ -22,7 +22,8 @@ spec: # a name for each server, which the others need before it is ready
     - {name: raft, port: 7071}
     - {name: metrics, port: 7072}
 ---
-# Whoever reaches the Raft port can change the log, whatever access control says: only the servers do, and their nodes.
+# Whoever reaches the Raft port can change the log, whatever access control says: only pods with the servers' label do, and
+# their nodes. Cilium ignores the labels that a StatefulSet adds, so those can't narrow it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -41,7 +42,6 @@ spec:
       from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: tensorhold}
-            matchExpressions: [{key: statefulset.kubernetes.io/pod-name, operator: Exists}] # no job with that label
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

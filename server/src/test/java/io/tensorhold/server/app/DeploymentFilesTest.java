@@ -5,7 +5,6 @@ import static org.assertj.core.api.Assertions.assertThat;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.MappingIterator;
 import com.fasterxml.jackson.databind.ObjectMapper;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import com.fasterxml.jackson.dataformat.yaml.YAMLFactory;
 import com.google.gson.Gson;
 import com.google.gson.GsonBuilder;
@@ -153,12 +152,8 @@ class DeploymentFilesTest {
   /** The pods of a set, as a rule of a network policy names them. */
   private static JsonNode podsOf(JsonNode set) {
     ObjectMapper json = new ObjectMapper();
-    ObjectNode pods = set.at("/spec/selector").deepCopy();
-    pods.putArray("matchExpressions")
-        .addObject()
-        .put("key", "statefulset.kubernetes.io/pod-name")
-        .put("operator", "Exists");
-    return json.createArrayNode().add(json.createObjectNode().set("podSelector", pods));
+    return json.createArrayNode()
+        .add(json.createObjectNode().set("podSelector", set.at("/spec/selector")));
   }
 
   private static long bytes(String size) {
