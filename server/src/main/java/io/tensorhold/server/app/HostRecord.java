@@ -6,16 +6,14 @@ import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
-import java.util.ArrayList;
-import java.util.List;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * A file outside the data directory with the ids of the clusters that a service has been in, the
- * latest last.
+ * A file outside the data directory with the id of a service's cluster. That changes only when a
+ * server without data joins another, or is told anew to create one.
  *
  * <p>A disk that is mounted over a data directory hides what was there, such as the open cluster of
  * a first installation. Without the disk that is served again, and nothing in it tells.
@@ -33,61 +31,64 @@ record HostRecord(@Nullable Path file) {
   }
 
   /**
-   * Refuses a data directory that the service has left for another cluster.
+   * Refuses a data directory that would lead to another cluster, though nobody has asked for one.
    *
-   * @throws StartFailure if it has an earlier cluster, or an earlier request to create one
+   * @param joins whether the server's settings have {@code join}
+   * @throws StartFailure with what to do
    */
-  void requireLatest(DataDirectory data) {
-    List<String> clusters = clusters();
-    if (clusters.isEmpty()) {
+  void requireSameCluster(DataDirectory data, boolean joins) {
+    String cluster = cluster();
+    if (file == null || cluster.isEmpty()) {
       return;
     }
     DataDirectory.Identity identity = data.identity();
-    boolean left =
-        identity == null
-            ? isOlder(data.files().create())
-            : clusters.contains(identity.clusterId())
-                && !identity.clusterId().equals(clusters.getLast());
-    if (left) {
+    Path request = data.files().create();
+    String told =
+        "this host serves cluster %s, but %s has %s. If its disk is not mounted, mount it. %s";
+    Path directory = data.files().directory();
+    if (identity == null) {
+      if (Files.exists(request) ? isOlder(request, file) : !joins) {
+        String advice = "For a new cluster: tensorhold create-cluster --data-dir " + directory;
+        throw new StartFailure(told.formatted(cluster, directory, "no data", advice));
+      }
+    } else if (!identity.clusterId().equals(cluster) && identity.joining() == null) {
+      String advice = "If these data are the right ones, delete " + file;
       throw new StartFailure(
-          "%s is older than cluster %s, which this host has served since. If its disk is not mounted, mount it. To go on with this directory, delete %s"
-              .formatted(data.files().directory(), clusters.getLast(), file));
+          told.formatted(cluster, directory, "cluster " + identity.clusterId(), advice));
     }
   }
 
-  private boolean isOlder(Path request) {
+  private static boolean isOlder(Path one, Path other) {
     try {
-      return file != null
-          && Files.getLastModifiedTime(request).compareTo(Files.getLastModifiedTime(file)) < 0;
-    } catch (IOException none) {
+      return Files.getLastModifiedTime(one).compareTo(Files.getLastModifiedTime(other)) < 0;
+    } catch (IOException gone) {
       return false;
     }
   }
 
-  /** Records the cluster of a server that has stored its identity. */
-  void add(String clusterId) {
-    List<String> clusters = new ArrayList<>(clusters());
-    if (file == null || (!clusters.isEmpty() && clusters.getLast().equals(clusterId))) {
+  /** Records the cluster of a data directory, if it has an identity. */
+  void follow(DataDirectory data) {
+    DataDirectory.Identity identity = data.identity();
+    if (file == null || identity == null || identity.clusterId().equals(cluster())) {
       return;
     }
-    clusters.remove(clusterId); // it has joined that one again, without data
-    clusters.add(clusterId);
-    byte[] lines = (String.join("\n", clusters) + "\n").getBytes(StandardCharsets.UTF_8);
+    byte[] line = (identity.clusterId() + "\n").getBytes(StandardCharsets.UTF_8);
     try {
-      FileUtil.replace(file, out -> out.write(lines));
+      FileUtil.replace(file, out -> out.write(line));
     } catch (IOException e) {
       warn(e);
     }
   }
 
-  private List<String> clusters() {
+  /** Empty if none is recorded. */
+  private String cluster() {
     try {
-      return file == null ? List.of() : Files.readAllLines(file);
+      return file == null ? "" : Files.readString(file).strip();
     } catch (NoSuchFileException first) {
-      return List.of();
+      return "";
     } catch (IOException e) {
       warn(e);
-      return List.of();
+      return "";
     }
   }
 

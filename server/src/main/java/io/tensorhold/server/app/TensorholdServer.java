@@ -128,9 +128,10 @@ public final class TensorholdServer implements AutoCloseable {
       Function<String, Server> serverOf =
           id ->
               Server.newBuilder().setId(id).setAddress(address).setRaftAddress(raftAddress).build();
-      host.requireLatest(data);
+      host.requireSameCluster(data, !config.joinAddresses().isEmpty());
       Membership membership = new Membership(config, data, far, serverOf);
       DataDirectory.Identity identity = membership.identity();
+      host.follow(data);
       me = serverOf.apply(identity.serverId());
       clusterId = identity.clusterId();
       final RocksDbResources rocks = add(new RocksDbResources(cache.bytes()));
@@ -165,7 +166,7 @@ public final class TensorholdServer implements AutoCloseable {
       node.start();
       membership.beforeCreation(node.misaddressed());
       data.identify(identity);
-      host.add(clusterId);
+      host.follow(data); // of a founder
       if (node.isAlone() && identity.founder()) {
         secret.give(ClusterSecret.draw(), node.catalog().state().formatLevel());
         node.createCluster(config.replication(), secret);

@@ -435,20 +435,36 @@ class StartTest {
   /** Each folder stands for what is at the path of the data directory, with or without its disk. */
   @Test
   void whatAMountedDiskHasHiddenIsNotServedWithoutIt() throws IOException {
-    Path file = folder.resolve("clusters");
+    Path file = folder.resolve("cluster");
     HostRecord host = HostRecord.of(Map.of(HostRecord.VARIABLE, file.toString()));
     DataDirectory.createCluster(folder.resolve("unstarted"), true);
-    ServerConfig hidden = config(folder.resolve("hidden"));
+    start(folder.resolve("unrecorded")).close();
+    TensorholdServer.start(config(folder.resolve("hidden")), host).close();
     ServerConfig mounted = config(folder.resolve("mounted"));
-    for (ServerConfig config : List.of(hidden, hidden, mounted, mounted)) {
-      TensorholdServer.start(config, host).close();
+    DataDirectory.createCluster(folder.resolve("mounted"), false);
+    TensorholdServer.start(mounted, host).close();
+
+    for (String uncovered : List.of("hidden", "unrecorded", "unstarted", "empty")) {
+      assertThatThrownBy(() -> TensorholdServer.start(config(folder.resolve(uncovered)), host))
+          .hasMessageContainingAll("this host serves cluster", "mount it");
     }
-    for (ServerConfig config : List.of(hidden, config(folder.resolve("unstarted")))) {
-      assertThatThrownBy(() -> TensorholdServer.start(config, host))
-          .hasMessageContainingAll("mount it", "delete " + file);
-    }
+    TensorholdServer.start(mounted, host).close();
+
     Files.delete(file);
-    TensorholdServer.start(hidden, host).close();
+    TensorholdServer.start(mounted, host).close();
+    assertThatThrownBy(() -> TensorholdServer.start(config(folder.resolve("hidden")), host))
+        .hasMessageContaining("delete " + file);
+  }
+
+  @Test
+  void aHostWithoutDataJoinsAnotherCluster() throws IOException {
+    HostRecord host = new HostRecord(folder.resolve("cluster"));
+    TensorholdServer.start(config(folder.resolve("former")), host).close();
+    try (TensorholdServer other = start(folder.resolve("other"))) {
+      ServerConfig emptied = config(folder.resolve("emptied"), "--join=" + other.me().getAddress());
+      TensorholdServer.start(emptied, host).close();
+      assertThat(folder.resolve("cluster")).hasContent(other.clusterId());
+    }
   }
 
   @Test
