@@ -223,9 +223,9 @@ public final class HttpEndpoint implements HttpListener {
         return refused(
             exchange, new TensorholdException("REQUEST_TOO_LARGE", String.valueOf(e.getMessage())));
       } catch (IOException e) {
-        log.debug("HTTP {}", exchange.rawPath(), e);
+        log.debug("HTTP {}", logged(exchange), e);
       } catch (RuntimeException | Error e) {
-        log.warn("HTTP {}: {}", exchange.rawPath(), e.toString());
+        log.warn("HTTP {}: {}", logged(exchange), e.toString());
         failed(exchange);
       } finally {
         exchange.rest();
@@ -235,6 +235,11 @@ public final class HttpEndpoint implements HttpListener {
 
     private static boolean hasForm(List<String> path) {
       return path.getFirst().equals("console") || path.contains("paths-info");
+    }
+
+    /** The path, without the secret of an upload's link. */
+    private static String logged(Exchange exchange) {
+      return exchange.rawPath().replaceFirst("^/uploads/[^/]+$", "/uploads/…");
     }
 
     /** Probes get their answer whatever else is going on, and without a token. */
@@ -297,7 +302,7 @@ public final class HttpEndpoint implements HttpListener {
 
     private static boolean refused(Exchange exchange, TensorholdException error) {
       if (exchange.answered()) {
-        log.info("HTTP {} ends early: {}", exchange.rawPath(), error.getMessage());
+        log.info("HTTP {} ends early: {}", logged(exchange), error.getMessage());
         return false;
       }
       try {
@@ -321,7 +326,7 @@ public final class HttpEndpoint implements HttpListener {
             "INTERNAL",
             "the server has failed at this request: see its log");
       } catch (IOException e) {
-        log.debug("HTTP {}", exchange.rawPath(), e);
+        log.debug("HTTP {}", logged(exchange), e);
       }
     }
 

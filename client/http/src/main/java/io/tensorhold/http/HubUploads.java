@@ -122,7 +122,10 @@ final class HubUploads {
     List<String> path = exchange.path();
     int n = path.size();
     boolean ofModel = n >= 5 && path.subList(0, 2).equals(List.of("api", "models"));
-    if (ofModel && path.get(n - 2).equals("xet-write-token")) {
+    if (ofModel
+        && n <= 6
+        && !HubListings.KINDS.contains(path.get(3))
+        && path.get(n - 2).equals("xet-write-token")) {
       return _ -> refuseXet(exchange);
     }
     if (ofModel
