@@ -174,13 +174,15 @@ def _of_one_cluster(
     clusters: dict[str, list[cluster_pb2.ClusterMap]] = {}
     for one in maps.values():
         clusters.setdefault(one.cluster_id, []).append(one)
+    if len(clusters) > 1:
+        clusters.pop("", None)  # of servers whose catalog is empty yet
     if known in clusters:
         return clusters[known]
 
     def covers(cluster: str, answer: cluster_pb2.ClusterMap) -> bool:
         own = {server.address for one in clusters[cluster] for server in one.servers}
         asked = (server.address for server in answer.servers if server.id == answer.answered_by)
-        return answer.cluster_id == cluster or not own.isdisjoint(asked)
+        return answer.cluster_id in (cluster, "") or not own.isdisjoint(asked)
 
     whole = [cluster for cluster in clusters if all(covers(cluster, one) for one in maps.values())]
     if len(whole) == 1:

@@ -25,6 +25,9 @@ final class MapChoice {
             .collect(
                 Collectors.groupingBy(
                     ClusterMap::getClusterId, LinkedHashMap::new, Collectors.toList()));
+    if (byCluster.size() > 1) {
+      byCluster.remove(""); // of servers whose catalog is empty yet
+    }
     List<ClusterMap> same = known == null ? null : byCluster.get(known.getClusterId());
     if (same != null) {
       return same;
@@ -48,7 +51,8 @@ final class MapChoice {
 
   private static boolean covers(List<ClusterMap> cluster, ClusterMap answer) {
     String address = CachedMap.address(answer, answer.getAnsweredBy());
-    return cluster.getFirst().getClusterId().equals(answer.getClusterId())
+    return answer.getClusterId().isEmpty()
+        || cluster.getFirst().getClusterId().equals(answer.getClusterId())
         || cluster.stream()
             .flatMap(map -> map.getServersList().stream())
             .anyMatch(server -> server.getAddress().equals(address));

@@ -31,4 +31,12 @@ class MapChoiceTest {
         .hasMessageContaining("a is of ours, b is of theirs");
     assertThat(MapChoice.ofOneCluster(answers, ours)).containsExactly(ours);
   }
+
+  @Test
+  void aServerWhoseCatalogIsEmptyYetIsOfNoOtherCluster() {
+    ClusterMap ours = map("ours", "a");
+    ClusterMap empty = ClusterMap.getDefaultInstance();
+    assertThat(MapChoice.ofOneCluster(Map.of("a", ours, "b", empty), empty)).containsExactly(ours);
+    assertThat(MapChoice.ofOneCluster(Map.of("b", empty), null)).containsExactly(empty);
+  }
 }
