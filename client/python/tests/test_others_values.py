@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import gc
 import time
+import weakref
 
 import numpy as np
 import pytest
@@ -12,7 +14,8 @@ import torch
 from test_habits import BSP, PLAIN, assert_stored, momentum, network, train
 from torch import nn
 
-from tensorhold.torch import RemoteOptimizer, _buffers, create_from_module, pull_state_dict
+import tensorhold
+from tensorhold.torch import DiLoCo, RemoteOptimizer, _buffers, create_from_module, pull_state_dict
 
 pytestmark = pytest.mark.long
 
@@ -120,3 +123,77 @@ def test_overlap_lets_tensors_be_swapped(client, name):
     finally:
         torch.__future__.set_swap_module_params_on_conversion(False)
     assert_stored(client, name, expected, 1e-5)
+
+
+@pytest.mark.parametrize("put_back", [True, False])
+def test_a_crash_after_the_seal_of_an_average(client, name, put_back, recwarn):
+    net, average = network(), network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with contextlib.suppress(KeyboardInterrupt), client.join(name, 0, 1) as worker:
+        train(net, RemoteOptimizer(net, worker))
+        trained = copy.deepcopy(net)
+        net.load_state_dict(average.state_dict())
+        client.versions(name).seal("average")
+        if put_back:
+            net.load_state_dict(trained.state_dict())
+        raise KeyboardInterrupt
+    assert_stored(client, name, trained if put_back else average, 0)
+    assert any("ends by an exception" in str(one.message) for one in recwarn) != put_back
+
+
+def test_a_cell_that_connects_again_keeps_what_its_last_run_changed(server, client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with tensorhold.connect(server.address) as former:
+        train(net, RemoteOptimizer(net, former.join(name, 0, 1)))
+        net[3].weight.data.clamp_(-0.1, 0.1)
+        expected = copy.deepcopy(net)
+        with client.join(name, 0, 1) as worker:
+            RemoteOptimizer(net, worker)
+    assert_stored(client, name, expected, 0)
+
+
+def test_a_closed_worker_keeps_no_module_alive(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        train(net, RemoteOptimizer(net, worker))
+    alive = weakref.ref(net)
+    del net, worker
+    deadline = time.monotonic() + 60
+    while alive() is not None:  # the client's thread may hold the last call
+        assert time.monotonic() < deadline
+        client.list_models()
+        gc.collect()
+
+
+def test_a_pull_calls_the_hooks_that_follow_a_load(client, name):
+    net, seen = network(), []
+    create_from_module(client, name, net)
+    net[0].bias.data.zero_()
+    net[0].register_load_state_dict_post_hook(lambda layer, _: seen.append(layer.bias.tolist()))
+    pull_state_dict(client, name, net)
+    assert seen == [network()[0].bias.tolist()]
+
+
+def test_a_sync_without_inner_steps_applies_no_momentum(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, momentum(net), worker, 3)
+        train(net, outer)
+        expected = copy.deepcopy(net)
+        outer.sync()
+    assert_stored(client, name, expected, 0)
+
+
+def test_a_layer_that_was_thawed_before_the_diloco_blocks_no_outer_step(client, name):
+    net = network()
+    net[0].requires_grad_(False)
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    net.requires_grad_(True)
+    with client.join(name, 0, 1) as worker:
+        with pytest.warns(UserWarning, match="outer steps leave out"):
+            train(net, DiLoCo(net, momentum(net), worker, 3))
+        assert worker.last_step == 1
+    assert_stored(client, name, net)

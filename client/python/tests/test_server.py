@@ -139,7 +139,7 @@ def test_a_server_that_can_not_start_says_why() -> None:
 def test_without_a_server_one_line_says_how_to_get_it(tmp_path, monkeypatch) -> None:
     monkeypatch.setitem(sys.modules, "tensorhold_server", None)
     monkeypatch.setattr(_server, "__file__", str(tmp_path / "a" / "b" / "c" / "d" / "e.py"))
-    with pytest.raises(ModuleNotFoundError, match=r'pip install "tensorhold\[server\]"'):
+    with pytest.raises(ModuleNotFoundError, match="pip install dist/tensorhold_server-"):
         tensorhold.start_server()
 
 

@@ -24,7 +24,7 @@ from tensorhold._checkpoint import checkpoint
 from tensorhold._cluster import Cluster
 from tensorhold._existing import require_same
 from tensorhold._hyper import Hyper
-from tensorhold._loop import is_crash
+from tensorhold._loop import LoopThread, is_crash
 from tensorhold._map import MAP_SECONDS
 from tensorhold._rows import Keys, RowStream, pending_key, pull_rows, row_of
 from tensorhold._scan import RowScan, export
@@ -491,8 +491,9 @@ class AsyncClient:
         known = await self._known(model)
         if known.consistency == "quorum":  # what others pull must not make its gradients on time
             known = Model(known.message, known.shard_count)
-        with contextlib.suppress(TensorholdError):  # the rank may be taken from a worker here
-            await self.cluster.send_local_state(known.id)
+        for cluster in self._with_other_clients():  # the rank may be taken from a worker here
+            with contextlib.suppress(TensorholdError):
+                await cluster.send_local_state(known.id)
         worker = await WorkerCore.join(
             self.cluster,
             known,
@@ -503,8 +504,22 @@ class AsyncClient:
             take_over,
             self.room,
         )
-        self._workers = [one for one in self._workers if not one.closed] + [worker]
+        self._workers = [*self._workers, worker]
+        worker._on_close = self._forget_closed
         return worker
+
+    def _forget_closed(self) -> None:
+        self._workers = [one for one in self._workers if not one.closed]
+
+    def _with_other_clients(self) -> set[Cluster]:
+        """Its connections to the cluster, and those of this process's other open workers."""
+        others = (
+            one.cluster
+            for one, thread in LoopThread.to_close.copy().items()
+            if isinstance(one, WorkerCore) and thread.is_current()
+        )
+        own = self.cluster.map.latest.cluster_id
+        return {self.cluster, *(one for one in others if one.map.latest.cluster_id == own)}
 
 
 __all__ = ["AsyncClient", "connect"]

@@ -87,6 +87,7 @@ class WorkerCore:
         """What the program itself changes of the trained tensors, if PyTorch trains them."""
         self.before_leaving: Callable[[], Awaitable[None]] | None = None
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
+        self._on_close: Callable[[], None] = lambda: None
         self._kept = KeptRows()
         self._refusals = cluster.unsaved.refusals[model.id]
         """Of the client's checkpoints, when it joined."""
@@ -575,6 +576,7 @@ class WorkerCore:
             return
         self.closed = True
         LoopThread.to_close.pop(self, None)
+        self._on_close()
         _, send_local_state = self.cluster.local_state.pop(self, (0, None))
         try:
             if leave and finished and self.before_leaving is not None:

@@ -104,6 +104,8 @@ class Edits:
         """How often a state was stored: one that was read before may be the store's no more."""
         self._latest: dict[str, torch.Tensor] = {}
         """What the store gave last, on the host. No step writes to it: one may never end."""
+        self._of_last_step: dict[str, torch.Tensor] = {}
+        """What `_latest` had before changes were sent, until the next step."""
         self._stamps: dict[str, object] = {}
         """By name: `_WRITING` while a step writes to the tensor, and a new object after that."""
         self._turn = asyncio.Lock()
@@ -145,6 +147,7 @@ class Edits:
     def watch(self, name: str, tensor: torch.Tensor) -> None:
         """Takes a tensor's present values for the store's."""
         self.tensors[name] = tensor
+        self._of_last_step.pop(name, None)
         if self._counts:
             self._latest[name] = tensor.detach().to("cpu", copy=True)
 
@@ -209,6 +212,7 @@ class Edits:
         if self._turn.locked() or self.any():
             self._loop.run(self.send_all())
         self._sent.clear()
+        self._of_last_step.clear()
 
     def compares_with(self, name: str, memory: torch.Tensor) -> bool:
         """Whether some memory has what the store gave last, so that no step may write to it."""
@@ -281,20 +285,39 @@ class Edits:
         return [one for one in states if one is not but and one.edited()]
 
     async def survive_crash(self) -> bool:
-        """Whether what a module has is to be stored, though the program ends by an exception.
+        """Whether what the modules have is to be stored after an exception; warns of what is lost.
 
-        Not if weights were set since the last step: they may stand in for the trained ones for a
-        while, as an average does for validation, and so may the buffers.
+        Weights that were set since the last step may stand in for the trained ones for a while, as
+        an average does for validation, and so may the buffers. A crash stores neither.
         """
-        if changes := await in_thread(self.changes):
+        changes = await in_thread(self.changes)
+        foreign = [name for name, now in changes.items() if not self._is_of_last_step(name, now)]
+        ending = f'a worker of model "{self._core.model.name}" ends'
+        if foreign:
             warnings.warn(
-                f'a worker of model "{self._core.model.name}" ends by an exception, so the model '
-                f"keeps the weights of its last step: what the program has set in "
-                f"{', '.join([*changes][:5])} since then is not stored, nor are the latest "
-                f"buffers; push_state_dict stores them",
+                f"{ending} by an exception: what the program has set in {', '.join(foreign[:5])} "
+                f"is not stored, nor are the latest buffers; push_state_dict stores them",
                 stacklevel=1,
             )
-        return not changes
+        replaced = [
+            name
+            for name, one in self._latest.items()
+            if (foreign or name not in changes)
+            and name in self._of_last_step
+            and not self._is_of_last_step(name, one)
+        ]
+        if replaced:
+            warnings.warn(
+                f"{ending} by an exception, and the model has what the program had set in "
+                f"{', '.join(replaced[:5])} for a seal, checkpoint or pull, not the values of its "
+                f"last step",
+                stacklevel=1,
+            )
+        return not foreign
+
+    def _is_of_last_step(self, name: str, values: torch.Tensor) -> bool:
+        made = self._of_last_step.get(name)
+        return made is not None and same(values, made.to(values.dtype))
 
     def any(self) -> bool:
         """Whether there are changes that were not sent."""
@@ -324,6 +347,8 @@ class Edits:
     async def _send(self, changes: Mapping[str, torch.Tensor]) -> None:
         """Sends changes; if this fails, they are changes still."""
         await self.set_elements(changes, self._latest)
+        for name in changes:
+            self._of_last_step.setdefault(name, self._latest[name])
         self._sent.update(changes)  # first: `end_step` then leaves these in `_latest`
         self._latest.update(changes)  # in their own dtype, which may have more digits
 

@@ -12,6 +12,7 @@ import warnings
 from collections.abc import Container, Iterator
 
 import torch
+from torch.nn.modules.module import _IncompatibleKeys
 
 from tensorhold.torch._creation import parameters_of
 
@@ -53,6 +54,8 @@ def load_copies(
 ) -> list[torch.Tensor]:
     """Has a module load its state dict if an entry that has new values is a copy.
 
+    Otherwise only the hooks are called that follow a load: they may derive other values.
+
     Args:
         state: its `state_of`.
         filled: names of the entries that have new values.
@@ -62,6 +65,9 @@ def load_copies(
     """
     copies = copies_in(module, state)
     if not any(name in filled for name in copies):
+        for layer in reversed(list(module.modules())):  # inner ones first, as a load does
+            for hook in layer._load_state_dict_post_hooks.values():
+                hook(layer, _IncompatibleKeys([], []))
         return []
     loaded = copy.copy(state)  # with its `_metadata`, the versions of the layers
     for name in copies:

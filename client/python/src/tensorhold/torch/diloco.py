@@ -92,7 +92,13 @@ class DiLoCo:
         self._frozen = {name: one for name, one in stored.items() if worker.model[name].optimizer}
         """Those that the model can train, and that are trained once they are thawed."""
         self._untrainable = {name: one for name, one in stored.items() if name not in self._frozen}
-        """The other frozen ones, until the program is warned of their gradients."""
+        """Those that it can't train, until the program is warned of their gradients."""
+        model = worker.model
+        if trainable := {
+            name for name in self._tensors if name in model and model[name]._trainable
+        }:  # else the first outer step says what the model lacks
+            for name in self._tensors.keys() - trainable:
+                self._untrainable[name] = self._tensors.pop(name)
         known = worker.core.before_leaving
         parts = known if isinstance(known, _Parts) else _Parts()
         self._parts = parts
@@ -105,7 +111,7 @@ class DiLoCo:
         self._every = every
         self._sent: dict[str, torch.Tensor] = {}
         self._sent_thawed: set[str] = set()
-        """Those of `_sent` that required gradients when the outer step began."""
+        """Those of `_sent` that required gradients when the outer step began, after inner ones."""
         self._sent_work = 0, 0
         self._updated: dict[str, torch.Tensor] = {}
         self._assigning: Mapping[str, torch.Tensor] | None = None
@@ -421,7 +427,9 @@ class DiLoCo:
             name: one.detach().to("cpu", torch.float32, copy=True)
             for name, one in self._tensors.items()
         }
-        self._sent_thawed = {name for name, one in self._tensors.items() if one.requires_grad}
+        self._sent_thawed = {
+            name for name, one in self._tensors.items() if one.requires_grad and self._unsent_steps
+        }
         self._updated = {name: torch.empty_like(one) for name, one in self._received.items()}
         self._pending, self._parts.refused = self._worker.last_step + 1, None
 
@@ -444,7 +452,7 @@ class DiLoCo:
         )
 
     def _pseudo_gradient(self, name: str) -> Any:
-        """None of an unchanged frozen tensor: a step of zeros would apply momentum and decay."""
+        """None of an unchanged, untrained tensor: a step of zeros would apply momentum."""
         difference = self._received[name] - self._sent[name]
         return difference.numpy() if name in self._sent_thawed or difference.any() else None
 
