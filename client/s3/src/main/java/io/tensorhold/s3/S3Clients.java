@@ -29,7 +29,7 @@ final class S3Clients implements AutoCloseable {
   private static final long LONGEST_PAUSE_MILLIS = 30_000;
 
   /** Too many requests, and faults of the store that pass. */
-  private static final Set<Integer> BUSY = Set.of(429, 500, 502, 503, 504);
+  private static final Set<Integer> BUSY = Set.of(408, 429, 500, 502, 503, 504);
 
   /**
    * What stores say that want to see the bucket in the host's name: Alibaba's, Tencent's,
