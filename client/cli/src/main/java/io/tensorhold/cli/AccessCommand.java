@@ -369,7 +369,10 @@ final class AccessCommand implements Callable<Integer> {
       return change(
           globals,
           token == null
-              ? name + " is revoked, with all its tokens"
+              ? name
+                  + (name.startsWith("cert:")
+                      ? " is revoked. Certificates with that name now count under their next one that has grants: see docs/access.md"
+                      : " is revoked, with all its tokens")
               : "token %s of %s is revoked".formatted(token, name),
           access -> access.revoke(name, id));
     }

@@ -34,6 +34,7 @@ import io.tensorhold.wire.channel.TokenHeader;
 import io.tensorhold.wire.frame.DataMethods;
 import io.tensorhold.wire.frame.Frame;
 import java.lang.foreign.MemorySegment;
+import java.net.HttpURLConnection;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -396,6 +397,27 @@ class AccessTest {
       } finally {
         channel.shutdownNow();
       }
+    }
+  }
+
+  @Test
+  void overHttpANameWithoutOwnerAndARefusedDeletionAreUnmistakable() throws Exception {
+    try (LocalServer server = new LocalServer(data, "64MiB", "1MiB", 1);
+        TensorholdClient open = server.connect()) {
+      new HubClient(server.http(), "").create("_/bert").json();
+      HubClient hub = new HubClient(server.http(), open.access().init(false));
+      Map<String, byte[]> files = Map.of("a.txt", new byte[] {1});
+      hub.commit("bert", files).json();
+      hub.create("operator/bert").json();
+      assertThat(hub.commit("bert", files).said()).contains("operator/bert or _/bert");
+      hub.commit("_/bert", files).json();
+
+      HttpURLConnection deletion =
+          (HttpURLConnection)
+              URI.create("http://" + server.http() + "/api/repos/delete").toURL().openConnection();
+      deletion.setRequestMethod("DELETE");
+      assertThat(deletion.getResponseCode()).isEqualTo(401);
+      assertThat(deletion.getHeaderField("X-Error-Code")).isEqualTo("UNAUTHENTICATED");
     }
   }
 }

@@ -397,14 +397,8 @@ class UploadTest extends Uploading {
     assertThat(hub.download(name, "main").get("code.py")).isEqualTo(text("first"));
   }
 
-  /** The sizes are those of one piece, of several, and of a file in git-lfs with large pieces. */
-  @ParameterizedTest
-  @ValueSource(ints = {5, MIB, 30 * MIB})
-  @Tag("long")
-  void aFileWithAFalseHashIsNeverSentWhole(int bytes) throws Exception {
-    String name = created("team/forged-" + bytes);
-    Map<String, byte[]> first = Map.of("code.bin", random(bytes, 1));
-    hub.commit(name, first).json();
+  /** Commits other bytes of code.bin under its former hash. */
+  private void forge(String name, int bytes) {
     ModelHandle model = client.model(name);
     Version main = client.versions(model).tags().get("main");
     try (NextEdition next =
@@ -416,18 +410,41 @@ class UploadTest extends Uploading {
           .join();
       var _ = next.publish("forged", Commit.getDefaultInstance(), main);
     }
+  }
+
+  /** The sizes are those of one piece, of several, and of a file in git-lfs with large pieces. */
+  @ParameterizedTest
+  @ValueSource(ints = {5, MIB, 30 * MIB})
+  @Tag("long")
+  void aFileWithAFalseHashIsNeverSentWhole(int bytes) throws Exception {
+    String name = created("team/forged-" + bytes);
+    Map<String, byte[]> first = Map.of("code.bin", random(bytes, 1));
+    hub.commit(name, first).json();
+    forge(name, bytes);
     String file = "/" + name + "/resolve/forged/code.bin";
     assertThatThrownBy(() -> hub.get(file).bytes())
         .isInstanceOf(bytes < MIB ? AssertionError.class : IOException.class);
     assertThat(hub.get(file).said()).startsWith("400").contains("which has other bytes");
     assertSame("pinned", hub.download(name, "commit-1"), first);
-    if (bytes > 10 * MIB) { // it gets no link, and would be copied
-      assertThat(hub.commit(name, Map.of("copy.bin", first.get("code.bin"))).said())
-          .contains("which has other bytes");
-    }
-    hub.commit(name, Map.of(), "code.bin").json();
     hub.commit(name, first).json();
     assertSame("again", hub.download(name, "main"), first);
+  }
+
+  @ParameterizedTest
+  @ValueSource(ints = {5, 11 * MIB})
+  @Tag("long")
+  void anUploadReplacesAFileWithAFalseHashThatNobodyHasDownloaded(int bytes) throws Exception {
+    String name = created("team/planted-" + bytes);
+    Map<String, byte[]> right = Map.of("code.bin", random(bytes, 1));
+    hub.commit(name, right).json();
+    forge(name, bytes);
+    if (bytes > 10 * MIB) { // it gets no link, and would be copied or kept
+      assertThat(hub.commit(name, Map.of("copy.bin", right.get("code.bin"))).said())
+          .contains("which has other bytes");
+      assertThat(hub.commit(name, right).said()).contains("upload it once more");
+    }
+    hub.commit(name, right).json();
+    assertSame("mended", hub.download(name, "main"), right);
   }
 
   @Test

@@ -1,6 +1,7 @@
 package io.tensorhold.http;
 
 import com.fasterxml.jackson.databind.ObjectMapper;
+import io.netty.handler.codec.http.HttpMethod;
 import io.netty.handler.codec.http.HttpResponseStatus;
 import io.tensorhold.client.TensorholdException;
 import java.io.IOException;
@@ -61,14 +62,14 @@ final class Answers {
             exchange.token().isEmpty()
                 ? "this cluster has access control, and the request shows no token (HF_TOKEN)"
                 : e.getMessage();
-        refuse(exchange, HttpResponseStatus.UNAUTHORIZED, "GatedRepo", why);
+        refuse(exchange, HttpResponseStatus.UNAUTHORIZED, denial(exchange, e), why);
       }
       case String reason when reason.equals("LIMIT") && e.details().containsKey("retry") -> {
         exchange.set("Retry-After", 1);
         refuse(exchange, HttpResponseStatus.TOO_MANY_REQUESTS, reason, e.getMessage());
       }
       case "PERMISSION_DENIED" ->
-          refuse(exchange, HttpResponseStatus.FORBIDDEN, "GatedRepo", e.getMessage());
+          refuse(exchange, HttpResponseStatus.FORBIDDEN, denial(exchange, e), e.getMessage());
       case "FILE_UNKNOWN" ->
           refuse(exchange, HttpResponseStatus.NOT_FOUND, "EntryNotFound", e.getMessage());
       case "PARENT_COMMIT" ->
@@ -92,5 +93,10 @@ final class Answers {
     exchange.set("X-Error-Code", code);
     exchange.set("X-Error-Message", text.substring(0, Math.min(HEADER_CHARS, text.length())));
     json(exchange, status, Map.of("error", text));
+  }
+
+  /** To the Hub's clients a gated repository is missing, which a deletion may take for success. */
+  private static String denial(Exchange exchange, TensorholdException e) {
+    return exchange.is(HttpMethod.DELETE) ? e.reason() : "GatedRepo";
   }
 }

@@ -63,6 +63,7 @@ final class CommitPlan {
   private final CommitHistory history;
   private final CommitRequest request;
   private final CommitHashes hashes;
+  private final HashChecks checks;
   private final Spool spool;
 
   /** Files that stay, and those that come; no path is in both. */
@@ -94,6 +95,7 @@ final class CommitPlan {
       CommitHistory history,
       CommitRequest request,
       CommitHashes hashes,
+      HashChecks checks,
       Spool spool,
       String name)
       throws IOException {
@@ -101,6 +103,7 @@ final class CommitPlan {
     this.history = history;
     this.request = request;
     this.hashes = hashes;
+    this.checks = checks;
     this.spool = spool;
     this.kept = new HashMap<>(before.snapshot().files());
     this.unhashed =
@@ -186,6 +189,13 @@ final class CommitPlan {
         && kept.size() == before.snapshot().files().size();
   }
 
+  /** Paths of the files that stay, and whose listed hashes are known to be true. */
+  List<String> checkedFiles() {
+    return kept.keySet().stream()
+        .filter(path -> checks.isKnownTrue(before, kept.get(path)))
+        .toList();
+  }
+
   Source source(Parameter parameter) {
     return sources.get(parameter.name());
   }
@@ -241,6 +251,12 @@ final class CommitPlan {
                   .formatted(VisibleText.quote(path)));
         }
         if (from.equals(before) && same.name().equals(path)) {
+          if (!unhashed.contains(same) && !checks.isTrue(before, same, request::requireAwaited)) {
+            throw new TensorholdException(
+                "CHECKSUM",
+                "the stored %s has other bytes than its listed hash, by which it was not sent: upload it once more"
+                    .formatted(VisibleText.quote(path)));
+          }
           sent.remove(path);
           kept.put(path, same);
         } else {
@@ -283,7 +299,8 @@ final class CommitPlan {
 
   private boolean isSame(ModelFile former, Spool.File file) throws IOException {
     return former.bytes() == file.bytes()
-        && FileHashes.oid(before.hashes(former)).equals(FileHashes.oid(FileHashes.of(file)));
+        && FileHashes.oid(before.hashes(former)).equals(FileHashes.oid(FileHashes.of(file)))
+        && checks.isTrue(before, former, request::requireAwaited);
   }
 
   /** Finds a large file that was loaded or forked: listings have its hash, the catalog has not. */

@@ -183,7 +183,7 @@ final class Committer {
             before,
             () -> client.versions(model).list(),
             version -> revisions.of(client, model, version));
-    return new CommitPlan(before, history, request, hashes, spool, model.name());
+    return new CommitPlan(before, history, request, hashes, fileHashes.checks, spool, model.name());
   }
 
   /** Whether a model was loaded or created, and so may differ from its versions. */
@@ -268,7 +268,9 @@ final class Committer {
         }
         fill(client, next, plan, before.reader(), tuned == null);
         String name = unusedName(versions, "commit-" + number(versions.list(), next.model()));
-        return next.publish(name, request.commit(), main);
+        Version made = next.publish(name, request.commit(), main);
+        fileHashes.checks.trust(revisions.commit(client, made), plan.checkedFiles());
+        return made;
       } catch (TensorholdException e) {
         if (!e.is(Reason.NONFINITE) || spec.getAllowNonfinite()) {
           throw e;

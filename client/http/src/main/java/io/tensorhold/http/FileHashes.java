@@ -52,6 +52,9 @@ final class FileHashes implements AutoCloseable {
 
   private final HeldDescriptions descriptions;
 
+  /** Of the hashes that commits list. */
+  final HashChecks checks = new HashChecks();
+
   FileHashes(HeldDescriptions descriptions) {
     this.descriptions = descriptions;
   }
@@ -159,7 +162,7 @@ final class FileHashes implements AutoCloseable {
     return hashes;
   }
 
-  private static OutputStream checking(CommitGate.Check check, OutputStream target) {
+  static OutputStream checking(CommitGate.Check check, OutputStream target) {
     return new FilterOutputStream(target) {
       @Override
       public void write(byte[] bytes, int offset, int length) throws IOException {

@@ -4,8 +4,12 @@ import com.google.protobuf.ByteString;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.UploadedFile;
+import java.io.IOException;
+import java.io.OutputStream;
 import java.nio.ByteBuffer;
+import java.security.DigestOutputStream;
 import java.security.MessageDigest;
+import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -17,7 +21,7 @@ import org.jspecify.annotations.Nullable;
  * <p>The Hub's clients cache files by hash for all revisions of a repository, and a commit that
  * comes over gRPC can list any hash. So the first whole download of each file is hashed, and its
  * last piece is withheld if the hash is false. A file is not hashed before its download: that can
- * take longer than clients wait. Thread-safe.
+ * take longer than clients wait. It is before a commit keeps it in place of an upload. Thread-safe.
  */
 final class HashChecks {
   private static final int KEPT = 16_384;
@@ -84,6 +88,40 @@ final class HashChecks {
     return check;
   }
 
+  /**
+   * Whether a file has the bytes of its listed hash; it is read unless that is known.
+   *
+   * @param awaited throws if the answer is needed no longer
+   */
+  boolean isTrue(Revision revision, ModelFile file, CommitGate.Check awaited) throws IOException {
+    List<String> key = FileHashes.key(revision, file);
+    Boolean right = verdict(key);
+    if (right == null) {
+      UploadedFile listed = revision.hashes(file);
+      MessageDigest digest = FileHashes.digest(!listed.getSha256().isEmpty(), file.bytes());
+      OutputStream hashed = new DigestOutputStream(OutputStream.nullOutputStream(), digest);
+      revision.writeTo(file, FileHashes.checking(awaited, hashed));
+      right = FileHashes.oid(listed).equals(Hash.hex(ByteString.copyFrom(digest.digest())));
+      keep(key, right);
+    }
+    return right;
+  }
+
+  /** Whether a file's listed hash has been found false. */
+  boolean isKnownFalse(Revision revision, ModelFile file) {
+    return Boolean.FALSE.equals(verdict(FileHashes.key(revision, file)));
+  }
+
+  /** Whether it has been found true. */
+  boolean isKnownTrue(Revision revision, ModelFile file) {
+    return Boolean.TRUE.equals(verdict(FileHashes.key(revision, file)));
+  }
+
+  /** Notes the files of a new commit that it has kept, and that were found true before. */
+  void trust(String commit, Collection<String> paths) {
+    paths.forEach(path -> keep(List.of(commit, path), true));
+  }
+
   private synchronized @Nullable Boolean verdict(List<String> key) {
     return verdicts.get(key);
   }
@@ -98,8 +136,7 @@ final class HashChecks {
   private static TensorholdException falseHash(Revision revision, ModelFile file) {
     return new TensorholdException(
         "CHECKSUM",
-        ("commit %s lists the hash %s for %s, which has other bytes; delete the file in a new"
-                + " commit and upload it again, or get it with tensorhold export")
+        ("commit %s lists the hash %s for %s, which has other bytes: upload the right file again")
             .formatted(revision.commit(), FileHashes.oid(revision.hashes(file)), file.name()));
   }
 }

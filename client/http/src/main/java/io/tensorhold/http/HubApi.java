@@ -34,7 +34,7 @@ final class HubApi {
   private final HubListings listings;
   private final DownloadBuffers memory;
   private final HttpListener.Blocks blocks;
-  private final HashChecks checks = new HashChecks();
+  private final HashChecks checks;
 
   /**
    * Answers from a cluster.
@@ -44,6 +44,7 @@ final class HubApi {
   HubApi(Revisions revisions, FileHashes hashes, HttpListener.Blocks blocks, HttpLimits limits) {
     this.revisions = revisions;
     this.listings = new HubListings(revisions, hashes);
+    this.checks = hashes.checks;
     this.blocks = blocks;
     this.limits = limits;
     this.memory = new DownloadBuffers(limits);

@@ -70,6 +70,7 @@ final class HubUploads {
   private final Revisions revisions;
   private final Spool spool;
   private final Committer committer;
+  private final HashChecks checks;
   private final HttpLimits limits;
 
   /** Tags that are being created, each with the name of its model. */
@@ -86,6 +87,7 @@ final class HubUploads {
     this.revisions = revisions;
     this.spool = spool;
     this.committer = new Committer(revisions, hashes, spool);
+    this.checks = hashes.checks;
     this.limits = limits;
   }
 
@@ -198,7 +200,28 @@ final class HubUploads {
       // What a commit begins with: the cluster refuses it, and its audit log says so.
       var _ = client.create(ModelSpec.newBuilder().setName(model.name()).build());
     }
+    if (!id.contains("/")) {
+      requireNoNamesake(client, id);
+    }
     return model;
+  }
+
+  /** Repositories are created and deleted with the caller as their owner, if none is named. */
+  private void requireNoNamesake(TensorholdClient client, String id) {
+    String own = Repositories.owner(client) + "/" + id;
+    try {
+      if (revisions.model(client, own).name().equals(id)) {
+        return;
+      }
+    } catch (TensorholdException e) {
+      if (e.is(Reason.MODEL_UNKNOWN) || e.is(Reason.PERMISSION_DENIED)) {
+        return;
+      }
+      throw e;
+    }
+    throw new TensorholdException(
+        "NAME_INVALID",
+        "%s can mean two repositories: name %s or %s".formatted(id, own, Repositories.id(id)));
   }
 
   private Exchange.Taken turn(TensorholdClient client, Exchange exchange) {
@@ -455,7 +478,7 @@ final class HubUploads {
       long bytes = asked.path("size").asLong();
       Map<String, Object> object = new HashMap<>(Map.of("oid", Hash.hex(sha256), "size", bytes));
       Spool.Key key = new Spool.Key(model.name(), sha256);
-      if (!spool.has(key) && (main == null || main.withSha256(sha256, "") == null)) {
+      if (!spool.has(key) && (main == null || !has(main, sha256))) {
         all += Math.clamp(bytes, 0, Long.MAX_VALUE / 2);
         spool.requireSpace(all);
         linking.add(
@@ -468,6 +491,13 @@ final class HubUploads {
     }
     linking.forEach(Runnable::run); // once all have space: a link keeps earlier files here
     Answers.json(exchange, Map.of("transfer", "basic", "objects", objects));
+  }
+
+  /** Whether a large file need not be sent: no hash of a revision counts if one is false. */
+  private boolean has(Revision revision, ByteString sha256) {
+    return revision.withSha256(sha256, "") != null
+        && revision.snapshot().files().values().stream()
+            .noneMatch(file -> checks.isKnownFalse(revision, file));
   }
 
   private void commit(TensorholdClient client, Exchange exchange, String name) throws IOException {

@@ -9,6 +9,7 @@ import java.io.OutputStream;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Files;
+import java.nio.file.LinkOption;
 import java.nio.file.Path;
 import java.security.DigestOutputStream;
 import java.security.MessageDigest;
@@ -133,7 +134,11 @@ final class Spool {
     Files.createDirectories(disk.folder());
     try (Stream<Path> left = Files.list(disk.folder())) {
       for (Path file : left.toList()) {
-        Files.delete(file);
+        // An operator may have linked or mounted a folder here that has other things.
+        if (String.valueOf(file.getFileName()).matches("[0-9a-f]{%d}".formatted(2 * LINK_BYTES))
+            && Files.isRegularFile(file, LinkOption.NOFOLLOW_LINKS)) {
+          Files.delete(file);
+        }
       }
     }
   }

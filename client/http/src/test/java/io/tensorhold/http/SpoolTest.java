@@ -9,6 +9,7 @@ import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
@@ -52,7 +53,7 @@ class SpoolTest {
 
   @Test
   void filesOfIdleRepositoriesGoOnceNoCommitReadsThem() throws IOException {
-    Files.write(folder.resolve("of an earlier process"), CONTENT);
+    Files.write(folder.resolve("0".repeat(48)), CONTENT);
     Spool spool = spool();
     Spool.Key idle = sent(spool, "idle");
     Spool.Key busy = sent(spool, "busy");
@@ -128,5 +129,13 @@ class SpoolTest {
     assertThat(folder).isEmptyDirectory();
     free.set(2L * CONTENT.length);
     assertThat(spool.has(sent(spool, "next"))).isTrue();
+  }
+
+  @Test
+  void aStartLeavesWhatIsNotTheSpools() throws IOException {
+    Path kept = Files.writeString(folder.resolve("results.csv"), "mine");
+    Path found = Files.createDirectories(folder.resolve("lost+found/#12"));
+    var _ = spool();
+    assertThat(List.of(kept, found)).allMatch(Files::exists);
   }
 }
