@@ -33,7 +33,7 @@ record HostRecord(@Nullable Path file) {
   /**
    * Refuses a data directory that would lead to another cluster, though nobody has asked for one.
    *
-   * @param joins whether the server's settings have {@code join}
+   * @param joins whether the server's settings name servers to join
    * @throws StartFailure with what to do
    */
   void requireSameCluster(DataDirectory data, boolean joins) {
