@@ -136,7 +136,7 @@ final class HashChecks {
   private static TensorholdException falseHash(Revision revision, ModelFile file) {
     return new TensorholdException(
         "CHECKSUM",
-        ("commit %s lists the hash %s for %s, which has other bytes: upload the right file again")
+        "commit %s lists the hash %s for %s, which has other bytes: upload the right file again"
             .formatted(revision.commit(), FileHashes.oid(revision.hashes(file)), file.name()));
   }
 }

@@ -153,14 +153,15 @@ class S3RetryTest {
   /** Answers with pages of one object each, which begin with these elements. */
   private static HttpHandler pages(String... heads) {
     Iterator<String> next = List.of(heads).iterator();
-    String page =
-        "<ListBucketResult>%s<Contents><Key>one</Key><Size>1</Size></Contents></ListBucketResult>";
     return exchange -> {
       try (exchange) {
         exchange.sendResponseHeaders(200, 0);
         exchange
             .getResponseBody()
-            .write(page.formatted(next.next()).getBytes(StandardCharsets.UTF_8));
+            .write(
+                "<ListBucketResult>%s<Contents><Key>one</Key><Size>1</Size></Contents></ListBucketResult>"
+                    .formatted(next.next())
+                    .getBytes(StandardCharsets.UTF_8));
       }
     };
   }
