@@ -13,7 +13,8 @@ import org.slf4j.LoggerFactory;
 
 /**
  * A file outside the data directory with the id of a service's cluster. That changes only when a
- * server without data joins another, or is told anew to create one.
+ * server without data joins another, or is told anew to create one. The number of its latest start
+ * follows, which the directory has too: an earlier copy of it has a lower one.
  *
  * <p>A disk that is mounted over a data directory hides what was there, such as the open cluster of
  * a first installation. Without the disk that is served again, and nothing in it tells.
@@ -22,6 +23,9 @@ import org.slf4j.LoggerFactory;
  */
 record HostRecord(@Nullable Path file) {
   static final String VARIABLE = "TENSORHOLD_HOST_RECORD";
+
+  /** The same line in the data directory. */
+  static final String START = "START";
 
   private static final Logger log = LoggerFactory.getLogger(HostRecord.class);
 
@@ -37,7 +41,7 @@ record HostRecord(@Nullable Path file) {
    * @throws StartFailure with what to do
    */
   void requireSameCluster(DataDirectory data, boolean joins) {
-    String cluster = cluster();
+    String cluster = file == null ? "" : line(file).replaceFirst(" .*", "");
     if (file == null || cluster.isEmpty()) {
       return;
     }
@@ -51,10 +55,16 @@ record HostRecord(@Nullable Path file) {
         String advice = "For a new cluster: tensorhold create-cluster --data-dir " + directory;
         throw new StartFailure(told.formatted(cluster, directory, "no data", advice));
       }
-    } else if (!identity.clusterId().equals(cluster) && identity.joining() == null) {
+    } else if (identity.joining() == null) {
       String advice = "If these data are the right ones, delete " + file;
-      throw new StartFailure(
-          told.formatted(cluster, directory, "cluster " + identity.clusterId(), advice));
+      if (!identity.clusterId().equals(cluster)) {
+        throw new StartFailure(
+            told.formatted(cluster, directory, "cluster " + identity.clusterId(), advice));
+      }
+      if (lastStart(directory.resolve(START)) < lastStart(file)) {
+        throw new StartFailure(
+            told.formatted(cluster, directory, "a copy from before its last start", advice));
+      }
     }
   }
 
@@ -66,24 +76,32 @@ record HostRecord(@Nullable Path file) {
     }
   }
 
-  /** Records the cluster of a data directory, if it has an identity. */
+  /** Records a start, if the directory has an identity: there first, so that it is never behind. */
   void follow(DataDirectory data) {
     DataDirectory.Identity identity = data.identity();
-    if (file == null || identity == null || identity.clusterId().equals(cluster())) {
+    if (file == null || identity == null) {
       return;
     }
-    byte[] line = (identity.clusterId() + "\n").getBytes(StandardCharsets.UTF_8);
+    Path inside = data.files().directory().resolve(START);
+    long start = Math.max(lastStart(inside), lastStart(file)) + 1;
+    byte[] line = (identity.clusterId() + " " + start + "\n").getBytes(StandardCharsets.UTF_8);
     try {
+      FileUtil.replace(inside, out -> out.write(line));
       FileUtil.replace(file, out -> out.write(line));
     } catch (IOException e) {
       warn(e);
     }
   }
 
-  /** Empty if none is recorded. */
-  private String cluster() {
+  private long lastStart(Path of) {
+    String line = line(of);
+    return line.matches("\\S+ \\d{1,18}") ? Long.parseLong(line.replaceFirst(".* ", "")) : 0;
+  }
+
+  /** Empty if there is no such file. */
+  private String line(Path of) {
     try {
-      return file == null ? "" : Files.readString(file).strip();
+      return Files.readString(of).strip();
     } catch (NoSuchFileException first) {
       return "";
     } catch (IOException e) {

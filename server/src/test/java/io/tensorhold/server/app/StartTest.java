@@ -443,8 +443,13 @@ class StartTest {
     ServerConfig mounted = config(folder.resolve("mounted"));
     DataDirectory.createCluster(folder.resolve("mounted"), false);
     TensorholdServer.start(mounted, host).close();
+    Path copy = Files.createDirectory(folder.resolve("copied"));
+    for (String name : List.of("IDENTITY", HostRecord.START)) {
+      Files.copy(folder.resolve("mounted").resolve(name), copy.resolve(name));
+    }
+    TensorholdServer.start(mounted, host).close();
 
-    for (String uncovered : List.of("hidden", "unrecorded", "unstarted", "empty")) {
+    for (String uncovered : List.of("copied", "hidden", "unrecorded", "unstarted", "empty")) {
       assertThatThrownBy(() -> TensorholdServer.start(config(folder.resolve(uncovered)), host))
           .hasMessageContainingAll("this host serves cluster", "mount it");
     }
@@ -463,7 +468,7 @@ class StartTest {
     try (TensorholdServer other = start(folder.resolve("other"))) {
       ServerConfig emptied = config(folder.resolve("emptied"), "--join=" + other.me().getAddress());
       TensorholdServer.start(emptied, host).close();
-      assertThat(folder.resolve("cluster")).hasContent(other.clusterId());
+      assertThat(folder.resolve("cluster")).content().startsWith(other.clusterId());
     }
   }
 
