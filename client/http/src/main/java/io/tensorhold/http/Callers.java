@@ -8,6 +8,7 @@ import io.tensorhold.proto.v1.Identity;
 import io.tensorhold.proto.v1.IdentityLimits;
 import io.tensorhold.proto.v1.WhoAmIResponse;
 import io.tensorhold.wire.BearerToken;
+import io.tensorhold.wire.channel.TlsIdentity;
 import java.util.Iterator;
 import java.util.LinkedHashMap;
 import java.util.Map;
@@ -38,10 +39,12 @@ final class Callers implements AutoCloseable {
 
     private record Seen(Identity identity, long nanos) {}
 
-    private Caller(ClientOptions options) {
+    private Caller(ClientOptions options, @Nullable TlsIdentity tls) {
       // Each would take 16 MiB, until the garbage collector finds it.
+      ScopedValue.Carrier scope =
+          ScopedValue.where(SharedSlots.WANTED, NOBODY.equals(options.token()));
       client =
-          ScopedValue.where(SharedSlots.WANTED, NOBODY.equals(options.token()))
+          (tls == null ? scope : scope.where(TlsIdentity.SHARED, tls))
               .call(() -> TensorholdClient.connect(options));
     }
 
@@ -56,11 +59,13 @@ final class Callers implements AutoCloseable {
   }
 
   private final ClientOptions cluster;
+  private final @Nullable TlsIdentity tls;
   private final Map<String, Caller> known = new LinkedHashMap<>(16, 0.75f, true);
   private @Nullable Caller nobody;
 
   Callers(ClientOptions cluster) {
     this.cluster = cluster;
+    this.tls = TlsIdentity.ofClient(cluster.tls());
   }
 
   /** The client for a request with a token, until {@link #end}; "" for one without. */
@@ -73,7 +78,7 @@ final class Callers implements AutoCloseable {
         return caller;
       }
       if (nobody == null) {
-        nobody = new Caller(cluster.withToken(NOBODY));
+        nobody = new Caller(cluster.withToken(NOBODY), tls);
       }
       asking = nobody.client;
     }
@@ -82,7 +87,7 @@ final class Callers implements AutoCloseable {
       Caller caller =
           valid
               ? known.computeIfAbsent(
-                  token, one -> new Caller(cluster.withToken(BearerToken.of(one))))
+                  token, one -> new Caller(cluster.withToken(BearerToken.of(one)), tls))
               : Objects.requireNonNull(nobody);
       caller.requests++;
       return caller;

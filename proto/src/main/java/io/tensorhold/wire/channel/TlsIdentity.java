@@ -56,6 +56,9 @@ public final class TlsIdentity {
   /** Files can become usable without a new time: by chown, or when their validity begins. */
   private static final long RETRY_NANOS = 1_000_000_000;
 
+  /** For new clients with its files: it outlasts a time in which they are half replaced. */
+  public static final ScopedValue<TlsIdentity> SHARED = ScopedValue.newInstance();
+
   private final boolean server;
   private final @Nullable Path ofClients;
   private final List<TlsFiles> files;
@@ -124,7 +127,12 @@ public final class TlsIdentity {
 
   /** The identity of a client whose files were named; null: it uses no TLS. */
   public static @Nullable TlsIdentity ofClient(TlsFiles files) {
-    return files.authority() == null ? null : new TlsIdentity(files);
+    if (files.authority() == null) {
+      return null;
+    }
+    return SHARED.isBound() && SHARED.get().files.equals(List.of(files))
+        ? SHARED.get()
+        : new TlsIdentity(files);
   }
 
   /** Shows this end's certificate, the latest at each handshake. */
