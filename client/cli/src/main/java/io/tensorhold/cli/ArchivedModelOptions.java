@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.archive.Archive;
 import java.io.IOException;
+import java.util.List;
 import org.jspecify.annotations.Nullable;
 import picocli.CommandLine.Mixin;
 import picocli.CommandLine.Option;
@@ -65,8 +66,14 @@ final class ArchivedModelOptions {
 
   /** What {@code MODEL[@VERSION][/NAME[PART]]} names in a checkpoint. */
   Found find(Archive archive, String in, String text) throws IOException {
-    String model =
-        TensorAt.beginning(text, archive.contents(in).stream().map(Archive.Held::model), "/@");
+    List<Archive.Held> held = archive.contents(in);
+    String model = TensorAt.beginning(text, held.stream().map(Archive.Held::model), "/@");
+    for (Archive.Held other : held) {
+      if (model.startsWith(other.model() + "@")) {
+        Output.error(
+            "%s is a model of its own here, and no version of %s".formatted(model, other.model()));
+      }
+    }
     String rest = text.substring(model.length());
     String version = rest.startsWith("@") ? rest.substring(1).split("/", 2)[0] : null;
     ModelSource source = archive.source(in, model, version, lanes());

@@ -26,6 +26,7 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
   static TensorAt of(TensorholdClient client, String text) {
     ModelHandle model = model(client, text);
     ModelAt.sayHidden(client, model.name());
+    sayHidden(client, model.name(), text);
     String rest = text.substring(model.name().length());
     String version = null;
     if (rest.startsWith("@")) {
@@ -38,6 +39,26 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
     }
     ModelAt at = version == null ? new ModelAt(model, null) : ModelAt.at(client, model, version);
     return in(at, rest);
+  }
+
+  /** Warns if a text also names a tensor or table of a model with a shorter name. */
+  private static void sayHidden(TensorholdClient client, String name, String text) {
+    if (!name.contains("/")) {
+      return;
+    }
+    for (String other : models(client, name.substring(0, name.indexOf('/')))) {
+      if (name.startsWith(other + "/")) {
+        ModelHandle model = client.model(other);
+        String hidden = in(new ModelAt(model, null), text.substring(other.length())).name();
+        if (model.aliases().containsKey(String.valueOf(hidden))
+            || model.parameters().stream().anyMatch(one -> one.name().equals(hidden))
+            || model.tables().stream().anyMatch(one -> one.name().equals(hidden))) {
+          Output.error(
+              "%s is a model of its own, which hides %s of %s: rename it with tensorhold mv"
+                  .formatted(name, hidden, other));
+        }
+      }
+    }
   }
 
   /** What the text behind {@code MODEL[@VERSION]} names. */

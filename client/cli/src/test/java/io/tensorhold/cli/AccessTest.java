@@ -420,4 +420,16 @@ class AccessTest {
       assertThat(deletion.getHeaderField("X-Error-Code")).isEqualTo("UNAUTHENTICATED");
     }
   }
+
+  /** A grant on {@code store/*} is none on {@code store}. */
+  @Test
+  void aModelThatHidesAnothersTensorIsToldOf() throws Exception {
+    try (LocalServer server = new LocalServer(data, "64MiB", "1MiB", 1);
+        TensorholdClient open = server.connect()) {
+      List.of("store", "store/w", "store/other").forEach(name -> open.create(model(name)));
+      String servers = "--servers=" + server.address();
+      assertThat(RanCommand.of("stat", "store/w", servers).err()).contains("hides w of store");
+      assertThat(RanCommand.of("stat", "store/other", servers).err()).isEmpty();
+    }
+  }
 }

@@ -255,6 +255,7 @@ public final class ApiServer implements AutoCloseable {
 
   /** Starts to listen. */
   public void start() throws IOException {
+    set(false, HealthStatusManager.SERVICE_NAME_ALL_SERVICES); // gRPC's default is SERVING
     if (local != null) {
       Files.deleteIfExists(local); // of a server that was killed
     }

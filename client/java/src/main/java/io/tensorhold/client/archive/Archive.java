@@ -166,6 +166,7 @@ public final class Archive implements Closeable {
   public void requireCheckpoints(List<String> names) throws IOException {
     for (ObjectStore.Entry entry : manifests()) {
       if (names.contains(name(entry)) && recordedTime(entry).isEmpty()) {
+        var _ = latestReadable(); // if none is, it says why, such as a wrong key
         throw new ArchiveException(
             store + "/" + entry.name(),
             "is damaged, or no checkpoint: move it away, or prune it by its name");
