@@ -58,7 +58,8 @@ tensorhold_run() {
   jars=$(tensorhold_jars "$lib")${tensorhold_examples:+$tensorhold_examples/*}
   tensorhold_environment
   # shellcheck disable=SC2086
-  CLASSPATH=${jars%:} exec "$JAVA" ${archive:+"$archive"} $brief $commit "${tensorhold_flags[@]}" -Djava.library.path="$lib" \
+  CLASSPATH=${jars%:} exec "$JAVA" ${archive:+"$archive"} $brief $commit "${tensorhold_flags[@]}" \
+    ${CLASSPATH:+"-Dtensorhold.callers.classpath=$CLASSPATH"} -Djava.library.path="$lib" \
     $least -Xmx"${TENSORHOLD_HEAP:-$heap}" ${TENSORHOLD_JVM:-} io.tensorhold.cli.Main "$@"
 }
 # SIMD kernels are not inlined into their callers: a large caller can exhaust the compiler's inlining budget half way

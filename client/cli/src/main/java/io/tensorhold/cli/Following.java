@@ -11,6 +11,7 @@ import java.io.Closeable;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
+import java.util.Optional;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
@@ -221,6 +222,10 @@ final class Following implements Closeable {
     }
     // What it prints is not mixed with the names of versions.
     ProcessBuilder shell = new ProcessBuilder("sh", "-c", "exec >&2\n" + command).inheritIO();
+    // The launcher names its own jars there.
+    shell.environment().remove("CLASSPATH", System.getProperty("java.class.path"));
+    Optional.ofNullable(System.getProperty("tensorhold.callers.classpath"))
+        .ifPresent(own -> shell.environment().put("CLASSPATH", own));
     shell.environment().put("TENSORHOLD_VERSION", version);
     shell.environment().put("TENSORHOLD_OUT", copy.path().toString());
     shell.environment().putAll(copy.environment());
