@@ -21,11 +21,14 @@ import io.tensorhold.server.app.StartFailure;
 import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.TlsFiles;
 import io.tensorhold.wire.channel.TlsIdentity;
+import java.io.IOException;
 import java.lang.foreign.MemorySegment;
+import java.net.Socket;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse.BodyHandlers;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
@@ -34,6 +37,7 @@ import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import javax.net.ssl.KeyManager;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.X509KeyManager;
@@ -42,6 +46,8 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Real servers with TLS: what they let in, what they do not, and what people read then. */
 @Timeout(600)
@@ -337,5 +343,43 @@ class TlsTest {
     assertThat(TlsIdentity.ofServer(own, copy).hasAuthorityTwice()).isTrue();
     assertThat(TlsIdentity.ofServer(own, certificates.certificate("others")).hasAuthorityTwice())
         .isFalse();
+  }
+
+  /** The JDK's TLS stands in where libraries can't be run from the data directory. */
+  @ParameterizedTest
+  @ValueSource(strings = {"TLSv1.2", "TLSv1.3"})
+  void aSessionDoesNotOutlastItsAuthorityWithoutBoringSsl(String protocol) throws Exception {
+    ServerConfig.Tls tls = certificates.server("server", "servers", "clients");
+    Path clients = Files.copy(Path.of(tls.clientCa()), data.resolve("clients.pem"));
+    TlsIdentity worker = new TlsIdentity(certificates.files("servers", "worker"));
+    SSLContext resuming = SSLContext.getInstance(protocol);
+    resuming.init(
+        new KeyManager[] {worker.keyManager()}, new TrustManager[] {worker.trustManager()}, null);
+    int port = LocalCluster.freePort();
+    try (LocalCluster processes = Replicas.processes("-Dio.netty.handler.ssl.noOpenSsl=true")) {
+      processes.startServers(
+          1,
+          "--shards=1",
+          "--memory.budget=32MiB",
+          "--http.listen=127.0.0.1:" + port,
+          "--tls.certificate=" + tls.certificate(),
+          "--tls.key=" + tls.key(),
+          "--tls.ca=" + tls.ca(),
+          "--tls.client-ca=" + clients);
+      Replicas.until("an answer", () -> isAnswered(resuming, port));
+      Files.write(clients, Files.readAllBytes(certificates.certificate("others")));
+      assertThat(isAnswered(resuming, port)).isFalse();
+    }
+  }
+
+  private static boolean isAnswered(SSLContext context, int port) {
+    try (Socket socket = context.getSocketFactory().createSocket("127.0.0.1", port)) {
+      socket
+          .getOutputStream()
+          .write("GET /livez HTTP/1.0\r\n\r\n".getBytes(StandardCharsets.US_ASCII));
+      return socket.getInputStream().read() >= 0;
+    } catch (IOException refused) {
+      return false;
+    }
   }
 }

@@ -126,6 +126,9 @@ final class Authorities {
 
   /** The names of a trusted chain that all of its authorities vouch for. */
   List<String> names(X509Certificate[] chain) {
+    if (issuers(all, chain).findAny().isEmpty() && Arrays.stream(chain).noneMatch(all::contains)) {
+      return List.of(); // its authority was removed meanwhile, and with it any constraints
+    }
     List<NameConstraints> constraints =
         Stream.concat(
                 Arrays.stream(chain).skip(1),

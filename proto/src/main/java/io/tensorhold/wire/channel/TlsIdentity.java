@@ -31,6 +31,8 @@ import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.SSLEngine;
+import javax.net.ssl.SSLSession;
+import javax.net.ssl.SSLSocket;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.X509ExtendedKeyManager;
 import javax.net.ssl.X509ExtendedTrustManager;
@@ -368,12 +370,24 @@ public final class TlsIdentity {
     public void checkClientTrusted(X509Certificate[] chain, String type, Socket socket)
         throws CertificateException {
       current().authorities().of(chain).checkClientTrusted(chain, type, socket);
+      forbidResuming(socket instanceof SSLSocket secure ? secure.getHandshakeSession() : null);
     }
 
     @Override
     public void checkClientTrusted(X509Certificate[] chain, String type, SSLEngine engine)
         throws CertificateException {
       current().authorities().of(chain).checkClientTrusted(chain, type, engine);
+      forbidResuming(engine == null ? null : engine.getHandshakeSession());
+    }
+
+    /**
+     * A resumed session asks no trust manager, so it would outlast its certificate and authority.
+     * The JDK, whose TLS stands in where BoringSSL can't be loaded, has no switch for that.
+     */
+    private static void forbidResuming(@Nullable SSLSession session) {
+      if (session != null) {
+        session.invalidate();
+      }
     }
 
     @Override
