@@ -15,6 +15,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import javax.net.ssl.TrustManager;
@@ -76,6 +77,7 @@ public final class S3Provider implements ObjectStoreProvider {
           "an archive in S3 is s3://BUCKET or s3://BUCKET/FOLDER, without ? and #");
     }
     try {
+      requireNamedProfile();
       return new S3Store(client(), bucket, address.getPath());
     } catch (SdkException | IllegalArgumentException e) {
       throw new IOException("%s: %s".formatted(address, e.getMessage()), e);
@@ -169,6 +171,19 @@ public final class S3Provider implements ObjectStoreProvider {
   /** An empty variable counts as not set. */
   private Optional<String> variable(String name) {
     return Optional.ofNullable(environment.get(name)).filter(value -> !value.isEmpty());
+  }
+
+  /** The SDK would go on without it, and so to Amazon in place of the profile's endpoint. */
+  private void requireNamedProfile() {
+    Optional<String> named = variable("AWS_PROFILE").filter(name -> !name.equals("default"));
+    if (named.isPresent()) {
+      Set<String> known = ProfileFile.defaultProfileFile().profiles().keySet();
+      if (!known.contains(named.get())) {
+        throw new IllegalArgumentException(
+            "AWS_PROFILE: value=%s allowed=%s, the profiles of ~/.aws/config and credentials"
+                .formatted(named.get(), known));
+      }
+    }
   }
 
   private static Optional<String> inProfile(String key) {

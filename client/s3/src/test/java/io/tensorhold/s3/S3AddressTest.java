@@ -4,7 +4,9 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.archive.Archive;
 import java.io.IOException;
+import java.net.URI;
 import java.util.List;
+import java.util.Map;
 import org.junit.jupiter.api.Test;
 
 /** Addresses that are refused before any request is sent. */
@@ -24,5 +26,12 @@ class S3AddressTest {
           .hasMessageNotContaining("hidden")
           .hasNoCause();
     }
+  }
+
+  @Test
+  void aMistypedProfileDoesNotLeadToAmazon() {
+    S3Provider provider = new S3Provider(Map.of("AWS_PROFILE", "no-such-profile"));
+    assertThatThrownBy(() -> provider.open(URI.create("s3://bucket")))
+        .hasMessageContaining("AWS_PROFILE: value=no-such-profile");
   }
 }
