@@ -1,5 +1,6 @@
 package io.tensorhold.server.admin;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.FormatLevel;
@@ -23,6 +24,9 @@ final class FormatUpgrade {
   private final ClusterSurvey survey;
   private final ClusterSecret secret;
 
+  /** For a cluster without a secret. One that this server has received can be any caller's. */
+  private final ByteString drawn = ClusterSecret.draw();
+
   FormatUpgrade(CatalogLog catalog, ClusterSurvey survey, ClusterSecret secret) {
     this.catalog = catalog;
     this.survey = survey;
@@ -38,8 +42,9 @@ final class FormatUpgrade {
    */
   Optional<String> advance() {
     int present = catalog.state().formatLevel();
-    if (secret.value().isEmpty()) {
-      secret.give(ClusterSecret.draw(), present);
+    boolean first = !secret.required();
+    if (first) {
+      secret.give(drawn, present);
     }
     List<Server> servers = catalog.state().map().getServersList();
     Map<String, PeerStatus> answers = survey.reports();
@@ -48,7 +53,8 @@ final class FormatUpgrade {
             .mapToInt(PeerStatus::formatLevel)
             .reduce(FormatLevel.LATEST, Math::min);
     if (accepted > present && answers.size() == servers.size()) {
-      CatalogCommand.Upgrade upgrade = secret.upgradeTo(accepted);
+      CatalogCommand.Upgrade upgrade =
+          secret.upgradeTo(accepted).toBuilder().setSecret(first ? drawn : secret.value()).build();
       catalog.append(CatalogCommand.newBuilder().setUpgrade(upgrade).build()).join();
       log.info(
           "all servers can read format level {}: those of earlier releases are refused from now on",

@@ -2,6 +2,7 @@ package io.tensorhold.server.admin;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.FormatLevel;
@@ -102,5 +103,25 @@ class FormatUpgradeTest {
     accepted.replaceAll((id, level) -> FormatLevel.LATEST);
     assertThat(upgrade(true).advance()).get().asString().contains("for s1:1:");
     assertThat(catalog.state().formatLevel()).isEqualTo(FormatLevel.RELEASE_0_2);
+  }
+
+  /** Until the catalog has a secret, a server takes one from whoever polls it. */
+  @Test
+  void aSecretThatTheLeaderWasGivenDoesNotBecomeTheClusters() {
+    ByteString strangers = ClusterSecret.draw();
+    ClusterSecret secret = new ClusterSecret(false);
+    secret.follow(catalog.state());
+    secret.give(strangers, FormatLevel.RELEASE_0_2);
+    ClusterSurvey survey =
+        new ClusterSurvey(
+            catalog.server(server(ME)),
+            other -> {
+              secret.give(strangers, FormatLevel.RELEASE_0_2);
+              return poll(other);
+            },
+            secret,
+            () -> false);
+    assertThat(new FormatUpgrade(catalog, survey, secret).advance()).isEmpty();
+    assertThat(catalog.state().secret()).hasSize(ClusterSecret.BYTES).isNotEqualTo(strangers);
   }
 }
