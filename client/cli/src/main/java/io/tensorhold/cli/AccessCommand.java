@@ -371,7 +371,7 @@ final class AccessCommand implements Callable<Integer> {
           token == null
               ? name
                   + (name.startsWith("cert:")
-                      ? " is revoked. Certificates with that name now count under their next one that has grants: see docs/access.md"
+                      ? " is revoked. Certificates with that name now count under their next one that is an identity: see docs/access.md"
                       : " is revoked, with all its tokens")
               : "token %s of %s is revoked".formatted(token, name),
           access -> access.revoke(name, id));
