@@ -21,7 +21,8 @@ import org.jspecify.annotations.Nullable;
  * <p>The Hub's clients cache files by hash for all revisions of a repository, and a commit that
  * comes over gRPC can list any hash. So the first whole download of each file is hashed, and its
  * last piece is withheld if the hash is false. A file is not hashed before its download: that can
- * take longer than clients wait. It is before a commit keeps it in place of an upload. Thread-safe.
+ * take longer than clients wait. A commit does hash a file that it keeps in place of an upload.
+ * Thread-safe.
  */
 final class HashChecks {
   private static final int KEPT = 16_384;

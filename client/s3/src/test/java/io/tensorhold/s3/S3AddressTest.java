@@ -30,7 +30,13 @@ class S3AddressTest {
 
   @Test
   void aMistypedProfileDoesNotLeadToAmazon() {
-    S3Provider provider = new S3Provider(Map.of("AWS_PROFILE", "no-such-profile"));
+    S3Provider provider =
+        new S3Provider(
+            Map.of(
+                "AWS_PROFILE",
+                "no-such-profile",
+                "AWS_DEFAULT_REGION",
+                "eu-west-1")); // or the SDK would ask for one
     assertThatThrownBy(() -> provider.open(URI.create("s3://bucket")))
         .hasMessageContaining("AWS_PROFILE: value=no-such-profile");
   }

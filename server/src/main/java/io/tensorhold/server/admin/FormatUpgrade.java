@@ -53,8 +53,10 @@ final class FormatUpgrade {
             .mapToInt(PeerStatus::formatLevel)
             .reduce(FormatLevel.LATEST, Math::min);
     if (accepted > present && answers.size() == servers.size()) {
-      CatalogCommand.Upgrade upgrade =
-          secret.upgradeTo(accepted).toBuilder().setSecret(first ? drawn : secret.value()).build();
+      CatalogCommand.Upgrade.Builder upgrade =
+          CatalogCommand.Upgrade.newBuilder()
+              .setFormatLevel(accepted)
+              .setSecret(first ? drawn : secret.value());
       catalog.append(CatalogCommand.newBuilder().setUpgrade(upgrade).build()).join();
       log.info(
           "all servers can read format level {}: those of earlier releases are refused from now on",
