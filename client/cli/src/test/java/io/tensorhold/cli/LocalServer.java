@@ -50,6 +50,20 @@ final class LocalServer implements AutoCloseable {
     return new LocalServer(data, "", member.address(), memory("64MiB"), "1MiB", 4, 0, tls);
   }
 
+  /** One that joins with an address where the others don't reach it, and so gets no catalog. */
+  static LocalServer joiningAs(String advertised, LocalServer member, Path data)
+      throws IOException {
+    return new LocalServer(
+        data,
+        advertised,
+        member.address(),
+        memory("64MiB"),
+        "1MiB",
+        4,
+        0,
+        ServerConfig.DEFAULTS.tls());
+  }
+
   /** One that clients reach at another address, and not through a socket of this machine. */
   static LocalServer behind(String advertised, Path data) throws IOException {
     return new LocalServer(

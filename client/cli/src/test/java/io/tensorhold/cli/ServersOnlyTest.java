@@ -18,7 +18,15 @@ import io.grpc.stub.StreamObserver;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.GetClusterMapRequest;
 import io.tensorhold.server.app.ServerConfig;
+import io.tensorhold.server.catalog.ClusterSecret;
+import io.tensorhold.server.catalog.FormatLevel;
+import io.tensorhold.server.rpc.replication.ReplicationGrpc;
+import io.tensorhold.server.rpc.replication.SurveyAnswer;
+import io.tensorhold.server.rpc.replication.SurveyRequest;
 import io.tensorhold.wire.channel.ChannelSettings;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
@@ -117,6 +125,34 @@ class ServersOnlyTest {
                         .count()
                     == 2);
         refusesClients(joiner);
+      }
+    }
+  }
+
+  @Test
+  void serverWithoutACatalogTakesNoSecretButItsClusters() throws Exception {
+    try (Socket closed = new Socket();
+        LocalServer founder = new LocalServer(data.resolve("founder"), "64MiB");
+        TensorholdClient client = founder.connect()) {
+      closed.bind(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0));
+      String unreached = "127.0.0.1:" + closed.getLocalPort();
+      try (LocalServer joiner = LocalServer.joiningAs(unreached, founder, data.resolve("joiner"))) {
+        ManagedChannel channel = channel(joiner);
+        try {
+          SurveyAnswer answer =
+              ReplicationGrpc.newBlockingStub(channel)
+                  .survey(
+                      SurveyRequest.newBuilder()
+                          .setClusterId(client.map().getClusterId())
+                          .setSecret(ClusterSecret.draw())
+                          .setFormatLevel(FormatLevel.LATEST)
+                          .build());
+          assertThat(answer.getServer().getAddress()).isEqualTo(unreached);
+          assertThat(answer.toBuilder().clearServer().build())
+              .isEqualTo(SurveyAnswer.getDefaultInstance());
+        } finally {
+          channel.shutdownNow();
+        }
       }
     }
   }

@@ -6,6 +6,7 @@ import io.tensorhold.server.admin.ClusterSurvey;
 import io.tensorhold.server.app.DataDirectory.Identity;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor.Misaddressed;
 import io.tensorhold.server.rpc.peer.ClusterClient;
 import java.util.concurrent.CompletableFuture;
@@ -45,6 +46,7 @@ final class Membership {
   private final DataDirectory data;
   private final ClusterClient far;
   private final Function<String, Server> serverOf;
+  private final ClusterSecret secret;
 
   /** Whether it creates a cluster only because it has no data and nobody to join. */
   private boolean createsUnasked;
@@ -54,7 +56,9 @@ final class Membership {
       ServerConfig config,
       DataDirectory data,
       ClusterClient far,
-      Function<String, Server> serverOf) {
+      Function<String, Server> serverOf,
+      ClusterSecret secret) {
+    this.secret = secret;
     this.config = config;
     this.data = data;
     this.far = far;
@@ -88,6 +92,9 @@ final class Membership {
     boolean lostLogs = !logs && (known.founded() || data.hasShards());
     if (joins && map == null && lostLogs) { // only the others can replace it
       map = retrying(() -> far.rejoin(serverOf.apply(known.serverId()), known.clusterId()));
+    }
+    if (map != null) {
+      secret.expect(map);
     }
     if (map != null && !logs && holdsReplicas(map, known.serverId())) {
       return replaced(known);
@@ -198,7 +205,7 @@ final class Membership {
   }
 
   private Identity joined(Identity joiner, @Nullable Identity before) {
-    var _ = retrying(() -> join(joiner, before));
+    secret.expect(retrying(() -> join(joiner, before)));
     Identity member = joiner.asMember();
     data.identify(member);
     return member;

@@ -3,6 +3,7 @@ package io.tensorhold.server.app;
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.rpc.peer.ClusterClient;
 import io.tensorhold.server.rpc.peer.JoinCheck;
@@ -35,6 +36,7 @@ final class ServingWatch implements AutoCloseable {
 
   private final ClusterNode node;
   private final ClusterClient joined;
+  private final ClusterSecret secret;
   private final OwnAddress address;
   private final DataDirectory data;
   private final @Nullable TlsIdentity tls;
@@ -50,7 +52,12 @@ final class ServingWatch implements AutoCloseable {
    * @param joined the cluster that it was started to join
    */
   ServingWatch(
-      ClusterNode node, ClusterClient joined, DataDirectory data, @Nullable TlsIdentity tls) {
+      ClusterNode node,
+      ClusterClient joined,
+      ClusterSecret secret,
+      DataDirectory data,
+      @Nullable TlsIdentity tls) {
+    this.secret = secret;
     this.node = node;
     this.joined = joined;
     this.address = new OwnAddress(node, joined, tls);
@@ -129,7 +136,7 @@ final class ServingWatch implements AutoCloseable {
    */
   private boolean refusedBy(ClusterClient others) {
     try {
-      var _ = others.rejoin(node.me(), node.clusterId());
+      secret.expect(others.rejoin(node.me(), node.clusterId()));
       return false;
     } catch (Refusal e) {
       return e.details().containsKey("removed");

@@ -129,13 +129,13 @@ public final class TensorholdServer implements AutoCloseable {
           id ->
               Server.newBuilder().setId(id).setAddress(address).setRaftAddress(raftAddress).build();
       host.requireSameCluster(data, !config.joinAddresses().isEmpty());
-      Membership membership = new Membership(config, data, far, serverOf);
+      ClusterSecret secret = new ClusterSecret(config.upgrade().reversible());
+      Membership membership = new Membership(config, data, far, serverOf, secret);
       DataDirectory.Identity identity = membership.identity();
       host.follow(data);
       me = serverOf.apply(identity.serverId());
       clusterId = identity.clusterId();
       final RocksDbResources rocks = add(new RocksDbResources(cache.bytes()));
-      ClusterSecret secret = new ClusterSecret(config.upgrade().reversible());
       TrafficCounters traffic = new TrafficCounters();
       PeerCalls calls = new PeerCalls(secret, tls, traffic);
       ReplicaClient others = new ReplicaClient(clusterId, far, calls);
@@ -250,7 +250,7 @@ public final class TensorholdServer implements AutoCloseable {
                   fullDisk,
                   readiness::problems,
                   far::map));
-      watch = add(new ServingWatch(node, far, data, tls));
+      watch = add(new ServingWatch(node, far, secret, data, tls));
       server.start();
       if (http != null) {
         TlsFiles own = config.tls().files();

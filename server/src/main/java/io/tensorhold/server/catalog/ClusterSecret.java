@@ -1,6 +1,7 @@
 package io.tensorhold.server.catalog;
 
 import com.google.protobuf.ByteString;
+import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import java.nio.charset.StandardCharsets;
 import java.security.GeneralSecurityException;
@@ -15,7 +16,8 @@ import javax.crypto.spec.SecretKeySpec;
  *
  * <p>It is in the catalog. A server whose catalog does not have it yet, because it has just joined
  * or was down for long, receives it from a server that polls it at its address in the cluster's
- * map. Under TLS only a server's certificate can answer there.
+ * map. Under TLS only a server's certificate can answer there. Anybody can poll it, so it takes
+ * only a secret that fits the {@link #check} which the cluster told it as it joined.
  *
  * <p>Calls carry an HMAC of the method's name, not the secret. They are refused without one as soon
  * as the catalog has a secret. A cluster of the first release gets that as its {@link FormatLevel}
@@ -31,6 +33,9 @@ public final class ClusterSecret {
   private final boolean reversible;
   private volatile CatalogState catalog = new CatalogState();
   private volatile ByteString received = ByteString.EMPTY;
+
+  /** The {@link #check} of the cluster's secret; empty if no other server has told it. */
+  private volatile ByteString expected = ByteString.EMPTY;
 
   /**
    * The secret as a server knows it.
@@ -85,12 +90,38 @@ public final class ClusterSecret {
 
   /**
    * Sets the secret as received from another server; that of the catalog has precedence. It is
-   * declined if the cluster has none yet, and this server keeps it so.
+   * declined if it is not the one expected, or if the cluster has none yet and this server keeps it
+   * so.
    *
    * @param level the cluster's format level
    */
-  public void give(ByteString secret, int level) {
-    received = acceptedLevel(level) < FormatLevel.RELEASE_0_2 ? ByteString.EMPTY : secret;
+  public synchronized void give(ByteString secret, int level) {
+    if (expected.isEmpty()) {
+      received = acceptedLevel(level) < FormatLevel.RELEASE_0_2 ? ByteString.EMPTY : secret;
+    } else if (expected.equals(check(secret))) {
+      received = secret;
+    }
+  }
+
+  /** Takes no other secret from now on than that of a map, if the map says that there is one. */
+  public synchronized void expect(ClusterMap map) {
+    if (!map.getSecretCheck().isEmpty()) {
+      expected = map.getSecretCheck();
+      received = expected.equals(check(received)) ? received : ByteString.EMPTY;
+    }
+  }
+
+  /** Whether the cluster is known to have a secret, though this server may not have it yet. */
+  public boolean exists() {
+    return required() || !expected.isEmpty();
+  }
+
+  /** What tells a secret from others, and may be shown to anybody; empty for none. */
+  public static ByteString check(ByteString secret) {
+    // No method has this name, so it is no proof.
+    return secret.isEmpty()
+        ? secret
+        : ByteString.copyFrom(hmac(secret, "check".getBytes(StandardCharsets.UTF_8)));
   }
 
   /** The part of a command that raises the cluster to a format level; it keeps the secret. */

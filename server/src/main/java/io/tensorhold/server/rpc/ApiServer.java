@@ -24,6 +24,7 @@ import io.tensorhold.server.admin.ServerReport;
 import io.tensorhold.server.admin.StoredRows;
 import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.rpc.access.AccessControl;
@@ -234,6 +235,7 @@ public final class ApiServer implements AutoCloseable {
     ClusterMap.Builder map = node.catalog().state().map().toBuilder();
     map.setAgeMs(node.catalog().silence().toMillis());
     map.setAccessControl(node.catalog().state().access().initialized());
+    map.setSecretCheck(ClusterSecret.check(node.catalog().state().secret()));
     String catalogLeader = node.catalog().leadership().leader();
     if (catalogLeader != null && map.getAgeMs() == 0) {
       map.setCatalogLeader(catalogLeader);

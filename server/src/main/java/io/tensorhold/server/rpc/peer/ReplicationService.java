@@ -90,20 +90,24 @@ public final class ReplicationService extends ReplicationGrpc.ReplicationImplBas
         reply,
         () -> {
           requireCluster(request.getClusterId());
+          SurveyAnswer.Builder answer =
+              SurveyAnswer.newBuilder()
+                  .setServer(node.me())
+                  .setKnowsSecret(PeerCalls.proven() || take(request));
+          if (!answer.getKnowsSecret() && secret.exists()) {
+            return answer.build(); // a server polls again, with the secret
+          }
           if (request.getFormatLevel() > FormatLevel.LATEST && !outdated.getAndSet(true)) {
             log.error(
                 "this server gets no replicas: its cluster writes format {}, and this release reads up to {}; start the release of the other servers here",
                 request.getFormatLevel(),
                 FormatLevel.LATEST);
           }
-          SurveyAnswer.Builder answer =
-              SurveyAnswer.newBuilder()
-                  .setServer(node.me())
-                  .setKnowsSecret(PeerCalls.proven() || take(request))
-                  .setFormatLevel(secret.acceptedLevel(request.getFormatLevel()))
-                  .setDiskFull(survey.diskFull())
-                  .setDiskFree(node.space().free())
-                  .setDiskMissing(node.space().missing());
+          answer
+              .setFormatLevel(secret.acceptedLevel(request.getFormatLevel()))
+              .setDiskFull(survey.diskFull())
+              .setDiskFree(node.space().free())
+              .setDiskMissing(node.space().missing());
           for (ShardStatus held : survey.report()) {
             answer
                 .addShardsBuilder()
