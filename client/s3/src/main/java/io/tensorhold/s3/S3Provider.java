@@ -48,6 +48,9 @@ public final class S3Provider implements ObjectStoreProvider {
   /** {@code USER@}, or {@code KEY:SECRET@} with a secret that may have slashes. */
   private static final Pattern CREDENTIALS = Pattern.compile("//([^/]*|[^/:]+:.*)@");
 
+  private static final List<String> ENDPOINTS = List.of("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL");
+  private static final Pattern URL = Pattern.compile("(?i)https?://[^\\s/]\\S*");
+
   private final Map<String, String> environment;
 
   /** Under this process's environment. */
@@ -125,12 +128,25 @@ public final class S3Provider implements ObjectStoreProvider {
                 some -> some.chunkedEncodingEnabled(false).expectContinueEnabled(false))
             .requestChecksumCalculation(RequestChecksumCalculation.WHEN_REQUIRED)
             .responseChecksumValidation(ResponseChecksumValidation.WHEN_REQUIRED);
-    String endpoint =
-        variable("AWS_ENDPOINT_URL_S3").or(() -> variable("AWS_ENDPOINT_URL")).orElse("");
-    if (!endpoint.isEmpty()) {
-      builder.endpointOverride(URI.create(endpoint));
-    }
+    endpoint().ifPresent(builder::endpointOverride);
     return builder;
+  }
+
+  /** An empty variable gives way to the other. Alone it is refused: Amazon is hardly meant. */
+  private Optional<URI> endpoint() {
+    List<String> set = ENDPOINTS.stream().filter(environment::containsKey).toList();
+    if (set.isEmpty()) {
+      return Optional.empty();
+    }
+    String name =
+        set.stream().filter(one -> variable(one).isPresent()).findFirst().orElse(set.getFirst());
+    String value = variable(name).orElse("");
+    if (!URL.matcher(value).matches()) {
+      throw new IllegalArgumentException(
+          "%s: value=\"%s\" allowed=a URL such as http://minio:9000; unset it for Amazon's S3"
+              .formatted(name, value.replaceFirst(".*@", "")));
+    }
+    return Optional.of(URI.create(value));
   }
 
   /**

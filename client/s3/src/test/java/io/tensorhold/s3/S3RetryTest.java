@@ -317,4 +317,15 @@ class S3RetryTest {
           .contains(endpoint);
     }
   }
+
+  @Test
+  void anEndpointThatIsNoUrlIsRefusedByItsName() {
+    for (String value : List.of("", "minio:9000", "localhost", "key:secret@minio")) {
+      S3Provider provider = new S3Provider(Map.of("AWS_ENDPOINT_URL", value));
+      assertThatThrownBy(() -> provider.open(URI.create("s3://bucket")))
+          .isInstanceOf(IOException.class)
+          .hasMessageContaining("AWS_ENDPOINT_URL: value=")
+          .hasMessageNotContaining("secret");
+    }
+  }
 }
