@@ -163,6 +163,8 @@ def test_what_is_no_token_is_refused_without_being_shown(tmp_path: Path) -> None
     assert "words" not in str(told.value)
     with pytest.raises(tensorhold.InvalidError, match="token's file"):
         tensorhold.connect("127.0.0.1:1", token=tmp_path / "none")
+    with pytest.raises(tensorhold.InvalidError, match=r"tensorhold_\.\.\.'$"):
+        tensorhold.connect("127.0.0.1:1", token=Path("tensorhold_" + "s" * 43))
 
 
 def test_a_step_that_a_limit_stops_half_way_is_told_and_can_be_completed(

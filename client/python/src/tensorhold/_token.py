@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 import traceback
 import warnings
 from pathlib import Path
 
 from tensorhold.errors import TensorholdError, error
+
+_MADE = re.compile(r"tensorhold_[\w-]{43}")
+"""A token as the cluster makes it, which somebody may have given as the name of a file."""
 
 
 class Token:
@@ -41,7 +45,8 @@ class Token:
                     self._text, self._changed = _checked(text, f"what {self._file} holds"), changed
             except OSError as failure:
                 if not self._text:
-                    raise error("REQUEST_INVALID", f"the token's file: {failure}") from None
+                    told = _MADE.sub("tensorhold_...", f"the token's file: {failure}")
+                    raise error("REQUEST_INVALID", told) from None
             except TensorholdError:
                 if not self._text:  # otherwise it is being replaced
                     raise

@@ -29,6 +29,9 @@ public final class BearerToken {
   private static final int RANDOM_BYTES = 32;
   private static final Pattern TOKEN = Pattern.compile("[!-~]{1,4096}");
 
+  /** What {@link #random} makes. */
+  private static final Pattern MADE = Pattern.compile(PREFIX + "[\\w-]{43}");
+
   private record Read(String text, @Nullable FileTime changed) {}
 
   private final @Nullable Path file;
@@ -46,6 +49,10 @@ public final class BearerToken {
 
   /** The token in a file. */
   public static BearerToken in(Path file) {
+    if (MADE.matcher(file.toString().strip()).matches() && !Files.exists(file)) {
+      throw new IllegalArgumentException(
+          "the name of the token's file is a token: put it in a file, or in TENSORHOLD_TOKEN");
+    }
     BearerToken token = new BearerToken("", file);
     var _ = token.text();
     return token;

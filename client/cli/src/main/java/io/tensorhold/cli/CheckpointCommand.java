@@ -216,6 +216,8 @@ final class CheckpointCommand implements Callable<Integer> {
         tensorhold_checkpoint_timestamp_seconds{archive="%s"} %d
         """
             .formatted(archive.replace("\n", "\\n"), ended.getEpochSecond()));
+    // The collector is another user, and a job that handles keys has a strict umask.
+    var _ = whole.toFile().setReadable(true, false);
     Files.move(whole, file, StandardCopyOption.ATOMIC_MOVE);
   }
 

@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.ListModelsResponse;
@@ -9,7 +10,10 @@ import io.tensorhold.wire.BearerToken;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.attribute.PosixFilePermission;
+import java.nio.file.attribute.PosixFilePermissions;
 import java.util.List;
+import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
@@ -75,6 +79,16 @@ class ScriptedCommandsTest {
   }
 
   @Test
+  void metricIsForAnotherUserToRead() throws IOException {
+    Path file = folder.resolve("read.prom");
+    Files.createFile( // left by a run that was killed, under umask 077
+        folder.resolve("read.prom.new"),
+        PosixFilePermissions.asFileAttribute(PosixFilePermissions.fromString("rw-------")));
+    var _ = RanCommand.of("checkpoint", "none", folder + "/a", server, "--metrics-file=" + file);
+    assertThat(Files.getPosixFilePermissions(file)).contains(PosixFilePermission.OTHERS_READ);
+  }
+
+  @Test
   void metricOfARefusedAddressHasNoSecret() throws IOException {
     Path file = folder.resolve("refused.prom");
     String archive = "s3://KEY:SE/CRET@bucket/x?token=SECRET";
@@ -90,7 +104,11 @@ class ScriptedCommandsTest {
         .contains("is a token")
         .doesNotContain(token);
     assertThat(RanCommand.of("ls", "--token-file=" + token, server).err())
-        .contains("tensorhold_...")
+        .contains("is a token")
         .doesNotContain(token);
+    assertThatThrownBy(() -> BearerToken.of(Map.of("TENSORHOLD_TOKEN_FILE", token)))
+        .hasMessageContaining("is a token")
+        .hasMessageNotContaining(token)
+        .hasNoCause();
   }
 }
