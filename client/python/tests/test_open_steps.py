@@ -163,3 +163,17 @@ def test_weights_of_an_asp_model_are_put_back_that_are_not_finite(client, name, 
         expected[0].bias.data[0] = -torch.inf
         net.load_state_dict(expected.state_dict())
     assert_stored(client, name, expected, tolerance=0)
+
+
+def test_a_batch_whose_gradients_have_partly_left_cannot_be_left_out(client, name):
+    net = torch.nn.ParameterList([torch.zeros(2), torch.zeros(2)])
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, overlap=True, bucket_bytes=8)
+        net[0].sum().backward()  # its bucket waits for the other one, so nothing has left
+        optimizer.zero_grad()
+        net[1].sum().backward()
+        with pytest.raises(tensorhold.InvalidError, match="have left already"):
+            optimizer.zero_grad()
+        optimizer.step()
+    assert [one.tolist() for one in net] == [[0, 0], [-1, -1]]

@@ -139,3 +139,40 @@ def test_a_reader_that_is_used_again_reads_the_checkpoint_that_has_the_name_now(
         dcp.save(saved, storage_writer=StoreWriter(client, name, overwrite=True))
         dcp.load(loaded, storage_reader=reader)
         assert loaded == saved
+
+
+@pytest.mark.parametrize("steps", [0, 1])
+def test_trained_weights_are_loaded_again_after_others_were_pushed(client, name, steps):
+    net, plain = network(), network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        train(net, optimizer)
+        trained = copy.deepcopy(net.state_dict())
+        push_state_dict(client, name, network().state_dict())
+        client.versions(name).seal("average")
+        assert_stored(client, name, network())
+        for one, stepping in (net, optimizer), (plain, torch.optim.SGD(plain.parameters(), 1.0)):
+            one.load_state_dict(trained)
+            for _ in range(steps):
+                one[0].bias.grad = torch.ones_like(one[0].bias)
+                stepping.step()
+    assert_stored(client, name, plain)
+
+
+@pytest.mark.parametrize("then", ["pull", "close", "edit and pull"])
+def test_a_version_in_the_module_is_stored_unless_the_present_is_pulled_again(client, name, then):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    client.versions(name).seal("first")
+    with client.join(name, 0, 1) as worker:
+        train(net, RemoteOptimizer(net, worker))
+        pull_state_dict(client, name)  # sends the buffers
+        right = copy.deepcopy(net) if then != "close" else network()
+        pull_state_dict(client, name, net, version="first")
+        if then == "edit and pull":
+            for one in net, right:
+                torch.nn.init.ones_(one[0].bias)
+        if then != "close":
+            pull_state_dict(client, name, net)
+    assert_stored(client, name, right)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 
@@ -245,3 +246,54 @@ def test_an_overflow_of_rows_that_zero_grad_has_dropped_is_forgotten(client, nam
             scaler.update()
             assert (scaler.get_scale(), worker.last_step) == (scale, 1)
         words.close()
+
+
+class Forwarding:
+    """A wrapper as libraries have them: it passes on what is read, not what is set."""
+
+    def __init__(self, optimizer):
+        self.optimizer = optimizer
+
+    def __getattr__(self, name):
+        return getattr(self.optimizer, name)
+
+
+def of_fabric(optimizer):
+    return (
+        pytest.importorskip("lightning.fabric")
+        .Fabric(accelerator="cpu")
+        .setup_optimizers(optimizer)
+    )
+
+
+@pytest.mark.parametrize("habit", ["forwarding", "fabric", "clipping hook", "frozen"])
+def test_two_ranks_under_a_scaler_train_as_one_optimizer_does(client, name, habit):
+    def train(net, optimizer, overflows):
+        scaler = torch.amp.GradScaler("cpu")
+        if habit == "clipping hook":
+            optimizer.register_step_pre_hook(
+                lambda *_: torch.nn.utils.clip_grad_value_(net.parameters(), 0.5)
+            )
+        optimizer = {"forwarding": Forwarding, "fabric": of_fabric}.get(habit, lambda one: one)(
+            optimizer
+        )
+        for step in range(4):
+            optimizer.zero_grad(set_to_none=False)
+            net.bias.requires_grad_(habit != "frozen" or step == 0)
+            factor = torch.inf if overflows and step == 2 else 1.0
+            scaler.scale(net(torch.ones(1)).sum() * factor).backward()
+            scaler.step(optimizer)
+            scaler.update()
+        return [net.weight.item(), net.bias.item(), scaler.get_scale()]
+
+    net = torch.nn.Linear(1, 1)
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    copies = [copy.deepcopy(net) for _ in range(2)]
+    right = train(net, torch.optim.SGD(net.parameters(), PLAIN.hyper["lr"]), overflows=True)
+
+    def work(rank):
+        with client.join(name, rank, 2) as worker:
+            return train(copies[rank], RemoteOptimizer(copies[rank], worker), overflows=rank == 1)
+
+    with ThreadPoolExecutor(2) as threads:
+        assert list(threads.map(work, range(2))) == [pytest.approx(right, abs=1e-5)] * 2

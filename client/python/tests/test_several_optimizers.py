@@ -75,22 +75,26 @@ def test_a_module_that_the_open_worker_of_another_model_trains_is_told(client, n
     assert_stored(client, name, network())
 
 
-def test_the_scale_of_a_step_that_failed_is_not_applied_to_the_next(client, name):
+@pytest.mark.parametrize("ranks", [1, 2])
+@pytest.mark.parametrize("then", ["update", "none", "zeros"])
+def test_the_scale_of_a_step_that_failed_is_not_applied_to_the_next(client, name, ranks, then):
     net = nn.ParameterList([torch.zeros(1)])
-    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
-    with client.join(name, 0, 2) as worker:
-        client.join(name, 1, 2).close()
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=ranks)
+    with client.join(name, 0, ranks) as worker:
+        if ranks == 2:
+            client.join(name, 1, 2).close()
         optimizer, scaler = RemoteOptimizer(net, worker), torch.amp.GradScaler("cpu")
 
         def step(maximize: bool) -> None:
-            optimizer.zero_grad()
+            net.zero_grad(set_to_none=then != "zeros")
             optimizer.param_groups[0]["maximize"] = maximize
             scaler.scale(net[0].sum()).backward()
             scaler.step(optimizer)
 
         with pytest.raises(tensorhold.InvalidError, match="maximize"):
             step(True)
-        scaler.update()
+        if then == "update":
+            scaler.update()
         step(False)
     assert net[0].item() == -1
 

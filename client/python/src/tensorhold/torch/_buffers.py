@@ -38,6 +38,7 @@ from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
 from tensorhold.torch._loading import load_copies, state_of
 from tensorhold.torch._marks import Mark, checksum
+from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._sources import source_of
 from tensorhold.torch.state import (
     Array,
@@ -121,6 +122,7 @@ class Buffers:
         others = [one for one in edits.modules if not _state([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
         self._marks: dict[str, Mark | None] = {}
+        self._pushed = Pushed()
         self._dtypes: dict[str, torch.dtype] = {}
         """The first that each tensor had."""
         self._sent: set[str] = set()
@@ -181,6 +183,17 @@ class Buffers:
             kept = _fits(model, stored, tensor) and not self._is_trained(model[stored].name)
             if kept and filled(tensor):
                 self._marks[model[stored].name] = self._mark(model[stored].name, tensor)
+                self._pushed.forget(model[stored].name)
+
+    def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
+        """Has tensors be sent whole in place of pushed values, once the program writes to them."""
+        for name, tensor in _state(self._modules).items():
+            if (
+                name in values
+                and _fits(self._core.model, name, tensor)
+                and not self._is_trained(name)
+            ):
+                self._pushed.note(name, tensor, values[name])
 
     def _mark(self, name: str, tensor: torch.Tensor) -> Mark:
         if name in self._trained_first:
@@ -352,6 +365,7 @@ class Buffers:
         self._warn_of_truncated(state)
         if exactly:
             self._warn_of_removed(state)
+        self._marks.update(dict.fromkeys(self._pushed.take_written()))
         moved, due = self._moved(state), self._due(state)
         for stored, tensor in state.items():
             if not _fits(model, stored, tensor) or self._is_trained(model[stored].name):

@@ -19,6 +19,7 @@ from tensorhold.errors import InvalidError, error
 from tensorhold.model import Model
 from tensorhold.torch._bulk import copy, same
 from tensorhold.torch._holders import Filled, add_holder, holders_of_model, holders_of_process
+from tensorhold.torch._pushed import Pushed
 from tensorhold.worker import Worker
 
 Named = tuple[torch.nn.Module, Mapping[str, str]]
@@ -106,6 +107,7 @@ class Edits:
         """What the store gave last, on the host. No step writes to it: one may never end."""
         self._of_last_step: dict[str, torch.Tensor] = {}
         """What `_latest` had before changes were sent, until the next step."""
+        self._pushed = Pushed()
         self._stamps: dict[str, object] = {}
         """By name: `_WRITING` while a step writes to the tensor, and a new object after that."""
         self._turn = asyncio.Lock()
@@ -148,6 +150,7 @@ class Edits:
         """Takes a tensor's present values for the store's."""
         self.tensors[name] = tensor
         self._of_last_step.pop(name, None)
+        self._pushed.forget(name)
         if self._counts:
             self._latest[name] = tensor.detach().to("cpu", copy=True)
 
@@ -211,6 +214,8 @@ class Edits:
         # A reader in another thread may be sending values that the program has put back since.
         if self._turn.locked() or self.any():
             self._loop.run(self.send_all())
+        for name in tensors:
+            self._pushed.forget(name)  # the step goes on from those values
         self._sent.clear()
         self._of_last_step.clear()
 
@@ -325,6 +330,7 @@ class Edits:
 
     def changes(self) -> dict[str, torch.Tensor]:
         """Copies of the values that have changed, by name."""
+        self._latest.update(self._pushed.take_written())
         # A peer that is being closed sends its inner steps before its heartbeats end.
         live = [one for one in list(self._peers) if not one._core._beat.done()]
         outer = [self.outer, *(one.outer for one in live)]
@@ -422,3 +428,9 @@ class Edits:
             if filled(tensor):
                 self.watch(name, tensor)
                 self._core.model._renew_pulls(through[name], through)
+
+    def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
+        """Has tensors be compared with pushed values, once the program writes to them."""
+        for name in self._latest.keys() & values.keys():
+            if has_elements(self.tensors[name]):
+                self._pushed.note(name, self.tensors[name], values[name])

@@ -9,7 +9,7 @@ import os
 import threading
 import warnings
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 import torch
@@ -28,11 +28,16 @@ class Holder(Protocol):
     def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's, and not for work of the program."""
 
+    def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
+        """Learns of values, by their names in the model, that a push has assigned there."""
+
 
 _LOCKS: dict[int, threading.Lock] = {}
 """By process: one of a parent may be held for ever in its fork."""
 _HOLDERS: weakref.WeakKeyDictionary[Holder, tuple[int, str, int]] = weakref.WeakKeyDictionary()
 """With the model of each."""
+_OF_VERSION: dict[tuple[int, str, int], dict[object, int]] = {}
+"""By model, the places that a version was last pulled to, with their counts of writes."""
 
 
 def _key(cluster: Cluster, model: Model) -> tuple[int, str, int]:
@@ -69,6 +74,34 @@ def tell_pulled(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor])
     places = {place_of(one) for one in tensors}
     for holder in holders_of_model(cluster, model) if places else ():
         holder.pulled(lambda one: place_of(one) in places, model)
+
+
+def tell_pushed(cluster: Cluster, model: Model, values: Mapping[str, torch.Tensor]) -> None:
+    for holder in holders_of_model(cluster, model):
+        holder.pushed(values)
+
+
+def note_version(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor]) -> None:
+    """Notes tensors that have got the values of a version."""
+    if holders_of_model(cluster, model):
+        places = {place_of(one): writes(one) for one in tensors}
+        _OF_VERSION.setdefault(_key(cluster, model), {}).update(places)
+
+
+def drop_version(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor]) -> None:
+    """Keeps a version's values from being sent, of tensors that are about to get the present ones.
+
+    The program has only looked at that version.
+    """
+    noted = _OF_VERSION.get(_key(cluster, model), {})
+    tell_pulled(
+        cluster, model, [one for one in tensors if noted.pop(place_of(one), -1) == writes(one)]
+    )
+
+
+def writes(tensor: torch.Tensor) -> int:
+    """How often a tensor was changed in place, as far as autograd knows."""
+    return 0 if tensor.is_inference() else tensor._version
 
 
 def place_of(tensor: torch.Tensor) -> object:

@@ -74,6 +74,8 @@ class Overlap:
         self._states_stored = 0
         """That of the worker's `Edits`, when the step began."""
         self._sent = 0
+        self._ended = False
+        """Whether the latest backward pass was not interrupted."""
         self._left: dict[str, tuple[torch.Tensor, int]] = {}
         """What stands in `.grad` since a gradient was sent, and its version."""
         self._kept: dict[str, Any] = {}
@@ -109,7 +111,8 @@ class Overlap:
             if not exchange.is_alone():
                 self._free()  # the step of a pass that was interrupted
                 return  # step() sends the gradients
-            self._pass = current
+            self._pass, self._ended = current, False
+            torch.autograd.Variable._execution_engine.queue_callback(self._end_pass)
         if self._step is None:
             self._begun_with = hyper()
             self._step = exchange.begin(self._begun_with)
@@ -133,6 +136,9 @@ class Overlap:
                 self._send()
         except TensorholdError as refused:
             self._refused = refused  # for step(): backward goes on
+
+    def _end_pass(self) -> None:
+        self._ended = True
 
     def _send(self) -> None:
         assert self._step is not None
@@ -223,10 +229,11 @@ class Overlap:
         Raises:
             InvalidError: the pass was complete, and the store may have made the step.
         """
-        if self._step is not None and self._refused is None and self._sent == len(self._missing):
+        complete = self._ended or self._sent == len(self._missing)
+        if self._sent and complete and self._refused is None:
             raise error(
                 "REQUEST_INVALID",
-                "zero_grad() after backward: all gradients have left already; call step() first, "
+                "zero_grad() after backward: gradients have left already; call step() first, "
                 "or use overlap=False to leave out a batch",
             )
         self._free()

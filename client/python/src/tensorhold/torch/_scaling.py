@@ -12,6 +12,7 @@ import functools
 import sys
 import warnings
 import weakref
+from collections.abc import Iterable
 from typing import Any
 
 import torch
@@ -19,6 +20,7 @@ from torch.amp.grad_scaler import OptState
 
 from tensorhold.client import Client
 from tensorhold.tables import Table
+from tensorhold.torch._holders import writes
 from tensorhold.worker import Worker
 
 Divisors = dict[tuple[str, torch.amp.GradScaler | None], float]
@@ -32,6 +34,8 @@ _WORKERS = "tensorhold_workers"
 None stands for rows that are pushed without a worker."""
 _OVERFLOWED: weakref.WeakSet[torch.amp.GradScaler] = weakref.WeakSet()
 """Scalers that were ever told of such an overflow."""
+_FORWARDING = ("__getattr__", "__getattribute__", "_step_supports_amp_scaling")
+"""Methods by which a wrapper of an optimizer passes on a scaler's question."""
 
 
 def note_divisor(client: Client, table: Table, scaler: torch.amp.GradScaler | None) -> float:
@@ -54,13 +58,66 @@ def take_tables(worker: Worker) -> Divisors:
     return _DIVISORS.pop((worker.core.cluster.map.latest.cluster_id, worker.model.id), {})
 
 
-def stepping_scaler(worker: Worker) -> torch.amp.GradScaler | None:
-    """The GradScaler that reads the calling property, if one does; warns of rows that it missed.
+class ScaledStep:
+    """A call of a GradScaler's `step`.
 
-    A scaler passes itself to no supported hook, so it is taken from the stack.
+    Args:
+        optimizer: what it steps, which may be a wrapper of the one that it asks.
     """
-    scaler = sys._getframe(2).f_locals.get("self")
-    if not isinstance(scaler, torch.amp.GradScaler):
+
+    def __init__(self, scaler: torch.amp.GradScaler, optimizer: Any) -> None:
+        self._scaler, self._key = scaler, id(optimizer)
+        self._states = scaler._per_optimizer_states
+        """The scaler replaces these at its next update."""
+        self._unscaled: list[tuple[torch.Tensor, weakref.ref[torch.Tensor], int]] = []
+        """Of a step that failed: tensors, with their gradients and the writes to these."""
+
+    def _state(self) -> dict[str, Any]:
+        current = self._scaler._per_optimizer_states is self._states
+        return self._states.get(self._key, {}) if current else {}
+
+    def failed(self, tensors: Iterable[torch.Tensor]) -> None:
+        self._unscaled = [
+            (one, weakref.ref(one.grad), writes(one.grad))
+            for one in tensors
+            if one.grad is not None
+        ]
+
+    def end_if_left(self) -> None:
+        """Has the scaler unscale again, if the program has gone on to other gradients.
+
+        A step of torch.optim doesn't fail, so the scaler takes them for unscaled until its update.
+        """
+        if self.is_under_way() and any(
+            one.grad is None or one.grad is not had() or writes(one.grad) != before
+            for one, had, before in self._unscaled
+        ):
+            self._state().update(stage=OptState.READY, found_inf_per_device={})
+
+    def is_under_way(self) -> bool:
+        """Whether the gradients are unscaled, and no step has ended since."""
+        return self._state().get("stage") is OptState.UNSCALED
+
+    def has_overflow(self) -> bool:
+        return any(self._state().get("found_inf_per_device", {}).values())
+
+    def report_overflow(self) -> None:
+        """Has the scaler, which has checked the gradients, count them as an overflow."""
+        found = torch.ones((), dtype=torch.float32, device="cpu")
+        self._state()["found_inf_per_device"][found.device] = found
+
+
+def stepping_scaler(worker: Worker) -> tuple[torch.amp.GradScaler, Any] | None:
+    """The GradScaler that reads the calling property, if one does, and what it is to step.
+
+    A scaler passes itself to no supported hook, so it is taken from the stack. Warns of rows that
+    it missed.
+    """
+    frame = sys._getframe(2)
+    while frame.f_code.co_name in _FORWARDING and frame.f_back is not None:
+        frame = frame.f_back
+    scaler, given = frame.f_locals.get("self"), frame.f_locals.get("optimizer")
+    if not isinstance(scaler, torch.amp.GradScaler) or given is None:
         return None
     divisors = take_tables(worker)
     for (table, own), scale in divisors.items():
@@ -78,7 +135,7 @@ def stepping_scaler(worker: Worker) -> torch.amp.GradScaler | None:
             f"scaler=scaler to their RemoteEmbedding, or set its attribute of that name",
             stacklevel=1,
         )
-    return scaler
+    return scaler, given
 
 
 class _RowsOptimizer:
@@ -124,19 +181,13 @@ def forget_overflow(worker: Worker) -> None:
                         found.zero_()
 
 
-def report_overflow(scaler: torch.amp.GradScaler, optimizer: Any) -> None:
-    """Has a scaler that has checked an optimizer's gradients count them as an overflow."""
-    found = torch.ones((), dtype=torch.float32, device="cpu")
-    scaler._per_optimizer_states[id(optimizer)]["found_inf_per_device"][found.device] = found
-
-
 def _share_overflow_of_rows(scaler: torch.amp.GradScaler, optimizer: Any, worker: Worker) -> None:
     """An overflow of a worker's rows is one of the optimizer whose step takes them along."""
     states = scaler._per_optimizer_states
     if any(id(worker.core) in state.get(_WORKERS, ()) for state in states.values()):
         if states[id(optimizer)]["stage"] is OptState.READY:
             scaler.unscale_(optimizer)
-        report_overflow(scaler, optimizer)
+        ScaledStep(scaler, optimizer).report_overflow()
 
 
 def drop_rows_on_overflow(scaler: torch.amp.GradScaler, optimizer: Any, worker: Worker) -> None:
@@ -155,48 +206,23 @@ def has_waiting_ranks(worker: Worker) -> bool:
     return worker.model.consistency == "bsp" and worker.model.spec.workers > 1
 
 
-def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler | None, worker: Worker) -> bool:
-    """Whether a RemoteOptimizer's `step` is to be called whatever the scaler finds.
+def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler, worker: Worker) -> bool:
+    """Whether a scaler is to call the `step` of a RemoteOptimizer or its wrapper whatever it finds.
 
     Other ranks of a BSP model would wait for a step that is left out. And a scaler refuses to
     decide about an optimizer without gradients in its groups, as that of embeddings alone is.
 
-    Lightning reads the same property to decide whether to unscale before its hooks and clipping.
-    It is told to, as for torch.optim; its scaler asks again.
+    Either way the scaler unscales before the step, as for torch.optim: hooks may clip.
     """
-    if scaler is not None:
-        _share_overflow_of_rows(scaler, optimizer, worker)
+    _share_overflow_of_rows(scaler, optimizer, worker)
+    state = scaler._per_optimizer_states[id(optimizer)]
     if has_waiting_ranks(worker):
-        return sys._getframe(2).f_code.co_name != "_optimizer_handles_unscaling"
-    if scaler is None:
-        return False
+        if state["stage"] is OptState.READY:
+            scaler.unscale_(optimizer)
+        return True
     drop_rows_on_overflow(scaler, optimizer, worker)
-    if any(scaler._per_optimizer_states[id(optimizer)]["found_inf_per_device"].values()):
+    if any(state["found_inf_per_device"].values()):
         return False  # it leaves the step out, which would count even without gradients
     return bool(worker.model.tables) and all(
         one.grad is None for group in optimizer.param_groups for one in group["params"]
     )
-
-
-def unscale(optimizer: torch.optim.Optimizer, worker: Worker) -> None:
-    """What a GradScaler does that leaves the rest to `step`: it sets these attributes."""
-    found, scale = getattr(optimizer, "found_inf", None), getattr(optimizer, "grad_scale", None)
-    inverse = None if scale is None else scale.double().reciprocal().float()
-    if found:
-        worker.core.forget_rows()
-    for group in optimizer.param_groups if found is not None else ():
-        for tensor in group["params"]:
-            if found:
-                tensor.grad = None
-            elif inverse is not None and tensor.grad is not None:
-                tensor.grad.mul_(inverse.to(tensor.grad.device))
-
-
-def scale_again(optimizer: torch.optim.Optimizer) -> None:
-    """Undoes `unscale` after a step that failed, since a GradScaler may ask for it again."""
-    # It removes these only if the step returns, and multiplies a scale that it finds.
-    scale, _ = (vars(optimizer).pop(one, None) for one in ("grad_scale", "found_inf"))
-    for group in optimizer.param_groups if scale is not None else ():
-        for tensor in group["params"]:
-            if tensor.grad is not None:
-                tensor.grad.mul_(scale.to(tensor.grad.device))

@@ -262,15 +262,17 @@ class DiLoCo:
         A scaler that asks is also told if it has unscaled the inner optimizer's gradients. It
         records that by the `id` of an optimizer, and would unscale them again.
         """
-        if (scaler := stepping_scaler(self._worker)) is None:
+        asking = stepping_scaler(self._worker)
+        if asking is None or asking[1] is not self:  # a wrapper would keep `found_inf` to itself
             return False
+        scaler, given = asking
         states = scaler._per_optimizer_states
         inner = states.get(id(self._optimizer))
         if inner is not None and inner["stage"] is OptState.UNSCALED:
             states[id(self)].update(inner)
         always = has_waiting_ranks(self._worker)
         if always and states[id(self)]["stage"] is OptState.READY:
-            scaler.unscale_(self)  # type: ignore[arg-type]
+            scaler.unscale_(given)
         drop_rows_on_overflow(scaler, self, self._worker)
         return always
 
@@ -537,6 +539,9 @@ class _Parts:
         """Takes the values of some tensors for the store's: they have just come from there."""
         for one in self.all:
             one._pulled(filled, through)
+
+    def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
+        """Nothing: a round's changes are added to whatever the store has."""
 
     async def __call__(self) -> None:
         for one in self.all:

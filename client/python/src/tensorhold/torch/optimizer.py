@@ -52,14 +52,12 @@ from tensorhold.torch._refused import Attempt
 from tensorhold.torch._row_rates import RowRates
 from tensorhold.torch._saved_groups import aligned
 from tensorhold.torch._scaling import (
+    ScaledStep,
     forget_overflow,
     has_waiting_ranks,
     leaves_step_to,
-    report_overflow,
-    scale_again,
     stepping_scaler,
     take_tables,
-    unscale,
 )
 from tensorhold.torch._schedules import offer
 from tensorhold.torch._state_loader import StateLoader
@@ -86,8 +84,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
     pass makes a step, no batch is left out, and gradients and `param_groups` stay as they are. A
     change raises, at the latest in `step()`; one of weights is undone, with a warning. If a
     gradient has a NaN, or backward is interrupted and `zero_grad()` called, buckets that were sent
-    before may have been applied. While the worker has another optimizer, or if its steps have rows
-    of tables, `step()` sends them all.
+    before may have been applied, in place of the next step's. While the worker has another
+    optimizer, or if its steps have rows of tables, `step()` sends them all.
 
     A step that got no answer raises and leaves the weights as they were; the next `step()` sends
     the same bytes again, which the store applies once, had it them or not. Tensors that rank 0 has
@@ -198,8 +196,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Those whose gradients the last step has freed, which torch.optim would have kept."""
         self._attempts: list[Attempt] = []
         """The latest step, if it was not made. A list, for Lightning's wrapper assigns nothing."""
-        self._scalers: list[torch.amp.GradScaler] = []
-        """The one that has last asked whether to call `step`, if any."""
+        self._scaled: list[ScaledStep] = []
+        """The latest step of a scaler, if any."""
         self._overlap: Overlap | None = None
         # Rows are complete only after backward. If they were refused then, half a step was made.
         if overlap and not worker.model.stepped_tables:
@@ -401,9 +399,14 @@ class RemoteOptimizer(torch.optim.Optimizer):
     @property
     def _step_supports_amp_scaling(self) -> bool:
         """Whether a GradScaler leaves it to `step` what becomes of an overflow."""
-        scaler = stepping_scaler(self.worker)
-        self._scalers[:] = [] if scaler is None else [scaler]
-        return self._overlap is None and leaves_step_to(self, scaler, self.worker)
+        asking = stepping_scaler(self.worker)
+        if asking is None or self._overlap is not None:
+            return False
+        scaler, given = asking
+        for earlier in self._scaled:
+            earlier.end_if_left()
+        self._scaled[:] = [ScaledStep(scaler, given)]
+        return leaves_step_to(given, scaler, self.worker)
 
     def _warn_of_replaced(self) -> None:
         """Tells once of tensors that the module has replaced, which are trained no more."""
@@ -446,22 +449,26 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self._begin_attempt()
         take_tables(self.worker)
         had = [one for one in self._exchange.tensors.values() if one.grad is not None]
-        unscale(self, self.worker)
+        scaled = next((one for one in self._scaled if one.is_under_way()), None)
+        overflow = scaled is not None and has_waiting_ranks(self.worker) and scaled.has_overflow()
+        if overflow:
+            self.worker.core.forget_rows()
         made: Exchange | None = self._exchange
         step = self.worker.unfinished
         try:
             if step is not None:
                 made = self._exchange.retry()
             elif self._overlap is None or not self._overlap.finish():
-                step = self._send()
+                step = self._send(overflow)
         except BaseException:
-            scale_again(self)
+            if scaled is not None:
+                scaled.failed(self._exchange.tensors.values())
             for attempt in self._attempts:
                 attempt.refused()
             raise
         self._attempts.clear()
-        if self._scalers and hasattr(self, "found_inf") and step is not None and step.skipped:
-            report_overflow(self._scalers[0], self)  # all ranks lower their scales
+        if scaled is not None and step is not None and step.skipped:
+            scaled.report_overflow()  # all ranks lower their scales
         if made is not None:
             try:
                 made.take_over()
@@ -484,14 +491,14 @@ class RemoteOptimizer(torch.optim.Optimizer):
         kept.give_to(self.worker.last_step + 1, again=again)
         self._attempts[:] = [Attempt(self._exchange.tensors.values())]
 
-    def _send(self) -> StepCore:
-        """Makes a step of what is in `.grad`."""
+    def _send(self, skip: bool) -> StepCore:
+        """Makes a step of what is in `.grad`, or one that all ranks leave out."""
         exchange = self._exchange
         self._follow_groups()
         if self._exchange.in_diloco():
             self._take_turn()
         step = exchange.begin(self._hyper())
-        if getattr(self, "found_inf", False) and has_waiting_ranks(self.worker):
+        if skip:
             step.skip()
         for group in self.param_groups:
             for tensor in group["params"]:
@@ -501,8 +508,11 @@ class RemoteOptimizer(torch.optim.Optimizer):
                         f"a tensor {list(tensor.shape)} has a gradient, and the model has no "
                         f"optimizer for it. {FROZEN}",
                     )
-        buckets = range(len(exchange.buckets))
-        self.worker.complete(step, {bucket: exchange.gradients(bucket) for bucket in buckets})
+        gradients = {
+            place: dict.fromkeys(names) if skip else exchange.gradients(place)
+            for place, names in enumerate(exchange.buckets)
+        }
+        self.worker.complete(step, gradients)
         return step
 
     def zero_grad(self, set_to_none: bool = True) -> None:

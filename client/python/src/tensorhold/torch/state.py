@@ -30,7 +30,14 @@ from tensorhold.model import Model, Optimizer, Parameter, Tensor
 from tensorhold.tables import TableSpec
 from tensorhold.torch import _table_rows
 from tensorhold.torch._creation import existing, optimizers, parameters_of
-from tensorhold.torch._holders import place_of, send_before_restoring, tell_pulled
+from tensorhold.torch._holders import (
+    drop_version,
+    note_version,
+    place_of,
+    send_before_restoring,
+    tell_pulled,
+    tell_pushed,
+)
 from tensorhold.torch._loading import load_copies, observer_buffers, state_of, warn_of_renamed
 from tensorhold.torch._progress import in_portions
 from tensorhold.torch._sources import remember
@@ -368,6 +375,7 @@ def push_state_dict(
             for key in list(arrays)[len(some) :]:
                 _check_assignment(model[key], arrays[key])
         client.push(model, {key: arrays[key] for key in some})
+    tell_pushed(client.core.cluster, model, {name: state[key] for name, key in names.items()})
     _table_rows.push(client, model, rows)
     return model
 
@@ -409,7 +417,7 @@ def pull_state_dict(
         UnknownError: PARAMETER_UNKNOWN, listing what is missing and what is too much.
         InvalidError: SHAPE_INVALID, DTYPE_INVALID; no tensor of `into` was changed.
     """
-    known = client.model(model) if isinstance(model, str) else model
+    known = present = client.model(model) if isinstance(model, str) else model
     if version is not None:  # once: a tag may be moved between two portions
         versions = client.versions(known)
         sealed = versions.get(version)
@@ -423,12 +431,15 @@ def pull_state_dict(
     if version is None and into is None:
         client._loop.run(client.core.cluster.send_local_state(known.id))
     elif version is None:
+        drop_version(client.core.cluster, known, values.tensors())
         send_before_restoring(client, known)
     for some in in_portions(values.arrays, f"from {known.name}", progress):
         client.pull(known, some, codec=codec, out=values.arrays, version=version)
     values.fill(values.arrays)
     if version is None:
         tell_pulled(client.core.cluster, known, values.tensors())
+    elif into is not None:
+        note_version(client.core.cluster, present, values.tensors())
     return values.state_dict() | (_table_rows.pull(client, known, version) if rows else {})
 
 
