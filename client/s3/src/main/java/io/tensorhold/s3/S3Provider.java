@@ -5,6 +5,7 @@ import io.tensorhold.client.archive.ObjectStoreProvider;
 import java.io.IOException;
 import java.io.InputStream;
 import java.net.URI;
+import java.net.URISyntaxException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
@@ -49,7 +50,7 @@ public final class S3Provider implements ObjectStoreProvider {
   private static final Pattern CREDENTIALS = Pattern.compile("//([^/]*|[^/:]+:.*)@");
 
   private static final List<String> ENDPOINTS = List.of("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL");
-  private static final Pattern URL = Pattern.compile("(?i)https?://[^\\s/]\\S*");
+  private static final Pattern HTTP = Pattern.compile("(?i)https?");
 
   private final Map<String, String> environment;
 
@@ -141,12 +142,21 @@ public final class S3Provider implements ObjectStoreProvider {
     String name =
         set.stream().filter(one -> variable(one).isPresent()).findFirst().orElse(set.getFirst());
     String value = variable(name).orElse("");
-    if (!URL.matcher(value).matches()) {
+    if (!isUrl(value)) {
       throw new IllegalArgumentException(
-          "%s: value=\"%s\" allowed=a URL such as http://minio:9000; unset it for Amazon's S3"
-              .formatted(name, value.replaceFirst(".*@", "")));
+          "%s: value=\"%s\" allowed=a URL such as http://minio:9000, with no _ in its host; unset it for Amazon's S3"
+              .formatted(name, value.replaceFirst("(?s).*@", "")));
     }
     return Optional.of(URI.create(value));
+  }
+
+  private static boolean isUrl(String text) {
+    try {
+      URI url = new URI(text);
+      return url.getHost() != null && HTTP.matcher(String.valueOf(url.getScheme())).matches();
+    } catch (URISyntaxException withTheWholeText) {
+      return false;
+    }
   }
 
   /**
@@ -191,14 +201,22 @@ public final class S3Provider implements ObjectStoreProvider {
 
   /** The SDK would go on without it, and so to Amazon in place of the profile's endpoint. */
   private void requireNamedProfile() {
-    Optional<String> named = variable("AWS_PROFILE").filter(name -> !name.equals("default"));
-    if (named.isPresent()) {
-      Set<String> known = ProfileFile.defaultProfileFile().profiles().keySet();
-      if (!known.contains(named.get())) {
-        throw new IllegalArgumentException(
-            "AWS_PROFILE: value=%s allowed=%s, the profiles of ~/.aws/config and credentials"
-                .formatted(named.get(), known));
-      }
+    String named = environment.getOrDefault("AWS_PROFILE", "default");
+    ProfileFile file = ProfileFile.defaultProfileFile();
+    Set<String> known = file.profiles().keySet();
+    // An empty name is harmless unless it hides the default profile.
+    if (named.isEmpty()
+        ? known.contains("default")
+        : !named.equals("default") && !known.contains(named)) {
+      throw new IllegalArgumentException(
+          "AWS_PROFILE: value=\"%s\" allowed=%s, the profiles of ~/.aws/config and credentials"
+              .formatted(named, known));
+    }
+    Optional<String> services = inProfile("services");
+    if (services.isPresent() && file.getSection("services", services.get()).isEmpty()) {
+      throw new IllegalArgumentException(
+          "services of the AWS profile: value=%s allowed=the name of a [services …] section of ~/.aws/config"
+              .formatted(services.get()));
     }
   }
 

@@ -320,7 +320,8 @@ class S3RetryTest {
 
   @Test
   void anEndpointThatIsNoUrlIsRefusedByItsName() {
-    for (String value : List.of("", "minio:9000", "localhost", "key:secret@minio")) {
+    for (String value :
+        List.of("", "minio:9000", "localhost", "http://a_b:1", "http://key:secret^@minio")) {
       S3Provider provider = new S3Provider(Map.of("AWS_ENDPOINT_URL", value));
       assertThatThrownBy(() -> provider.open(URI.create("s3://bucket")))
           .isInstanceOf(IOException.class)
