@@ -242,6 +242,19 @@ class WaitingCallsTest {
     assertThat(ended.take().getDescription()).contains(REFUSED);
   }
 
+  /** Their methods would wait for the model too, and go on whatever grants came with it. */
+  @Test
+  void pushesAndPullsToSharedMemoryAreNotLetInBeforeTheirModelIsKnown() throws Exception {
+    catalog.awaited.complete(null);
+    PushHeader push = PushHeader.newBuilder().setModelId(9).setCatalogIndex(FUTURE_INDEX).build();
+    send(DataMethods.PUSH, Frame.of(push, List.of(), () -> {}));
+    assertThat(ended.take().getDescription()).contains("does not have the model yet");
+    PullRequest.Builder pull = PullRequest.newBuilder().setModelId(9).setCatalogIndex(FUTURE_INDEX);
+    pull.getRoomBuilder().setMemory(1);
+    send(DataMethods.PULL, pull.build());
+    assertThat(ended.take().getDescription()).contains("does not have the model yet");
+  }
+
   @Test
   void metadataCountsWhileACallWaitsForAThread() throws Exception {
     threads = _ -> {};

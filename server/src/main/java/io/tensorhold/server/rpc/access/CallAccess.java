@@ -1,7 +1,5 @@
 package io.tensorhold.server.rpc.access;
 
-import com.google.protobuf.Descriptors.FieldDescriptor;
-import com.google.protobuf.Message;
 import com.google.rpc.ErrorInfo;
 import io.grpc.Context;
 import io.grpc.MethodDescriptor.MethodType;
@@ -9,10 +7,7 @@ import io.tensorhold.proto.v1.AccessRules;
 import io.tensorhold.proto.v1.GetServerStatusRequest;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.Permission;
-import io.tensorhold.proto.v1.PullRequest;
-import io.tensorhold.proto.v1.PullRowsRequest;
 import io.tensorhold.proto.v1.PushHeader;
-import io.tensorhold.proto.v1.PushRowsHeader;
 import io.tensorhold.proto.v1.ServerStatus;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
@@ -86,8 +81,8 @@ public final class CallAccess<Q, A> {
   /** Whether the audit log has the refusal that the method is going to fail with. */
   private volatile boolean refusalAudited;
 
-  /** Id of the model of the last request that was let through, by a grant or without any. */
-  private volatile long served = NONE;
+  /** What the requests were about that were let through, by a grant or without any. */
+  private final Admitted<Q> admitted;
 
   /** Name of the model of the last request allowed, or what else the audit log is to say. */
   private volatile String model = "";
@@ -110,6 +105,7 @@ public final class CallAccess<Q, A> {
     this.type = type;
     this.rule = rule;
     this.caller = caller;
+    this.admitted = new Admitted<>(rule, type);
     this.always = this.method.startsWith("Access/");
     this.audited = (rule.audited() && !method.equals(KEEP_LOADING)) || method.equals(SET_OPTIMIZER);
   }
@@ -244,7 +240,7 @@ public final class CallAccess<Q, A> {
   public boolean mayWait(@Nullable Q request) {
     return request != null
         && rule.id() != null
-        && control.table().enforced()
+        && (control.table().enforced() || DataRequests.takesEffectUnanswered(request))
         && isBehind(request, rule.id().applyAsLong(request));
   }
 
@@ -254,12 +250,13 @@ public final class CallAccess<Q, A> {
 
   /** Whether a request names an index of the catalog that this server has yet to apply. */
   public boolean isAheadOfCatalog(Q request) {
-    return rule.id() != null && control.models().catalog().appliedIndex() < catalogIndex(request);
+    return rule.id() != null
+        && control.models().catalog().appliedIndex() < DataRequests.catalogIndex(request);
   }
 
   /** Completes when it has, or after some seconds. */
   public CompletableFuture<Void> caughtUp(Q request) {
-    return control.caughtUp(catalogIndex(request));
+    return control.caughtUp(DataRequests.catalogIndex(request));
   }
 
   /**
@@ -274,6 +271,9 @@ public final class CallAccess<Q, A> {
     }
     if (audited) {
       detail = AuditDetail.of(request);
+    }
+    if (!control.table().enforced() && DataRequests.takesEffectUnanswered(request)) {
+      awaitModel(request);
     }
     AccessTable table = control.table();
     if (table == decided
@@ -294,7 +294,7 @@ public final class CallAccess<Q, A> {
     }
     if (!enforced(table) || rule.needs() == Needs.SERVER) {
       noteModel(request);
-      return request;
+      return admitted.add(request, table);
     }
     known = null; // a token expires without a change of the table
     Principal who;
@@ -304,7 +304,7 @@ public final class CallAccess<Q, A> {
       throw changed();
     }
     try {
-      return checked(request, who, table);
+      return admitted.add(checked(request, who, table), table);
     } catch (Refusal why) {
       audit(why);
       throw why;
@@ -317,6 +317,20 @@ public final class CallAccess<Q, A> {
    */
   public static Refusal changed() {
     return new Refusal(Reason.UNAVAILABLE, "the caller's access has changed: call again");
+  }
+
+  /** The entries that bring a request's model may close the cluster, too. */
+  private void awaitModel(Q request) {
+    long id = Objects.requireNonNull(rule.id()).applyAsLong(request);
+    if (isBehind(request, id)) {
+      if (!Context.current().isCancelled()) {
+        caughtUp(request).join();
+      }
+      if (isBehind(request, id)) {
+        throw new Refusal(
+            Reason.UNAVAILABLE, "this server's catalog does not have the model yet: try again");
+      }
+    }
   }
 
   private Q checked(Q request, Principal who, AccessTable table) {
@@ -339,7 +353,7 @@ public final class CallAccess<Q, A> {
     }
     String name = control.models().name(id);
     if (name == null) {
-      return withModel(request, RefusedModel.hidden(id));
+      return DataRequests.withModel(request, RefusedModel.hidden(id));
     }
     boolean manager = who.may(Permission.MANAGE, name);
     if (rule.allows(who, name, request) && (manager || !isForManagers(request, id))) {
@@ -347,7 +361,6 @@ public final class CallAccess<Q, A> {
       manages = manager;
       decided = table;
       allowed = id;
-      served = id;
       return request;
     }
     boolean hidden = !who.may(Permission.READ, name);
@@ -361,7 +374,8 @@ public final class CallAccess<Q, A> {
     }
     audit(why, name); // the stream goes on
     refusalAudited = true;
-    return withModel(request, hidden ? RefusedModel.hidden(id) : RefusedModel.readOnly(id));
+    return DataRequests.withModel(
+        request, hidden ? RefusedModel.hidden(id) : RefusedModel.readOnly(id));
   }
 
   /**
@@ -392,9 +406,6 @@ public final class CallAccess<Q, A> {
   }
 
   private void noteModel(Q request) {
-    if (rule.id() != null) {
-      served = rule.id().applyAsLong(request);
-    }
     if (audited && rule.name() != null) {
       model = rule.name().apply(request);
     } else if (audited && rule.id() != null) {
@@ -403,42 +414,10 @@ public final class CallAccess<Q, A> {
     }
   }
 
-  private static Message message(Object request) {
-    return request instanceof Frame<?> frame ? frame.header() : (Message) request;
-  }
-
-  private static long catalogIndex(Object request) {
-    return switch (message(request)) { // the frequent ones without reflection
-      case PullRequest pull -> pull.getCatalogIndex();
-      case PullRowsRequest pull -> pull.getCatalogIndex();
-      case PushHeader push -> push.getCatalogIndex();
-      case PushRowsHeader push -> push.getCatalogIndex();
-      case Message other -> {
-        FieldDescriptor field = other.getDescriptorForType().findFieldByName("catalog_index");
-        yield field == null ? 0 : (Long) other.getField(field);
-      }
-    };
-  }
-
-  @SuppressWarnings("unchecked") // the same type with another id
-  private static <Q> Q withModel(Q request, long id) {
-    Message message = message(request);
-    Message changed =
-        message.toBuilder()
-            .setField(message.getDescriptorForType().findFieldByName("model_id"), id)
-            .build();
-    return (Q) (request instanceof Frame<?> frame ? reframed(frame, changed) : changed);
-  }
-
-  @SuppressWarnings("unchecked") // the header's own type
-  private static <H extends Message> Frame<H> reframed(Frame<H> frame, Message header) {
-    return frame.with((H) header);
-  }
-
   /**
    * What of a response the caller may see. Writes the audit log if there is something to say.
    *
-   * @throws Refusal if that depends on who calls, and the cluster no longer knows the caller
+   * @throws Refusal if the caller could not send its requests now
    */
   public A shown(A response) {
     if (usage != null && usage.limited()) {
@@ -455,6 +434,9 @@ public final class CallAccess<Q, A> {
         control.audit().done(name(table), caller.from(), method, model, detail);
       }
     }
+    if (!mayBeAnswered(table)) {
+      throw changed();
+    }
     if (response instanceof AccessRules) {
       control.confirm();
     }
@@ -464,6 +446,30 @@ public final class CallAccess<Q, A> {
     return rule.shown() == null || !enforced(table)
         ? response
         : rule.shown().of(response, identify(table), control.models());
+  }
+
+  /** Whether the caller may learn why the call has failed. */
+  public boolean mayBeAnswered() {
+    return mayBeAnswered(control.table());
+  }
+
+  /**
+   * A request may wait for entries of the catalog, and those may bring other grants along with what
+   * it asks for. So the table after the answer was made decides. Whoever has changed something is
+   * told so in any case.
+   */
+  private boolean mayBeAnswered(AccessTable table) {
+    return audited || admitted.by(table) || isStillAllowed(table);
+  }
+
+  private boolean isStillAllowed(AccessTable table) {
+    if (!enforced(table) || rule.needs() == Needs.NOTHING || caller.server()) {
+      return true;
+    }
+    Principal who = principal(table);
+    return who != null
+        && (caller.hasToken() || !who.grants().isEmpty())
+        && admitted.areAllowed(who, table, control.models());
   }
 
   /** The part of a status that anybody may see, for a server that can't check tokens. */
@@ -534,12 +540,10 @@ public final class CallAccess<Q, A> {
       return;
     }
     Principal who = caller.in(table, System.currentTimeMillis());
-    String name = control.models().name(served); // it may have been renamed
     boolean still =
         who != null
-            && (caller.hasToken() || !who.grants().isEmpty())
             && (usage != null || !table.limited().contains(who.name()))
-            && (name == null || rule.allows(who, name, null));
+            && isStillAllowed(table);
     if (!still) {
       end.run();
     }

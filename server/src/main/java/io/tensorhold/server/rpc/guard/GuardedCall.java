@@ -113,7 +113,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
     if (!status.isOk()) {
       ErrorInfo error = errors.infoOf(status, trailers);
       access.failed(error.getReason());
-      Refusal other = access.withoutNames(error);
+      Refusal other = access.mayBeAnswered() ? access.withoutNames(error) : CallAccess.changed();
       if (other != null) {
         errors.close(delegate(), other);
         return;
