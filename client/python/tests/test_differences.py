@@ -335,3 +335,10 @@ def test_an_embedding_tells_of_a_weight_that_it_does_not_use(client, name):
     words = RemoteEmbedding(client, client.create_model(name, {"rows": TableSpec(1)}).table("rows"))
     with pytest.warns(UserWarning, match="not the weight"):
         words.weight = nn.Parameter(torch.ones(3, 1))
+
+
+def test_a_group_of_adamw_with_coupled_decay_is_told(client, name):
+    net = torch.nn.Linear(1, 1)
+    groups = [{"params": [net.weight]}, {"params": [net.bias], "decoupled_weight_decay": False}]
+    with pytest.warns(UserWarning, match="decoupled_weight_decay=False"):
+        create_from_module(client, name, net, optimizer=torch.optim.AdamW(groups))

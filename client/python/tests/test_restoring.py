@@ -160,19 +160,69 @@ def test_trained_weights_are_loaded_again_after_others_were_pushed(client, name,
     assert_stored(client, name, plain)
 
 
-@pytest.mark.parametrize("then", ["pull", "close", "edit and pull"])
+@pytest.mark.parametrize("then", ["pull", "close", "convert and pull", "again and pull"])
 def test_a_version_in_the_module_is_stored_unless_the_present_is_pulled_again(client, name, then):
     net = network()
     create_from_module(client, name, net, optimizer=PLAIN, **BSP)
     client.versions(name).seal("first")
     with client.join(name, 0, 1) as worker:
         train(net, RemoteOptimizer(net, worker))
-        pull_state_dict(client, name)  # sends the buffers
+        net[0].bias.data.clamp_(max=0)
         right = copy.deepcopy(net) if then != "close" else network()
         pull_state_dict(client, name, net, version="first")
-        if then == "edit and pull":
-            for one in net, right:
-                torch.nn.init.ones_(one[0].bias)
+        if then == "convert and pull":
+            net.bfloat16().float()
+        if then == "again and pull":
+            pull_state_dict(client, name, net, version="first")
         if then != "close":
             pull_state_dict(client, name, net)
     assert_stored(client, name, right)
+
+
+@pytest.mark.parametrize("sent_by", ["step", "seal", "pull"])
+def test_what_is_set_after_a_look_at_a_version_has_ended_is_stored(client, name, sent_by):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    client.versions(name).seal("first")
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        pull_state_dict(client, name, net, version="first")
+        if sent_by == "step":
+            train(net, optimizer)
+        elif sent_by == "seal":
+            client.versions(name).seal("second")
+        else:
+            pull_state_dict(client, name, net)
+        torch.nn.init.ones_(net[0].bias)
+        pull_state_dict(client, name, net)
+    assert (net[0].bias == 1).all()
+
+
+def test_a_later_optimizer_of_another_rank_keeps_what_was_loaded(client, name):
+    first, second = (torch.nn.ParameterList([torch.zeros(1), torch.zeros(1)]) for _ in range(2))
+    create_from_module(client, name, first, optimizer=PLAIN, consistency="bsp", workers=2)
+    with client.join(name, 1, 2) as worker:
+        client.join(name, 0, 2).close()
+        optimizer = RemoteOptimizer(second, worker)
+        sum(second).backward()
+        optimizer.step()
+        client.push(name, {"1": np.full(1, 7, np.float32)})
+        second.load_state_dict({"0": torch.full((1,), 5.0)}, strict=False)
+        RemoteOptimizer(second, worker)
+    assert [one.item() for one in second] == [5, 7]
+
+
+def test_plain_values_belong_to_their_checkpoint_alone(client, name):
+    dcp.save({"x": torch.ones(1), "step": 7}, storage_writer=StoreWriter(client, name))
+    client.delete_model(name)
+    push_state_dict(client, name, {"step": torch.tensor(99)})
+    state = {"step": torch.tensor(0)}
+    with pytest.warns(UserWarning, match="plain values of another checkpoint"):
+        dcp.load(state, storage_reader=StoreReader(client, name))
+    assert state["step"] == 99
+
+    client.delete_model(name + ".objects")
+    push_state_dict(client, name + ".objects", {"mine": torch.ones(1)})
+    with pytest.raises(dcp.CheckpointException, match="another name"):
+        dcp.save(state, storage_writer=StoreWriter(client, name, overwrite=True))
+    assert [*client.pull(name), *client.pull(name + ".objects")] == ["step", "mine"]

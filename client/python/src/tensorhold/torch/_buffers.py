@@ -35,7 +35,7 @@ from tensorhold.errors import (
 )
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
-from tensorhold.torch._holders import Filled, add_holder, tell_pulled
+from tensorhold.torch._holders import Filled, add_holder, tell_pulled, writes
 from tensorhold.torch._loading import load_copies, state_of
 from tensorhold.torch._marks import Mark, checksum
 from tensorhold.torch._pushed import Pushed
@@ -112,8 +112,10 @@ class Buffers:
         own: list[Named] = [] if module is None else [(module, names)]
         state = {} if module is None else state_of(module)
         known = {names.get(key, key): one for key, one in state.items()}
+        earlier = edits.buffers if edits.diloco is None else None
+        kept = earlier._set_by_hand(known) if isinstance(earlier, Buffers) else ()
         self.overwritten = self._take_over(
-            {key: one for key, one in known.items() if key in worker.model}
+            {key: one for key, one in known.items() if key in worker.model and key not in kept}
         )
         """Names of the tensors that had other values than the model."""
         if module is not None and self.overwritten:
@@ -138,11 +140,47 @@ class Buffers:
         self._next = 0.0
         self._sending: Started[None] | None = None
         self._may_count = worker.rank == 0 or worker.model.consistency == "quorum"
+        self.viewed: set[str] = set()
+        self._writes: dict[str, tuple[int, int]] | None = None
+        """Address and writes of each tensor as the store gave it, if rank 0 is waited for."""
+        if worker.rank > 0 and worker.model.consistency in ("bsp", "ssp"):
+            self._writes = {}
+            self._note_writes(_state(self._modules))
         edits.buffers = self
         if self._may_count:
             self._settle(self._changed())
             add_holder(worker, self)
             worker.core.cluster.local_state[worker.core] = worker.model.id, self.send_all
+
+    def _note_writes(self, tensors: Mapping[str, torch.Tensor]) -> None:
+        if self._writes is not None:
+            self._writes.update(
+                (name, (one.data_ptr(), writes(one)))
+                for name, one in tensors.items()
+                if isinstance(one, torch.Tensor) and has_elements(one)
+            )
+
+    def _set_by_hand(self, tensors: Mapping[str, torch.Tensor]) -> set[str]:
+        """Names of those that the program has written to since the store gave their values.
+
+        Rank 0 runs the same program, and may not have sent its own yet.
+        """
+        return {
+            name
+            for name, (address, count) in (self._writes or {}).items()
+            if (one := tensors.get(name)) is not None
+            and has_elements(one)
+            and one.data_ptr() == address
+            and writes(one) != count
+        }
+
+    def held(self) -> dict[str, torch.Tensor]:
+        """All tensors of the worker, by their names in the model."""
+        if _IN_STATE_DICT.get():  # a hook of the module asks, which this would call again
+            return {}
+        edits, model = self._edits, self._core.model
+        state = {key: one for key, one in _state(self._modules).items() if _fits(model, key, one)}
+        return state | (edits.diloco.tensors() if edits.diloco else {}) | edits.tensors
 
     def end_round(self) -> None:
         """Sends the inner steps of an earlier DiLoCo, before the model's values replace them."""
@@ -184,15 +222,13 @@ class Buffers:
             if kept and filled(tensor):
                 self._marks[model[stored].name] = self._mark(model[stored].name, tensor)
                 self._pushed.forget(model[stored].name)
+        if self.viewed:
+            self.viewed -= {name for name, one in self.held().items() if filled(one)}
 
     def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
         """Has tensors be sent whole in place of pushed values, once the program writes to them."""
-        for name, tensor in _state(self._modules).items():
-            if (
-                name in values
-                and _fits(self._core.model, name, tensor)
-                and not self._is_trained(name)
-            ):
+        for name, tensor in self.held().items():
+            if name in values and not self._is_trained(name):
                 self._pushed.note(name, tensor, values[name])
 
     def _mark(self, name: str, tensor: torch.Tensor) -> Mark:
@@ -213,6 +249,8 @@ class Buffers:
         if (latest := self._edits.buffers) and latest is not self:
             latest.stepped()
             return
+        self.viewed.clear()
+        self._note_writes(self._edits.tensors)
         idle = self._sending is None or self._sending.done()
         if self._may_count and idle and time.monotonic() >= self._next:
             began, failure = time.monotonic(), self._sending and self._sending.failure()
@@ -231,6 +269,7 @@ class Buffers:
         async with self._turn:  # after what is under way, which may fail
             # Not in the loop, which hooks of the module may wait for.
             await self._send_all(await in_thread(partial(self._changed, exactly=True)))
+            self.viewed.clear()
 
     async def _send_all(self, changed: Changes) -> None:
         edited = self._edits.any()

@@ -59,6 +59,12 @@ def _hyper(options: Mapping[str, Any], kind: str) -> dict[str, float]:
     hyper: dict[str, float] = {}
     for name, value in options.items():
         decoupled = (name, kind) == ("decoupled_weight_decay", "adamw")
+        if decoupled and not value and options.get("weight_decay"):
+            warnings.warn(
+                "a group has decoupled_weight_decay=False, and the model steps with adamw, whose "
+                "decay is decoupled in all groups",
+                stacklevel=1,
+            )
         if name in (*LOCAL, "name") or value is None or decoupled:
             continue
         if name == "betas":

@@ -9,8 +9,8 @@ import os
 import threading
 import warnings
 import weakref
-from collections.abc import Callable, Iterable, Mapping
-from typing import Protocol
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Protocol, runtime_checkable
 
 import torch
 
@@ -32,12 +32,21 @@ class Holder(Protocol):
         """Learns of values, by their names in the model, that a push has assigned there."""
 
 
+@runtime_checkable
+class Viewer(Protocol):
+    """A holder that knows all tensors of its worker."""
+
+    viewed: set[str]
+    """Names of those that were given a version since its last step, and since it sent changes."""
+
+    def held(self) -> Mapping[str, torch.Tensor]:
+        """The tensors by their names in the model."""
+
+
 _LOCKS: dict[int, threading.Lock] = {}
 """By process: one of a parent may be held for ever in its fork."""
 _HOLDERS: weakref.WeakKeyDictionary[Holder, tuple[int, str, int]] = weakref.WeakKeyDictionary()
 """With the model of each."""
-_OF_VERSION: dict[tuple[int, str, int], dict[object, int]] = {}
-"""By model, the places that a version was last pulled to, with their counts of writes."""
 
 
 def _key(cluster: Cluster, model: Model) -> tuple[int, str, int]:
@@ -81,22 +90,30 @@ def tell_pushed(cluster: Cluster, model: Model, values: Mapping[str, torch.Tenso
         holder.pushed(values)
 
 
-def note_version(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor]) -> None:
-    """Notes tensors that have got the values of a version."""
-    if holders_of_model(cluster, model):
-        places = {place_of(one): writes(one) for one in tensors}
-        _OF_VERSION.setdefault(_key(cluster, model), {}).update(places)
+def before_pull(
+    client: Client, model: Model, tensors: Sequence[torch.Tensor], *, version: bool
+) -> None:
+    """Sends what trainers have changed, before a model or its version is pulled into tensors.
 
-
-def drop_version(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor]) -> None:
-    """Keeps a version's values from being sent, of tensors that are about to get the present ones.
-
-    The program has only looked at that version.
+    A version that they were given before is not sent: the program has only looked at it.
     """
-    noted = _OF_VERSION.get(_key(cluster, model), {})
-    tell_pulled(
-        cluster, model, [one for one in tensors if noted.pop(place_of(one), -1) == writes(one)]
-    )
+    cluster, places = client.core.cluster, {place_of(one) for one in tensors}
+    held = {
+        holder: {name: one for name, one in holder.held().items() if place_of(one) in places}
+        for holder in holders_of_model(cluster, model)
+        if isinstance(holder, Viewer)
+    }
+    viewed = [
+        one for holder, some in held.items() for name, one in some.items() if name in holder.viewed
+    ]
+    if not version:
+        tell_pulled(cluster, model, viewed)
+        send_before_restoring(client, model)
+        return
+    if any(held.values()) and not viewed:
+        send_before_restoring(client, model)
+    for holder, some in held.items():
+        holder.viewed.update(some)  # now: the pull may be interrupted
 
 
 def writes(tensor: torch.Tensor) -> int:

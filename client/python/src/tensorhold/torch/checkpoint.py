@@ -69,11 +69,19 @@ _SAVE = "tensorhold.checkpoint_save"
 
 def delete_checkpoint(client: Client, name: str) -> None:
     """Deletes a checkpoint that StoreWriter wrote."""
-    for model in (name, name + OBJECTS):
+    for model in [name] if _has_other_objects(client, name) else [name, name + OBJECTS]:
         try:
             client.delete_model(model, loading=True)
         except LookupError:
             continue
+
+
+def _has_other_objects(client: Client, name: str) -> bool:
+    """Whether a model that no save has made has the name for a checkpoint's plain values."""
+    try:
+        return list(client.model(name + OBJECTS, loading=True)) != [_TEXT]
+    except LookupError:
+        return False
 
 
 class StoreWriter(StorageWriter):
@@ -157,6 +165,12 @@ class StoreWriter(StorageWriter):
         for item in (item for plan in plans for item in plan.items):
             if item.type is not WriteItemType.BYTE_IO:
                 tensors[item.index.fqn] = self._tensor(item)
+        if _has_other_objects(self._client, self._name):
+            raise error(
+                "MODEL_EXISTS",
+                f'checkpoint "{self._name}" needs the name of model "{self._name}{OBJECTS}" for '
+                f"its plain values: save it under another name",
+            )
         if self._overwrite:
             if self._metadata:
                 self._warn_of_other_rank()
@@ -310,7 +324,7 @@ class StoreReader(StorageReader):
             parsed: dict[str, Any] = json.loads(self._client.pull(name)[_TEXT].tobytes())
         except LookupError:
             return None  # a model that was not written by StoreWriter
-        if _SAVE in model.metadata and model.metadata[_SAVE] != parsed.get("save"):
+        if model.metadata.get(_SAVE) != parsed.get("save"):
             warnings.warn(
                 f'model "{name}" has the plain values of another checkpoint than "{self._name}", '
                 f"so they are not loaded: rename or copy a checkpoint together with its {OBJECTS}",

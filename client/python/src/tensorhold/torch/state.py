@@ -31,8 +31,7 @@ from tensorhold.tables import TableSpec
 from tensorhold.torch import _table_rows
 from tensorhold.torch._creation import existing, optimizers, parameters_of
 from tensorhold.torch._holders import (
-    drop_version,
-    note_version,
+    before_pull,
     place_of,
     send_before_restoring,
     tell_pulled,
@@ -430,16 +429,13 @@ def pull_state_dict(
     values = _Destination(known, into, strict, dtype)
     if version is None and into is None:
         client._loop.run(client.core.cluster.send_local_state(known.id))
-    elif version is None:
-        drop_version(client.core.cluster, known, values.tensors())
-        send_before_restoring(client, known)
+    elif into is not None:
+        before_pull(client, present, values.tensors(), version=version is not None)
     for some in in_portions(values.arrays, f"from {known.name}", progress):
         client.pull(known, some, codec=codec, out=values.arrays, version=version)
     values.fill(values.arrays)
     if version is None:
         tell_pulled(client.core.cluster, known, values.tensors())
-    elif into is not None:
-        note_version(client.core.cluster, present, values.tensors())
     return values.state_dict() | (_table_rows.pull(client, known, version) if rows else {})
 
 
