@@ -364,7 +364,7 @@ final class HubUploads {
   }
 
   private static void requireMain(Exchange exchange, ModelHandle model) {
-    if (!exchange.path().getLast().equals(Revisions.MAIN)
+    if (!Set.of(Revisions.MAIN, "refs/heads/" + Revisions.MAIN).contains(exchange.path().getLast())
         || exchange.asks("create_pr")
         || !exchange.is(HttpMethod.POST)) {
       throw new TensorholdException(

@@ -13,10 +13,13 @@ import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushRefusals;
 import io.tensorhold.server.training.sink.PushSink;
+import io.tensorhold.server.training.worker.MissingRanks;
 import io.tensorhold.server.training.worker.Roster;
 import java.util.ArrayList;
+import java.util.BitSet;
 import java.util.Collections;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -24,6 +27,7 @@ import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.LongAdder;
+import java.util.function.Function;
 import java.util.function.LongSupplier;
 import java.util.function.Predicate;
 import java.util.stream.LongStream;
@@ -205,12 +209,23 @@ final class SspBarrier {
 
   /** Answers the pushes of a model that need not wait any longer. */
   void release(long modelId) {
-    List<Held> free = removeIf(h -> h.push.modelId() == modelId && mayGo(h));
+    Function<Held, BitSet> awaited = awaited();
+    List<Held> free = removeIf(h -> h.push.modelId() == modelId && awaited.apply(h).isEmpty());
     free.forEach(one -> one.free.complete(null));
   }
 
-  private boolean mayGo(Held one) {
-    return behind(one.push, one.step).isEmpty();
+  /** The ranks that pushes wait for, in one pass: found once for all parts of a rank's step. */
+  private Function<Held, BitSet> awaited() {
+    record Step(long model, int rank, long step) {}
+    Map<Step, BitSet> found = new HashMap<>();
+    return one ->
+        found.computeIfAbsent(
+            new Step(one.push.modelId(), one.push.rank(), one.step),
+            _ -> {
+              BitSet ranks = new BitSet();
+              behind(one.push, one.step).forEach(ranks::set);
+              return ranks;
+            });
   }
 
   private synchronized List<Held> removeIf(Predicate<Held> filter) {
@@ -342,7 +357,8 @@ final class SspBarrier {
   void sweep() {
     removeIf(one -> roster.ended(one.push.session()))
         .forEach(one -> one.free.completeExceptionally(PushRefusals.ended(one.push.session())));
-    removeIf(this::mayGo).forEach(one -> one.free.complete(null));
+    Function<Held, BitSet> awaited = awaited();
+    removeIf(one -> awaited.apply(one).isEmpty()).forEach(one -> one.free.complete(null));
     List<Held> overdue = new ArrayList<>();
     long now = nanos.getAsLong();
     synchronized (this) {
@@ -353,8 +369,12 @@ final class SspBarrier {
         }
       }
     }
+    Set<Long> sessions = new HashSet<>();
     for (Held one : overdue) {
       ClientPush push = one.push;
+      if (!sessions.add(push.session())) {
+        continue; // another part of its step
+      }
       logger.warn(
           "rank {} of model \"{}\" waits since {} ms at step {} for {}",
           push.rank(),
@@ -368,6 +388,8 @@ final class SspBarrier {
   /** The steps of a model that wait now. */
   synchronized List<StepWait> waits(long model) {
     List<StepWait> waits = new ArrayList<>();
+    Function<Held, BitSet> awaited = awaited();
+    MissingRanks names = new MissingRanks();
     for (Held one : held) {
       if (one.push.stepModel() == model) {
         waits.add(
@@ -375,7 +397,7 @@ final class SspBarrier {
                 .setStep(one.push.ofStep().number())
                 .setPart(one.push.ofStep().message().part())
                 .addWaiting(one.push.rank())
-                .addAllMissing(behind(one.push, one.step))
+                .addAllMissing(names.ofWait(awaited.apply(one)))
                 .setAgeMs((nanos.getAsLong() - one.since) / 1_000_000)
                 .build());
       }

@@ -27,6 +27,7 @@ import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.OverlayWriter;
 import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushRefusals;
+import io.tensorhold.server.training.worker.MissingRanks;
 import io.tensorhold.server.training.worker.Workers;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -296,13 +297,14 @@ public final class WritePath implements AutoCloseable {
   public TrainingStatus status(long modelId, boolean reports) {
     TrainingStatus.Builder status =
         TrainingStatus.newBuilder().addAllSessions(workers.sessions(modelId, reports));
+    MissingRanks names = new MissingRanks();
     for (StoredModel model : node.catalog().state().ready()) {
       boolean asked = modelId == 0 || model.id() == modelId;
       for (int shard = 0; asked && shard < shards.size(); shard++) {
         if (node.shard(shard).leadership().leads()) {
           ShardSteps steps = shards.get(shard).status(model);
           if (steps.getRanksCount() + steps.getWaitsCount() > 0) {
-            status.addShards(steps);
+            status.addShards(names.ofShard(steps));
           }
         }
       }

@@ -24,6 +24,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
+import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -419,23 +420,31 @@ final class BspStep {
     }
   }
 
-  /** The ranks that an item waits for, but for those that the step is made without. */
-  Set<Integer> missing(Item item, Set<Integer> excluded) {
-    Set<Integer> missing = new TreeSet<>();
-    boolean presence = item.key.block() == PRESENCE;
-    for (int rank = 0; rank < spec.getWorkers(); rank++) {
-      if (!item.gradients.containsKey(rank)
-          && !excluded.contains(rank)
-          && !(presence && hasCome(rank))) {
-        missing.add(rank);
-      }
+  /** The ranks that it is made with: all but the excluded ones. */
+  BitSet expected(Set<Integer> excluded) {
+    BitSet expected = new BitSet();
+    expected.set(0, spec.getWorkers());
+    excluded.forEach(expected::clear);
+    return expected;
+  }
+
+  /** Those of the {@link #expected} ranks that an item waits for. */
+  BitSet missing(Item item, BitSet expected) {
+    BitSet missing = (BitSet) expected.clone();
+    item.gradients.keySet().forEach(missing::clear);
+    if (item.isPresence()) {
+      ranks.forEach(
+          (number, rank) -> {
+            if (!rank.messages.isEmpty()) {
+              missing.clear(number);
+            }
+          });
     }
     return missing;
   }
 
-  private boolean hasCome(int number) {
-    Rank rank = ranks.get(number);
-    return rank != null && !rank.messages.isEmpty();
+  private static Set<Integer> listed(BitSet ranks) {
+    return ranks.stream().boxed().collect(Collectors.toCollection(TreeSet::new));
   }
 
   boolean complete(Item item, Set<Integer> excluded) {
@@ -445,18 +454,19 @@ final class BspStep {
     int missing = spec.getWorkers() - item.gradients.size();
     return missing == 0
         || ((missing <= excluded.size() || item.key.block() == PRESENCE)
-            && missing(item, excluded).isEmpty());
+            && missing(item, expected(excluded)).isEmpty());
   }
 
   /** All that it waits for, of items that are not under way. */
   Set<Integer> missing(Set<Integer> excluded) {
-    Set<Integer> missing = new TreeSet<>();
+    BitSet expected = expected(excluded);
+    BitSet missing = new BitSet();
     for (Item item : items.values()) {
       if (!item.sent) {
-        missing.addAll(missing(item, excluded));
+        missing.or(missing(item, expected));
       }
     }
-    return missing;
+    return listed(missing);
   }
 
   /**
@@ -482,30 +492,33 @@ final class BspStep {
         }
       }
     }
-    Set<Integer> stragglers = new TreeSet<>();
+    BitSet expected = expected(excluded);
+    BitSet stragglers = new BitSet();
     for (Item item : items.values()) {
       if (item.isAwaited()) {
-        Set<Integer> missing = missing(item, excluded);
+        BitSet missing = missing(item, expected);
         BitSet sent = senders.get(item.key);
         if (sent != null) {
-          missing.removeIf(sent::get);
+          missing.andNot(sent);
         }
-        stragglers.addAll(missing);
+        stragglers.or(missing);
       }
     }
-    return stragglers;
+    return listed(stragglers);
   }
 
   /** Those of some ranks that a push has been waiting for since a time or longer. */
   Set<Integer> awaitedSince(long time, Set<Integer> some, Set<Integer> excluded) {
-    Set<Integer> awaited = new TreeSet<>();
+    BitSet expected = expected(excluded);
+    BitSet awaited = new BitSet();
     for (Item item : items.values()) {
       if (item.isAwaited() && item.arrivals().stream().anyMatch(one -> one.since - time <= 0)) {
-        awaited.addAll(missing(item, excluded));
+        awaited.or(missing(item, expected));
       }
     }
-    awaited.retainAll(some);
-    return awaited;
+    Set<Integer> late = listed(awaited);
+    late.retainAll(some);
+    return late;
   }
 
   /**
@@ -515,8 +528,10 @@ final class BspStep {
    */
   List<StepWait.Builder> wantedAgain(Set<Integer> excluded) {
     Set<Message> wanted = new LinkedHashSet<>();
+    BitSet answered = known.answeredRanks();
+    answered.and(expected(excluded));
     for (Item item : items.values()) {
-      for (int rank : item.isAwaited() ? missing(item, excluded) : Set.<Integer>of()) {
+      for (int rank : item.isAwaited() ? listed(missing(item, answered)) : Set.<Integer>of()) {
         Message message = known.answered(rank, item);
         if (message != null) {
           wanted.add(message);

@@ -6,6 +6,7 @@ import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.bsp.BspStep.Item;
+import java.util.BitSet;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -79,6 +80,13 @@ final class KnownNorms {
     for (Item item : arrival.items) {
       ofRank.put(item.key, Objects.requireNonNull(item.measured));
     }
+  }
+
+  /** The ranks that have got the norms of any item. */
+  BitSet answeredRanks() {
+    BitSet ranks = new BitSet();
+    told.keySet().forEach(ranks::set);
+    return ranks;
   }
 
   /** The message with an item of a rank that was answered with its norms; null if it was not. */

@@ -4,6 +4,7 @@ import io.tensorhold.proto.v1.StepWait;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.bsp.BspStep.Item;
 import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.worker.MissingRanks;
 import java.util.BitSet;
 import java.util.HashMap;
 import java.util.List;
@@ -29,14 +30,15 @@ final class StepStatus {
    * @param before ranks that earlier steps wait for
    */
   static List<StepWait.Builder> of(
-      BspStep step, Set<Integer> excluded, Set<Integer> before, long now) {
+      BspStep step, Set<Integer> excluded, Set<Integer> before, long now, MissingRanks names) {
     StepStatus status = new StepStatus();
     Map<Item, BitSet> ofItems = new HashMap<>();
     BitSet earlier = bits(before);
+    BitSet expected = step.expected(excluded);
     for (Arrival arrival : step.arrivals) {
       BitSet missing = arrival.underWay() ? new BitSet() : (BitSet) earlier.clone();
       for (Item item : arrival.items) {
-        missing.or(ofItems.computeIfAbsent(item, one -> bits(step.missing(one, excluded))));
+        missing.or(ofItems.computeIfAbsent(item, one -> step.missing(one, expected)));
       }
       status.add(arrival.push, missing);
     }
@@ -52,7 +54,7 @@ final class StepStatus {
                     .setPart(part.getKey())
                     .setAgeMs(TimeUnit.NANOSECONDS.toMillis(now - step.since))
                     .addAllWaiting(part.getValue().waiting.stream().boxed().toList())
-                    .addAllMissing(part.getValue().missing.stream().boxed().toList()))
+                    .addAllMissing(names.ofWait(part.getValue().missing)))
         .toList();
   }
 

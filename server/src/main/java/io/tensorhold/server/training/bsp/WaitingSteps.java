@@ -6,6 +6,7 @@ import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushSink;
+import io.tensorhold.server.training.worker.MissingRanks;
 import io.tensorhold.server.training.worker.Roster;
 import java.util.ArrayList;
 import java.util.Collection;
@@ -246,11 +247,12 @@ final class WaitingSteps {
   List<StepWait.Builder> waits(long model, long now) {
     List<StepWait.Builder> waits = new ArrayList<>();
     Set<Integer> before = new TreeSet<>();
+    MissingRanks names = new MissingRanks();
     for (BspStep step : steps.values()) {
       if (step.key.model() == model) {
         Set<Integer> excluded = excluded(step);
         before.addAll(unfinished(step));
-        waits.addAll(StepStatus.of(step, excluded, before, now));
+        waits.addAll(StepStatus.of(step, excluded, before, now, names));
         waits.addAll(step.wantedAgain(excluded));
         before.addAll(step.missing(excluded));
       }

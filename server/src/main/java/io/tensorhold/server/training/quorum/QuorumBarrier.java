@@ -19,6 +19,7 @@ import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushRefusals;
 import io.tensorhold.server.training.sink.PushSink;
+import io.tensorhold.server.training.worker.MissingRanks;
 import io.tensorhold.server.training.worker.Roster;
 import io.tensorhold.wire.WireLimits;
 import java.lang.foreign.MemorySegment;
@@ -397,6 +398,7 @@ public final class QuorumBarrier {
       }
     }
     List<StepWait> waits = new ArrayList<>();
+    MissingRanks names = new MissingRanks();
     missing.forEach(
         (answer, ranks) ->
             waits.add(
@@ -404,7 +406,7 @@ public final class QuorumBarrier {
                     .setStep(answer.push.ofStep().number())
                     .setPart(answer.push.ofStep().message().part())
                     .addWaiting(answer.push.rank())
-                    .addAllMissing(ranks.stream().boxed().toList())
+                    .addAllMissing(names.ofWait(ranks))
                     .setAgeMs((nanos.getAsLong() - answer.since) / 1_000_000)
                     .build()));
     return waits;

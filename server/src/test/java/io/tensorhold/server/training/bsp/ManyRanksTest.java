@@ -10,6 +10,7 @@ import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.StepWait;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.raft.Leadership;
@@ -128,5 +129,32 @@ class ManyRanksTest {
 
   private static List<Integer> ranks(int from, int to) {
     return IntStream.range(from, to).boxed().toList();
+  }
+
+  @Test
+  void aStatusNamesNoThousandsOfRanksForEachMessage() {
+    int most = 4096;
+    ClientPushes ofMany =
+        new ClientPushes(
+            ModelSpec.newBuilder().setConsistency(Consistency.BSP).setWorkers(most).build(),
+            TENSOR,
+            new StepNeeds(false, false));
+    for (int part = 0; part < BLOCKS; part++) {
+      RefCountedMemory memory = RefCountedMemory.allocate(0, 4L * BLOCK);
+      memory.content().fill((byte) 0);
+      BlockPush push =
+          new BlockPush(
+              List.of(new Tag(1, part + 1, 1)),
+              Operation.GRADIENT,
+              List.of(new Part(1, part, Codec.F32, 4 * BLOCK, new int[0])),
+              memory);
+      var _ = barrier.contribute(ofMany.of(push, 1, new Message(0, part, BLOCKS, 0)), shard.term);
+      push.release();
+    }
+    List<StepWait> waits = barrier.waits(1);
+    assertThat(waits).hasSize(BLOCKS).allMatch(wait -> wait.getMissingList().contains(1));
+    assertThat(waits.getFirst().getMissingList()).isEqualTo(ranks(1, most));
+    assertThat(waits.stream().mapToInt(StepWait::getMissingCount).sum()).isLessThan(4 * most);
+    assertThat(allocatedBy(() -> barrier.waits(1))).isLessThan(2 << 20);
   }
 }
