@@ -13,6 +13,7 @@ from tensorhold.v1 import training_pb2
 
 STATUS_SECONDS = 2.0
 NOTICE_SECONDS = 2.0
+NAMED_RANKS = 64
 
 logger = logging.getLogger("tensorhold")
 
@@ -41,7 +42,7 @@ async def training_status(cluster: Cluster, model_id: int) -> training_pb2.Train
 
 
 def waits(status: training_pb2.TrainingStatus, waiting: int | None = None) -> list[str]:
-    """A line for each rank that a step waits for, with the label of its worker.
+    """A line for each of the first ranks that a step waits for, with the label of its worker.
 
     Args:
         waiting: only steps in which this rank waits.
@@ -57,10 +58,11 @@ def waits(status: training_pb2.TrainingStatus, waiting: int | None = None) -> li
         for rank in wait.missing
         if waiting is None or waiting in wait.waiting
     }
-    return [
+    lines = [
         f"step {step} waits for rank {rank} ({labels.get(rank, 'no live session')})"
-        for step, rank in sorted(missing)
+        for step, rank in sorted(missing)[:NAMED_RANKS]
     ]
+    return lines + [f"{len(missing) - len(lines)} more"] * (len(missing) > len(lines))
 
 
 class StepWaits:

@@ -14,6 +14,7 @@ import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushRefusals;
 import io.tensorhold.server.training.sink.PushSink;
 import io.tensorhold.server.training.worker.MissingRanks;
+import io.tensorhold.server.training.worker.RankSet;
 import io.tensorhold.server.training.worker.Roster;
 import java.util.ArrayList;
 import java.util.BitSet;
@@ -221,11 +222,7 @@ final class SspBarrier {
     return one ->
         found.computeIfAbsent(
             new Step(one.push.modelId(), one.push.rank(), one.step),
-            _ -> {
-              BitSet ranks = new BitSet();
-              behind(one.push, one.step).forEach(ranks::set);
-              return ranks;
-            });
+            _ -> RankSet.bits(behind(one.push, one.step)));
   }
 
   private synchronized List<Held> removeIf(Predicate<Held> filter) {
@@ -334,14 +331,11 @@ final class SspBarrier {
    * number of workers, the live ones that have begun here.
    */
   private Set<Integer> counted(ClientPush push, Map<Integer, RankProgress> begun) {
-    Set<Integer> counted = new TreeSet<>();
+    Set<Integer> counted = RankSet.below(push.spec().getWorkers());
     if (push.spec().getWorkers() == 0) {
       counted.addAll(roster.of(push.modelId()).keySet());
       counted.retainAll(begun.keySet());
     } else {
-      for (int rank = 0; rank < push.spec().getWorkers(); rank++) {
-        counted.add(rank);
-      }
       counted.removeAll(roster.gone(push.modelId(), push.spec()));
     }
     return counted;

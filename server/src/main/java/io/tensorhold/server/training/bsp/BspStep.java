@@ -12,6 +12,7 @@ import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.training.bsp.KnownNorms.Measured;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushRefusals;
+import io.tensorhold.server.training.worker.RankSet;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.BitSet;
@@ -24,7 +25,6 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
-import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -424,7 +424,7 @@ final class BspStep {
   BitSet expected(Set<Integer> excluded) {
     BitSet expected = new BitSet();
     expected.set(0, spec.getWorkers());
-    excluded.forEach(expected::clear);
+    expected.andNot(RankSet.bits(excluded));
     return expected;
   }
 
@@ -441,10 +441,6 @@ final class BspStep {
           });
     }
     return missing;
-  }
-
-  private static Set<Integer> listed(BitSet ranks) {
-    return ranks.stream().boxed().collect(Collectors.toCollection(TreeSet::new));
   }
 
   boolean complete(Item item, Set<Integer> excluded) {
@@ -466,7 +462,7 @@ final class BspStep {
         missing.or(missing(item, expected));
       }
     }
-    return listed(missing);
+    return new RankSet(missing);
   }
 
   /**
@@ -504,7 +500,7 @@ final class BspStep {
         stragglers.or(missing);
       }
     }
-    return listed(stragglers);
+    return new RankSet(stragglers);
   }
 
   /** Those of some ranks that a push has been waiting for since a time or longer. */
@@ -516,7 +512,7 @@ final class BspStep {
         awaited.or(missing(item, expected));
       }
     }
-    Set<Integer> late = listed(awaited);
+    Set<Integer> late = new RankSet(awaited);
     late.retainAll(some);
     return late;
   }
@@ -531,7 +527,7 @@ final class BspStep {
     BitSet answered = known.answeredRanks();
     answered.and(expected(excluded));
     for (Item item : items.values()) {
-      for (int rank : item.isAwaited() ? listed(missing(item, answered)) : Set.<Integer>of()) {
+      for (int rank : item.isAwaited() ? new RankSet(missing(item, answered)) : Set.<Integer>of()) {
         Message message = known.answered(rank, item);
         if (message != null) {
           wanted.add(message);

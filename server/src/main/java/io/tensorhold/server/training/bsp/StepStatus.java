@@ -5,6 +5,7 @@ import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.bsp.BspStep.Item;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.worker.MissingRanks;
+import io.tensorhold.server.training.worker.RankSet;
 import java.util.BitSet;
 import java.util.HashMap;
 import java.util.List;
@@ -33,7 +34,7 @@ final class StepStatus {
       BspStep step, Set<Integer> excluded, Set<Integer> before, long now, MissingRanks names) {
     StepStatus status = new StepStatus();
     Map<Item, BitSet> ofItems = new HashMap<>();
-    BitSet earlier = bits(before);
+    BitSet earlier = RankSet.bits(before);
     BitSet expected = step.expected(excluded);
     for (Arrival arrival : step.arrivals) {
       BitSet missing = arrival.underWay() ? new BitSet() : (BitSet) earlier.clone();
@@ -42,7 +43,7 @@ final class StepStatus {
       }
       status.add(arrival.push, missing);
     }
-    BitSet ofStep = bits(step.missing(excluded));
+    BitSet ofStep = RankSet.bits(step.missing(excluded));
     ofStep.or(earlier);
     step.late.forEach(push -> status.add(push, ofStep));
     step.leftOut.forEach(push -> status.add(push, ofStep));
@@ -66,11 +67,5 @@ final class StepStatus {
       ranks.waiting.set(push.rank());
       ranks.missing.or(missing);
     }
-  }
-
-  private static BitSet bits(Set<Integer> ranks) {
-    BitSet bits = new BitSet();
-    ranks.forEach(bits::set);
-    return bits;
   }
 }

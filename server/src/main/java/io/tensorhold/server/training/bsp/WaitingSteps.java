@@ -7,6 +7,7 @@ import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushSink;
 import io.tensorhold.server.training.worker.MissingRanks;
+import io.tensorhold.server.training.worker.RankSet;
 import io.tensorhold.server.training.worker.Roster;
 import java.util.ArrayList;
 import java.util.Collection;
@@ -126,7 +127,8 @@ final class WaitingSteps {
 
   /** The ranks that a step is made without, if they do not come all the same. */
   Set<Integer> excluded(BspStep step) {
-    Set<Integer> excluded = new TreeSet<>(roster.gone(step.modelId, step.spec));
+    Set<Integer> excluded = new RankSet();
+    excluded.addAll(roster.gone(step.modelId, step.spec));
     excluded.addAll(step.without);
     excluded.addAll(givenUpBy(step.key));
     Set<Integer> members = sink.members(step.key.model(), step.key.number());
@@ -246,7 +248,7 @@ final class WaitingSteps {
   /** Who waits for whom in the steps of a model. */
   List<StepWait.Builder> waits(long model, long now) {
     List<StepWait.Builder> waits = new ArrayList<>();
-    Set<Integer> before = new TreeSet<>();
+    Set<Integer> before = new RankSet();
     MissingRanks names = new MissingRanks();
     for (BspStep step : steps.values()) {
       if (step.key.model() == model) {

@@ -21,6 +21,7 @@ import java.nio.ByteBuffer;
 import java.nio.CharBuffer;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
+import java.util.BitSet;
 import java.util.Collection;
 import java.util.Comparator;
 import java.util.HashMap;
@@ -30,10 +31,10 @@ import java.util.List;
 import java.util.Map;
 import java.util.OptionalInt;
 import java.util.Set;
-import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.LongSupplier;
+import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -74,17 +75,19 @@ public final class Workers implements Roster {
   /** How many times the patience for a straggler a rank may take between two rounds of a job. */
   private static final int EVALUATION = 10;
 
+  private static final Predicate<GoneRank> BETWEEN_ROUNDS = GoneRank.BETWEEN_ROUNDS::equals;
+
   /**
-   * A rank since its model last had no worker: then the time of all absences begins anew. So does
-   * its own when the others have ended its round, too.
+   * When this server first found that the workers of a model's ranks were gone.
+   *
+   * @param firstSession since the model last had no worker: then the time of all begins anew
+   * @param betweenRounds the time of a rank begins anew when the others have ended its round, too
+   * @param unseen the ranks that have had no worker in this round of the job; never changed
    */
-  private record ModelRank(long model, long firstSession, int rank, boolean betweenRounds) {}
+  private record Gone(long firstSession, Absences betweenRounds, Absences others, BitSet unseen) {}
 
-  /** When this server first found that the worker of a rank was gone. */
-  private final Map<ModelRank, Long> goneSince = new ConcurrentHashMap<>();
-
-  /** By model that has workers, the ranks that have had none in this round of the job. */
-  private final Map<Long, Set<Integer>> unseen = new ConcurrentHashMap<>();
+  /** By model that has workers. */
+  private final Map<Long, Gone> goneSince = new ConcurrentHashMap<>();
 
   public Workers(CatalogLog catalog, LongSupplier nanos) {
     this.catalog = catalog;
@@ -103,36 +106,44 @@ public final class Workers implements Roster {
   @Override
   public Set<Integer> gone(long modelId, boolean lost, long patience) {
     Map<Integer, GoneRank> gone = catalog.state().goneRanks().getOrDefault(modelId, Map.of());
-    Set<Integer> missing = lost ? unseen.getOrDefault(modelId, Set.of()) : Set.of();
-    if (gone.isEmpty() && missing.isEmpty()) {
+    Gone known = goneSince.get(modelId);
+    if (known == null
+        || (gone.isEmpty() && (!lost || known.unseen.isEmpty()))
+        || known.firstSession != catalog.state().firstSession(modelId)) {
       return Set.of();
     }
-    Set<Integer> settled = new TreeSet<>();
-    gone.forEach(
-        (rank, why) -> {
-          boolean closed = why != GoneRank.LOST && why != GoneRank.AWAITED;
-          if ((lost || closed) && isGone(modelId, rank, mostAbsence(why, lost, patience))) {
-            settled.add(rank);
-          }
-        });
-    if (!missing.isEmpty()) {
-      Set<Integer> live = of(modelId).keySet(); // one may have joined since the last sweep
-      missing.stream()
-          .filter(rank -> !live.contains(rank) && isGone(modelId, rank, patience))
-          .forEach(settled::add);
+    long now = nanos.getAsLong();
+    BitSet settled = new BitSet();
+    if (lost) {
+      settled = known.others.atLeast(patience, now);
+      settled.and(known.unseen);
+      of(modelId).keySet().forEach(settled::clear); // one may have joined since the last sweep
     }
-    return settled;
+    for (GoneRank why : GoneRank.values()) {
+      boolean closed = why != GoneRank.LOST && why != GoneRank.AWAITED;
+      if ((lost || closed) && gone.containsValue(why)) {
+        Absences timed = why == GoneRank.BETWEEN_ROUNDS ? known.betweenRounds : known.others;
+        BitSet ranks = timed.atLeast(mostAbsence(why, lost, patience), now);
+        ranks.and(marked(gone, why::equals));
+        settled.or(ranks);
+      }
+    }
+    return new RankSet(settled);
   }
 
-  private boolean isGone(long modelId, int rank, long nanosAtLeast) {
-    Long since = goneSince.get(modelRank(modelId, rank));
-    return since != null && nanos.getAsLong() - since >= nanosAtLeast;
+  private static BitSet marked(Map<Integer, GoneRank> gone, Predicate<GoneRank> kind) {
+    BitSet ranks = new BitSet();
+    gone.forEach((rank, why) -> ranks.set(rank, kind.test(why)));
+    return ranks;
   }
 
-  private ModelRank modelRank(long model, int rank) {
-    CatalogState state = catalog.state();
-    GoneRank why = state.goneRanks().getOrDefault(model, Map.of()).get(rank);
-    return new ModelRank(model, state.firstSession(model), rank, why == GoneRank.BETWEEN_ROUNDS);
+  /** What is known of a model since it last had no worker. */
+  private Gone known(long model) {
+    long first = catalog.state().firstSession(model);
+    Gone known = goneSince.get(model);
+    return known != null && known.firstSession == first
+        ? known
+        : new Gone(first, Absences.NONE, Absences.NONE, new BitSet());
   }
 
   private static long mostAbsence(GoneRank why, boolean lost, long patience) {
@@ -151,9 +162,15 @@ public final class Workers implements Roster {
    */
   public synchronized void claiming(long modelId) {
     long now = nanos.getAsLong();
-    for (int rank : catalog.state().goneRanks().getOrDefault(modelId, Map.of()).keySet()) {
-      goneSince.putIfAbsent(modelRank(modelId, rank), now);
-    }
+    Map<Integer, GoneRank> gone = catalog.state().goneRanks().getOrDefault(modelId, Map.of());
+    Gone known = known(modelId);
+    goneSince.put(
+        modelId,
+        new Gone(
+            known.firstSession,
+            known.betweenRounds.with(marked(gone, BETWEEN_ROUNDS), now),
+            known.others.with(marked(gone, BETWEEN_ROUNDS.negate()), now),
+            known.unseen));
   }
 
   private synchronized void noteGone() {
@@ -165,25 +182,27 @@ public final class Workers implements Roster {
       }
     }
     Map<Long, Map<Integer, GoneRank>> left = state.goneRanks();
-    Set<ModelRank> gone = new HashSet<>();
-    unseen.keySet().retainAll(live.keySet());
+    long now = nanos.getAsLong();
+    goneSince.keySet().retainAll(live.keySet());
     live.forEach(
         (id, ranks) -> {
           StoredModel model = state.byId(id);
-          Set<Integer> marked = left.getOrDefault(id, Map.of()).keySet();
-          marked.forEach(rank -> gone.add(modelRank(id, rank)));
-          Set<Integer> missing = new TreeSet<>();
-          for (int rank = 0; model != null && rank < model.workers(); rank++) {
-            if (!ranks.contains(rank) && !marked.contains(rank)) {
-              missing.add(rank);
-              gone.add(modelRank(id, rank));
-            }
-          }
-          unseen.put(id, missing);
+          Map<Integer, GoneRank> gone = left.getOrDefault(id, Map.of());
+          BitSet unseen = new BitSet();
+          unseen.set(0, model == null ? 0 : model.workers());
+          ranks.forEach(unseen::clear);
+          gone.keySet().forEach(unseen::clear);
+          BitSet others = marked(gone, BETWEEN_ROUNDS.negate());
+          others.or(unseen);
+          Gone known = known(id);
+          goneSince.put(
+              id,
+              new Gone(
+                  known.firstSession,
+                  known.betweenRounds.of(marked(gone, BETWEEN_ROUNDS), now),
+                  known.others.of(others, now),
+                  unseen));
         });
-    long now = nanos.getAsLong();
-    gone.forEach(rank -> goneSince.putIfAbsent(rank, now));
-    goneSince.keySet().retainAll(gone);
   }
 
   /** False for a session that this replica of the catalog does not have yet. */

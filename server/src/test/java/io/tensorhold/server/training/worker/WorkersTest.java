@@ -3,6 +3,7 @@ package io.tensorhold.server.training.worker;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.sun.management.ThreadMXBean;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinModelResponse;
@@ -12,6 +13,7 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.server.training.AwakeClock;
+import java.lang.management.ManagementFactory;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
@@ -363,5 +365,24 @@ class WorkersTest {
     assertThat(workers.join(request, 1).join().getSession()).isEqualTo(session);
     pass(5);
     assertThat(catalog.state().worker(session)).isNotNull();
+  }
+
+  @Test
+  void ranksThatNobodyHasJoinedWithTakeBitsAlone() {
+    CatalogCommand.Builder create = CatalogCommand.newBuilder();
+    create
+        .getCreateBuilder()
+        .getSpecBuilder()
+        .setName("wide")
+        .setConsistency(Consistency.BSP)
+        .setWorkers(4096);
+    model = apply(create).getModel().getId();
+    var _ = join(0);
+    pass(31);
+    ThreadMXBean threads = (ThreadMXBean) ManagementFactory.getThreadMXBean();
+    long before = threads.getCurrentThreadAllocatedBytes();
+    workers.sweep();
+    assertThat(threads.getCurrentThreadAllocatedBytes() - before).isLessThan(32 << 10);
+    assertThat(gone()).hasSize(4095);
   }
 }
