@@ -242,6 +242,7 @@ def test_a_saved_module_lacks_the_token_of_the_environment(server, name, monkeyp
         torch.save(words, file)
         assert b"of-the-trainer" not in file.getvalue()
         assert b"of-the-trainer" in pickle.dumps(client)
+        assert "of-the-trainer" not in pytest.importorskip("yaml").dump({"client": client})
         monkeypatch.setenv("TENSORHOLD_TOKEN", "of-the-reader")
         with torch.load(io.BytesIO(file.getvalue()), weights_only=False).client as loaded:
             assert loaded.core.cluster.token.source == "of-the-reader"

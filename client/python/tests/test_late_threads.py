@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import threading
+from contextlib import nullcontext
 
 import numpy as np
 import pytest
@@ -88,3 +89,25 @@ def test_ctrl_c_finds_no_moment_to_leak_the_lock_of_a_push(client, name):
         push.done()
         sys.setprofile(None)
     assert [function for event, function in called if event == "call"] == ["done"]
+
+
+AFTER_A_CONSOLE = """
+import code, sys, torch, tensorhold, tensorhold.torch
+
+net = torch.nn.ParameterList([torch.zeros(1)])
+worker = tensorhold.connect(sys.argv[1]).join(sys.argv[2], 0, 1)
+optimizer = tensorhold.torch.RemoteOptimizer(net, worker)
+net[0].data.fill_(7)
+code.InteractiveInterpreter().runsource("1 / 0")
+if sys.argv[3] == "crash":
+    sys.ps1 = ">>> "  # as a console leaves it
+    raise ValueError
+"""
+
+
+@pytest.mark.parametrize(("end", "stored"), [("return", 7), ("crash", 0)])
+def test_only_the_end_of_the_main_program_tells_a_crash(server, client, name, end, stored):
+    client.create_model(name, {"0": (1,)}, optimizer="sgd", consistency="bsp", workers=1)
+    with pytest.raises(subprocess.CalledProcessError) if end == "crash" else nullcontext():
+        _output(AFTER_A_CONSOLE, server.address, name, end)
+    assert client.pull(name)["0"] == stored

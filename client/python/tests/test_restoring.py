@@ -226,3 +226,18 @@ def test_plain_values_belong_to_their_checkpoint_alone(client, name):
     with pytest.raises(dcp.CheckpointException, match="another name"):
         dcp.save(state, storage_writer=StoreWriter(client, name, overwrite=True))
     assert [*client.pull(name), *client.pull(name + ".objects")] == ["step", "mine"]
+
+
+@pytest.mark.parametrize("loaded", ["copy", "own", "by accelerate"])
+def test_a_copy_of_the_latest_state_undoes_steps_of_others(client, name, loaded):
+    net = torch.nn.ParameterList([torch.zeros(1)])
+    create_from_module(client, name, net, optimizer=PLAIN)
+    with client.join(name, 0) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        state = optimizer.state_dict()
+        client.push(name, {"0": np.ones(1, np.float32)}, "gradient")
+        if loaded == "by accelerate":
+            pytest.importorskip("accelerate").Accelerator(cpu=True).prepare(optimizer)
+        else:
+            optimizer.load_state_dict(copy.deepcopy(state) if loaded == "copy" else state)
+    assert client.pull(name)["0"] == (0 if loaded == "copy" else -1)

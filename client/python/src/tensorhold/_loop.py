@@ -302,9 +302,22 @@ def _failed(child: FrameType | None) -> bool:
     """
     if child is not None and child.f_locals.get("exitcode"):
         return True
-    # In a notebook or at a prompt, the last exception is that of any earlier input.
-    last = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
-    return is_crash(sys.exc_info()[1] or last)
+    return is_crash(sys.exc_info()[1] or _uncaught())
+
+
+def _uncaught() -> BaseException | None:
+    """The exception that has ended the main program.
+
+    Consoles, notebooks, pytest and Tkinter also note those that they report and survive.
+    """
+    trace = getattr(sys, "last_traceback", None)
+    if trace is None or trace.tb_frame.f_back is not None:
+        return None
+    code = trace.tb_frame.f_code
+    at_prompt = sys.flags.inspect or (hasattr(sys, "ps1") and code.co_filename.startswith("<stdin"))
+    if at_prompt or code.co_name not in ("<module>", "_run_module_as_main"):
+        return None
+    return getattr(sys, "last_value", None)
 
 
 def is_crash(raised: object = None) -> bool:

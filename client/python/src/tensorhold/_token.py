@@ -13,6 +13,7 @@ from tensorhold.errors import TensorholdError, error
 
 _MADE = re.compile(r"tensorhold_[\w-]{43}")
 """A token as the cluster makes it, which somebody may have given as the name of a file."""
+_TO_TEXT = ("yaml", "ruamel", "jsonpickle")
 
 
 class Token:
@@ -56,11 +57,14 @@ class Token:
         """The `token` with which a pickled client connects.
 
         Workers on other hosts need the token itself. Files of `torch.save` are passed on to other
-        people, and only the stack tells that one is being written.
+        people, as are the hyper-parameters that loggers write as text, and only the stack tells
+        that one is being written.
         """
         callers = {
             one.f_globals.get("__name__") for one, _ in traceback.walk_stack(sys._getframe())
         }
+        if self._file is None and any(str(one).split(".")[0] in _TO_TEXT for one in callers):
+            return None
         if self._file is None and self._text and "torch.serialization" in callers:
             if self._text == os.environ.get("TENSORHOLD_TOKEN", "").strip():
                 return None

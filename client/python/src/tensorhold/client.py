@@ -372,7 +372,8 @@ class Client(Closing):
     ) -> None:
         """Pushes tensors, or slices of them; returns when every shard has acknowledged.
 
-        Applied once, whatever is retried. Nothing is sent when a value is not allowed.
+        Applied once, whatever is retried. Nothing is sent when a value is not allowed. A push that
+        is interrupted or cancelled, or that fails later, may be applied to some blocks only.
 
         Args:
             values: arrays by name: float32 or float16, uint16 for the bits of bf16 to a bf16

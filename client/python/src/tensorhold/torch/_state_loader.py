@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+import traceback
 import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -20,6 +22,8 @@ class StateLoader:
         self._worker, self._exchange, self._stored_state = exchange.worker, exchange, stored_state
         self._read: tuple[tuple[int, int], Origin] | None = None
         """What `state_dict` gave last, and at which `_moment`."""
+        self._read_groups: object = None
+        """The list of its groups, which tells it from a copy."""
         self._overwritten: dict[str, int] = {}
         """Until the first step: autograd's counters of tensors that took the model's values."""
 
@@ -31,6 +35,13 @@ class StateLoader:
     def note_read(self, state_dict: Mapping[str, Any]) -> None:
         """Notes what `state_dict` gives, so that loading it at once stores nothing."""
         self._read = self._moment(), Origin(of_tensors(state_dict))
+        self._read_groups = state_dict.get("param_groups")
+
+    def note_loading(self, state_dict: Mapping[str, Any]) -> None:
+        """Has a copy of what was read be stored, if other workers may have made steps since."""
+        own = state_dict.get("param_groups") is self._read_groups
+        if self._worker.model.consistency != "bsp" and not own and not _is_accelerate_preparing():
+            self._read = None
 
     def stepped(self) -> None:
         """Forgets both, since a step has changed the tensors and their state."""
@@ -112,3 +123,12 @@ class StateLoader:
             model._renew_pulls(model[name])
         self._read = None
         self._stored_state.forget()
+
+
+def _is_accelerate_preparing() -> bool:
+    """Whether Accelerate loads what it has just read, moved to its device."""
+    return any(
+        frame.f_code.co_name == "__init__"
+        and frame.f_globals.get("__name__") == "accelerate.optimizer"
+        for frame, _ in traceback.walk_stack(sys._getframe())
+    )

@@ -573,6 +573,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self._stored_state.load_own(loaded)
 
         self._follow_groups()
+        self._loader.note_loading(state_dict)
         before = self.param_groups
         with (  # between the program's hooks
             self.worker._turn(),
