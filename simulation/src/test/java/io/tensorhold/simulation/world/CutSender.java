@@ -45,6 +45,10 @@ final class CutSender implements StepSender {
   private final long lastStep;
   private long lastSeq;
   private int inFlight;
+
+  /** Whether its last step was made without it: then it exceeds a window that stands still. */
+  private boolean leftOut;
+
   private boolean closed;
   private @Nullable Thread waiting;
 
@@ -118,7 +122,13 @@ final class CutSender implements StepSender {
 
   @Override
   public void step(Contribution own) {
-    step(own, Integer.MAX_VALUE);
+    try {
+      step(own, Integer.MAX_VALUE);
+      leftOut = false;
+    } catch (TensorholdException e) {
+      leftOut |= !released && e.reason().equals("STEP_CLOSED");
+      throw e;
+    }
   }
 
   @Override
@@ -138,6 +148,7 @@ final class CutSender implements StepSender {
     Map<Integer, Integer> sent = new HashMap<>();
     int count = 0;
     int position = 0;
+    long began = Host.current().simulation().nanos();
     try {
       for (StepMessage message : messages) {
         if (count++ == most) {
@@ -145,7 +156,12 @@ final class CutSender implements StepSender {
         }
         int part = sent.merge(message.shard, 1, Integer::sum) - 1;
         int size = message.payload.size();
-        await(messages, () -> inFlight == 0 || inFlight + size <= windowBytes);
+        await(
+            messages,
+            () ->
+                inFlight == 0
+                    || inFlight + size <= windowBytes
+                    || (leftOut && Host.current().simulation().nanos() - began >= SILENCE_NANOS));
         if (random.nextInt(8) == 0) { // the next bucket's gradients are not there yet
           SimulatedLockSupport.parkNanos(1 + random.nextLong(BUCKET_NANOS));
         }
