@@ -2,7 +2,6 @@ package io.tensorhold.client;
 
 import io.tensorhold.proto.v1.KeepLoadingRequest;
 import java.time.Duration;
-import java.util.concurrent.ThreadLocalRandom;
 
 /**
  * The leases of a client on the names of models that it is loading, so that no other client
@@ -12,7 +11,7 @@ final class LoadLeases {
   private static final Duration PAUSE = Duration.ofSeconds(1);
 
   private final ClusterConnection cluster;
-  private final long loader = ThreadLocalRandom.current().nextLong() | 1;
+  private final long loader = Nonces.next();
 
   LoadLeases(ClusterConnection cluster) {
     this.cluster = cluster;

@@ -28,7 +28,6 @@ import java.util.Set;
 import java.util.SortedSet;
 import java.util.TreeSet;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
@@ -87,7 +86,7 @@ public final class ModelHandle {
 
   /** Creates a model, once, however often the request is retried. */
   static ModelHandle create(ClusterConnection cluster, CreateModelRequest.Builder request) {
-    request.setNonce(ThreadLocalRandom.current().nextLong() | 1);
+    request.setNonce(Nonces.next());
     if (!request.getLoading()) {
       CreateModelRequest once = request.build();
       return new ModelHandle(cluster.catalog(stub -> stub.createModel(once)));
@@ -103,7 +102,7 @@ public final class ModelHandle {
    * interrupted. It is a model of its own: what a former loader still sends does not reach it.
    */
   static ModelHandle recreate(ClusterConnection cluster, CreateModelRequest.Builder request) {
-    request.getSpecBuilder().setLoadId(ThreadLocalRandom.current().nextLong() | 1);
+    request.getSpecBuilder().setLoadId(Nonces.next());
     return create(cluster, request.setLoading(true).setResume(true));
   }
 
@@ -140,7 +139,7 @@ public final class ModelHandle {
 
   /** Deletes a model, once: not one that others have created under its name since. */
   static void delete(ClusterConnection cluster, DeleteModelRequest.Builder request) {
-    DeleteModelRequest once = request.setNonce(ThreadLocalRandom.current().nextLong() | 1).build();
+    DeleteModelRequest once = request.setNonce(Nonces.next()).build();
     cluster.catalog(stub -> stub.deleteModel(once));
   }
 

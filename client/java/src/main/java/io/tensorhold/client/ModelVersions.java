@@ -26,7 +26,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.SortedMap;
 import java.util.TreeMap;
-import java.util.concurrent.ThreadLocalRandom;
 import java.util.function.LongConsumer;
 import java.util.function.LongFunction;
 import org.jspecify.annotations.Nullable;
@@ -72,8 +71,7 @@ public final class ModelVersions {
   }
 
   Version seal(SealVersionRequest.Builder asked) {
-    SealVersionRequest request =
-        asked.setModelId(model.id()).setNonce(ThreadLocalRandom.current().nextLong() | 1).build();
+    SealVersionRequest request = asked.setModelId(model.id()).setNonce(Nonces.next()).build();
     Version sealed = cluster.versions(stub -> stub.sealVersion(request));
     if (cluster.unsaved().any(model.id())) {
       warnOfLostPushes(sealed);

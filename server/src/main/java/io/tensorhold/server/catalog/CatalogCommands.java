@@ -392,6 +392,10 @@ final class CatalogCommands {
       throw StoredModel.readOnlyRefusal(model.name());
     }
     WorkerSession former = workers.repeated(request);
+    if (!logged && former != null && former.getModelId() != model.id()) {
+      throw new Refusal(
+          Reason.REQUEST_INVALID, "the nonce is that of another model's worker: draw a new one");
+    }
     int rank =
         former == null ? workers.rank(request, model, sessions.untagged(how)) : former.getRank();
     if (!logged && !request.getAlone()) {

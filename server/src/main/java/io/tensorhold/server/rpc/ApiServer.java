@@ -29,6 +29,7 @@ import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.rpc.access.AccessControl;
 import io.tensorhold.server.rpc.access.AuditLog;
+import io.tensorhold.server.rpc.call.AnswerLanes;
 import io.tensorhold.server.rpc.call.BoundedExecutor;
 import io.tensorhold.server.rpc.call.Connections;
 import io.tensorhold.server.rpc.call.Errors;
@@ -150,6 +151,7 @@ public final class ApiServer implements AutoCloseable {
             new SharedMemories(),
             pushes,
             responses,
+            new AnswerLanes(executor),
             executor);
     localPull = new LocalPull(context);
     List<BindableService> services =

@@ -187,9 +187,11 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
     errors.respond(
         reply,
         () ->
-            current()
-                .thenCompose(current -> thaw(request.getName()))
-                .thenApply(thawed -> find(request)));
+            server
+                .answers()
+                .build(
+                    current().thenCompose(current -> thaw(request.getName())),
+                    () -> find(request)));
   }
 
   @Override
@@ -198,9 +200,11 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
     errors.respond(
         reply,
         () ->
-            current()
-                .thenApply(
-                    current -> {
+            server
+                .answers()
+                .build(
+                    current(),
+                    () -> {
                       Principal caller = call.caller();
                       return catalog
                           .state()

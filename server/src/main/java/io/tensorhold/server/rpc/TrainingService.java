@@ -10,17 +10,21 @@ import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinModelResponse;
 import io.tensorhold.proto.v1.LeaveRequest;
 import io.tensorhold.proto.v1.LeaveResponse;
+import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.TrainingGrpc;
 import io.tensorhold.proto.v1.TrainingStatus;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.lookup.CatalogCache;
+import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
 import io.tensorhold.server.rpc.call.ServiceContext;
+import java.util.concurrent.CompletableFuture;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -138,7 +142,23 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
   @Override
   public void getTrainingStatus(
       GetTrainingStatusRequest request, StreamObserver<TrainingStatus> reply) {
-    errors.respondNow(
-        reply, () -> server.writePath().status(request.getModelId(), request.getReports()));
+    Call call = Call.current();
+    errors.respond(
+        reply,
+        () ->
+            server
+                .answers()
+                .build(
+                    CompletableFuture.completedFuture(null), () -> status(request, call.caller())));
+  }
+
+  /** Without the models that the caller may not read: they would only be left out later. */
+  private TrainingStatus status(GetTrainingStatusRequest request, Principal caller) {
+    return server
+        .writePath()
+        .status(
+            request.getModelId(),
+            request.getReports(),
+            model -> caller.may(Permission.READ, model.name()));
   }
 }

@@ -161,11 +161,14 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
                     .thenCompose(led -> node.catalog().until(there))
                     .exceptionally(VersionsService::over);
           }
-          return ready.thenApply(
-              led -> {
-                var _ = model(request.getModelId());
-                return fitted(listed(request));
-              });
+          return server
+              .answers()
+              .build(
+                  ready,
+                  () -> {
+                    var _ = model(request.getModelId());
+                    return fitted(listed(request));
+                  });
         });
   }
 

@@ -10,6 +10,7 @@ import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.lookup.CachedModel;
@@ -41,7 +42,10 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
+import java.util.function.LongPredicate;
 import java.util.function.LongSupplier;
+import java.util.function.Predicate;
+import java.util.stream.Stream;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -295,11 +299,23 @@ public final class WritePath implements AutoCloseable {
    * @param reports also with what workers have reported
    */
   public TrainingStatus status(long modelId, boolean reports) {
+    return status(modelId, reports, _ -> true);
+  }
+
+  /** The same of some models alone. */
+  public TrainingStatus status(long modelId, boolean reports, Predicate<StoredModel> shown) {
+    CatalogState catalog = node.catalog().state();
+    LongPredicate ofShown =
+        id -> {
+          StoredModel model = catalog.byId(id);
+          return model != null && shown.test(model);
+        };
     TrainingStatus.Builder status =
-        TrainingStatus.newBuilder().addAllSessions(workers.sessions(modelId, reports));
+        TrainingStatus.newBuilder().addAllSessions(workers.sessions(modelId, reports, ofShown));
     MissingRanks names = new MissingRanks();
-    for (StoredModel model : node.catalog().state().ready()) {
-      boolean asked = modelId == 0 || model.id() == modelId;
+    for (StoredModel model :
+        modelId == 0 ? catalog.ready() : Stream.ofNullable(catalog.byId(modelId)).toList()) {
+      boolean asked = model.state() == ModelState.READY && shown.test(model);
       for (int shard = 0; asked && shard < shards.size(); shard++) {
         if (node.shard(shard).leadership().leads()) {
           ShardSteps steps = shards.get(shard).status(model);

@@ -420,9 +420,14 @@ public final class CallAccess<Q, A> {
    * @throws Refusal if the caller could not send its requests now
    */
   public A shown(A response) {
+    A shown = selected(response);
     if (usage != null && usage.limited()) {
-      usage.sent(response);
+      usage.sent(shown);
     }
+    return shown;
+  }
+
+  private A selected(A response) {
     AccessTable table = control.table();
     if (audited && table.initialized()) {
       if (rule.needs() == Needs.NOTHING && !caller.server() && !who().operates()) {

@@ -33,7 +33,7 @@ public class BoundedExecutor implements Executor {
   private final AtomicInteger busy = new AtomicInteger();
   private final Queue<Runnable> tasks = new ConcurrentLinkedQueue<>();
 
-  private BoundedExecutor(Executor pool, int most) {
+  BoundedExecutor(Executor pool, int most) {
     this.pool = pool;
     this.most = most;
   }

@@ -21,6 +21,7 @@ import java.util.concurrent.Executor;
  * @param memory that clients on this host share with the server
  * @param pushes memory of those that are not applied yet
  * @param responses memory of responses that clients have yet to read, and threads that make them
+ * @param answers builds those that grow with the catalog
  * @param executor for work that may wait
  */
 public record ServiceContext(
@@ -34,6 +35,7 @@ public record ServiceContext(
     SharedMemories memory,
     PushMemory pushes,
     ResponseMemory responses,
+    AnswerLanes answers,
     Executor executor) {
 
   /**

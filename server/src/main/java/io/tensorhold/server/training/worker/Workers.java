@@ -33,6 +33,7 @@ import java.util.OptionalInt;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.LongPredicate;
 import java.util.function.LongSupplier;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
@@ -363,13 +364,17 @@ public final class Workers implements Roster {
    *
    * @param withReports also with what they have reported
    */
-  public List<WorkerSession> sessions(long modelId, boolean withReports) {
+  public List<WorkerSession> sessions(long modelId, boolean withReports, LongPredicate ofModels) {
     if (!catalog.leadership().leads()) {
       return List.of();
     }
     long now = nanos.getAsLong();
-    Collection<WorkerSession> live =
-        modelId == 0 ? catalog.state().workers() : of(modelId).values();
+    Map<Long, Boolean> asked = new HashMap<>();
+    List<WorkerSession> live =
+        (modelId == 0 ? catalog.state().workers() : of(modelId).values())
+            .stream()
+                .filter(worker -> asked.computeIfAbsent(worker.getModelId(), ofModels::test))
+                .toList();
     List<WorkerSession> shown = new ArrayList<>();
     for (WorkerSession worker : live) {
       WorkerSession.Builder one = worker.toBuilder();

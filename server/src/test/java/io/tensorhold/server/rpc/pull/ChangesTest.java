@@ -106,7 +106,7 @@ class ChangesTest {
     var node = LeadingNode.of(() -> state, () -> 1);
     var server =
         new ServiceContext(
-            node, null, null, errors, traffic, null, null, null, null, memory, Runnable::run);
+            node, null, null, errors, traffic, null, null, null, null, memory, null, Runnable::run);
     AtomicLong now = new AtomicLong();
     var slots = new ScanSlots(1, () -> now.addAndGet(RowScanStream.MESSAGE_NANOS));
     var checked = new CheckedPull(TABLE, Codec.F32, new long[0]);

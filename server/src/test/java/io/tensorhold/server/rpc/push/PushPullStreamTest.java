@@ -49,7 +49,8 @@ class PushPullStreamTest {
     var errors = new Errors("", id -> null, traffic);
     var memory = new ResponseMemory(new ManualExecutor(tasks));
     var server =
-        new ServiceContext(node, null, null, errors, traffic, null, null, null, null, memory, null);
+        new ServiceContext(
+            node, null, null, errors, traffic, null, null, null, null, memory, null, null);
     var stream =
         PushPullStream.begin(server, null, new ReadyCall<>(one -> answers.add(one.header())));
     var records = Map.of(1L, new ParameterRecord(1, DType.F32, Codec.F32, 4, 256, null));

@@ -342,11 +342,12 @@ class WorkersTest {
         workers.join(request.setRank(rank).setLabel(label).build(), job).join();
       }
     }
-    List<WorkerSession> all = workers.sessions(0, false);
+    List<WorkerSession> all = workers.sessions(0, false, _ -> true);
     assertThat(all).hasSize(17_000);
     assertThat(all.stream().mapToInt(WorkerSession::getSerializedSize).sum()).isLessThan(3 << 20);
     assertThat(all.getFirst().getLabel()).matches("€+…");
-    assertThat(workers.sessions(last, false))
+    assertThat(workers.sessions(0, false, _ -> false)).isEmpty();
+    assertThat(workers.sessions(last, false, _ -> true))
         .hasSize(100)
         .allMatch(worker -> worker.getLabel().equals(label));
   }
@@ -384,5 +385,16 @@ class WorkersTest {
     workers.sweep();
     assertThat(threads.getCurrentThreadAllocatedBytes() - before).isLessThan(32 << 10);
     assertThat(gone()).hasSize(4095);
+  }
+
+  @Test
+  void theNonceOfAnotherModelsWorkerIsRefused() {
+    CatalogCommand.Builder join = CatalogCommand.newBuilder();
+    join.getJoinModelBuilder().setModelId(model).setLeaseMs(1000).setNonce(7);
+    apply(join.setNewSession(catalog.state().newSession(1)));
+    CatalogCommand.Builder create = CatalogCommand.newBuilder();
+    create.getCreateBuilder().getSpecBuilder().setName("other");
+    join.getJoinModelBuilder().setModelId(apply(create).getModel().getId());
+    assertThatThrownBy(() -> catalog.state().check(join.build())).hasMessageContaining("nonce");
   }
 }
