@@ -14,7 +14,7 @@ final class RankHistory {
   private final List<Absence> absences = new ArrayList<>();
   private final TreeSet<Long> acknowledged = new TreeSet<>();
 
-  /** Steps that were sent first by a worker that had just joined. */
+  /** The first steps of its workers, and those that others had begun before these joined. */
   private final TreeSet<Long> resumed = new TreeSet<>();
 
   /** Steps that it left out, at least in part, because the others had not waited for it. */
@@ -22,6 +22,9 @@ final class RankHistory {
 
   /** The last step that it was told when it joined. */
   private long told;
+
+  /** The last step that any rank had begun when it joined. */
+  private long begunBefore;
 
   private boolean joined;
 
@@ -36,7 +39,7 @@ final class RankHistory {
   /** Adds gradients that it begins to send; a step that it sends again is not whole until then. */
   void add(Contribution one) {
     acknowledged.remove(one.step());
-    if (joined) {
+    if (joined || one.step() <= begunBefore) {
       resumed.add(one.step());
     }
     joined = false;
@@ -68,8 +71,8 @@ final class RankHistory {
 
   /**
    * Whether all of a step was surely made with this rank: it was acknowledged, and sent once. Some
-   * shards may have closed the first step of a worker that has just joined; these have nothing of
-   * it, and acknowledge it all the same.
+   * shards may have closed steps before its worker joined; these have nothing of it, and
+   * acknowledge it all the same.
    */
   boolean madeAtOnce(long step) {
     return acknowledged.contains(step) && of(step).size() == 1 && !resumed.contains(step);
@@ -79,7 +82,8 @@ final class RankHistory {
     acknowledged.add(step);
   }
 
-  void join(long now) {
+  void join(long now, long latest) {
+    begunBefore = latest;
     joined = true;
     Absence last = absences.getLast();
     if (last.to == Long.MAX_VALUE) {

@@ -59,7 +59,7 @@ public final class Reference {
   public @Nullable String joined(int rank, long lastStep, long now) {
     RankHistory own = ranks[rank];
     boolean late = late(own);
-    own.join(now);
+    own.join(now, latest());
     long least = rules.checkpointed() ? 0 : own.acknowledged();
     long most = rules.bsp() || late ? latest() : own.begun();
     if (lastStep >= least && lastStep <= most) {
