@@ -145,7 +145,7 @@ class Buffers:
         """Address and writes of each tensor as the store gave it, if rank 0 is waited for."""
         if worker.rank > 0 and worker.model.consistency in ("bsp", "ssp"):
             self._writes = {}
-            self._note_writes(_state(self._modules))
+            self._note_writes(self.held())
         edits.buffers = self
         if self._may_count:
             self._settle(self._changed())
@@ -157,7 +157,7 @@ class Buffers:
             self._writes.update(
                 (name, (one.data_ptr(), writes(one)))
                 for name, one in tensors.items()
-                if isinstance(one, torch.Tensor) and has_elements(one)
+                if has_elements(one)
             )
 
     def _set_by_hand(self, tensors: Mapping[str, torch.Tensor]) -> set[str]:
