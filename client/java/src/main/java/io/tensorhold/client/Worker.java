@@ -17,6 +17,7 @@ import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.LongFunction;
@@ -52,7 +53,7 @@ public final class Worker implements AutoCloseable {
   private static final Duration LEAVE_DEADLINE = Duration.ofSeconds(2);
 
   /** Tells this process from later ones with the same host and pid. */
-  private static final long PROCESS = Nonces.next();
+  private static final long PROCESS = ThreadLocalRandom.current().nextLong() | 1;
 
   private static final int REPORTED_VALUES = 16;
   private static final int REPORTED_NAME_BYTES = 64;

@@ -23,7 +23,7 @@ import org.jspecify.annotations.Nullable;
  * authentication code: to decode the one or verify the other for each push would take longer than
  * the rest of a small push. What was looked up stays valid until the catalog applies another entry,
  * and is then compared with it. Models take an eighth of the heap at most: if another one does not
- * fit, the cache is emptied, and the models in use are decoded again.
+ * fit, large ones are dropped, or else all, and those in use are decoded again.
  */
 public final class CatalogCache {
   /** Longest wait for a catalog replica that is behind. */
@@ -40,6 +40,9 @@ public final class CatalogCache {
 
   /** So many parents of a fork's parameter take as much as the parameter. */
   private static final int PARENTS = 4;
+
+  /** Parameters of a model that is decoded by whoever needs it, and dropped last. */
+  private static final int SMALL = 1024;
 
   private static final int SESSION_BITS = 10;
   private static final CompletableFuture<Void> CAUGHT_UP = CompletableFuture.completedFuture(null);
@@ -74,6 +77,7 @@ public final class CatalogCache {
   private final long maxParameters =
       Runtime.getRuntime().maxMemory() / HEAP_SHARE / PARAMETER_BYTES;
   private final Map<Long, Entry> models = new ConcurrentHashMap<>();
+  private final Object decoding = new Object();
   private long parameters;
 
   /** Sessions by a hash of their numbers; of those with the same hash the last one is kept. */
@@ -139,23 +143,45 @@ public final class CatalogCache {
         .with("model", number);
   }
 
-  /** One at a time: many clients begin with the same large model at once. */
-  private synchronized Entry decode(StoredModel model) {
-    Entry known = models.get(model.id());
-    if (known != null && known.isCurrent(model)) {
-      return known;
-    }
-    remove(model.id());
+  /** Large ones in turn, since many clients begin with the same at once; small ones don't wait. */
+  private Entry decode(StoredModel model) {
     long size = MODEL + (long) model.parameters() * (PARENTS + model.parents().size()) / PARENTS;
     size += model.hyper().size(); // a group takes about as much as a parameter
+    if (size <= SMALL) {
+      return add(model.id(), new Entry(CachedModel.of(model), size, -1));
+    }
+    synchronized (decoding) {
+      Entry known = models.get(model.id());
+      if (known != null && known.isCurrent(model)) {
+        return known;
+      }
+      makeSpace(model.id(), size);
+      return add(model.id(), new Entry(CachedModel.of(model), size, -1));
+    }
+  }
+
+  private synchronized Entry add(long id, Entry decoded) {
+    makeSpace(id, decoded.size);
+    models.put(id, decoded);
+    parameters += decoded.size;
+    return decoded;
+  }
+
+  /** Drops a model's entry, and large ones if that is not enough; small ones only after these. */
+  private synchronized void makeSpace(long id, long size) {
+    remove(id);
+    if (parameters + size > maxParameters) {
+      models.forEach(
+          (other, entry) -> {
+            if (entry.size > SMALL && parameters + size > maxParameters) {
+              remove(other);
+            }
+          });
+    }
     if (parameters + size > maxParameters) {
       models.clear();
       parameters = 0;
     }
-    Entry decoded = new Entry(CachedModel.of(model), size, -1);
-    models.put(model.id(), decoded);
-    parameters += size;
-    return decoded;
   }
 
   private synchronized void remove(long id) {

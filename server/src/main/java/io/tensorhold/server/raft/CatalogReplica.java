@@ -108,11 +108,13 @@ final class CatalogReplica implements CatalogLog {
     reserveMemory(bytes, limitFor(command, memoryLimit));
     return RaftNode.limited(
             raft.write(
-                group,
-                Message.valueOf(UnsafeByteOperations.unsafeWrap(command.toByteArray())),
-                this::leadership))
+                    group,
+                    Message.valueOf(UnsafeByteOperations.unsafeWrap(command.toByteArray())),
+                    this::leadership)
+                // Also if nobody waits any more, or Ratis would keep its model.
+                .thenApply(reply -> CatalogReplyMessage.take(reply.getMessage())))
         .whenComplete((reply, failure) -> releaseMemory(bytes))
-        .thenApply(reply -> requireAccepted(CatalogReplyMessage.take(reply.getMessage())));
+        .thenApply(CatalogReplica::requireAccepted);
   }
 
   /**

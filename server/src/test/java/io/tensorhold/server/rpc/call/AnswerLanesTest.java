@@ -35,4 +35,16 @@ class AnswerLanesTest {
     threads.remove().run();
     assertThat(answer).isCompletedExceptionally();
   }
+
+  @Test
+  void connectionsTakeTurns() {
+    AnswerLanes.Lane lane = new AnswerLanes.Lane(threads::add);
+    StringBuilder order = new StringBuilder();
+    for (String name : List.of("aaa", "b")) {
+      Connections.Connection connection = Connections.Call.current().connection();
+      name.chars().forEach(one -> lane.add(connection, () -> order.append((char) one)));
+    }
+    threads.remove().run();
+    assertThat(order).hasToString("abaa");
+  }
 }
