@@ -297,3 +297,16 @@ def test_two_ranks_under_a_scaler_train_as_one_optimizer_does(client, name, habi
 
     with ThreadPoolExecutor(2) as threads:
         assert list(threads.map(work, range(2))) == [pytest.approx(right, abs=1e-5)] * 2
+
+
+def test_several_ranks_take_scaled_gradients_of_float16(client, name):
+    net = torch.nn.ParameterList([torch.zeros(1, dtype=torch.float16)])
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    with client.join(name, 0, 2) as worker:
+        client.join(name, 1, 2).close()
+        optimizer, scaler = RemoteOptimizer(net, worker), torch.amp.GradScaler("cpu", init_scale=4)
+        for factor in torch.inf, 1.0:
+            scaler.scale(net[0].float().sum() * factor).backward()
+            scaler.step(optimizer)
+            scaler.update()
+    assert (net[0].item(), scaler.get_scale()) == (-1, 2)

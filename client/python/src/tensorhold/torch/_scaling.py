@@ -206,6 +206,18 @@ def has_waiting_ranks(worker: Worker) -> bool:
     return worker.model.consistency == "bsp" and worker.model.spec.workers > 1
 
 
+def _unscale(scaler: torch.amp.GradScaler, optimizer: Any) -> None:
+    """As the scaler's `unscale_`, but also for gradients of float16, as with fused optimizers."""
+    tensors = (one for group in optimizer.param_groups for one in group["params"])
+    if scaler._scale is None or all(one.dtype != torch.float16 for one in tensors):
+        scaler.unscale_(optimizer)
+        return
+    inverse = scaler._scale.double().reciprocal().float()
+    found = scaler._unscale_grads_(optimizer, inverse, torch.zeros_like(inverse), True)
+    state = scaler._per_optimizer_states[id(optimizer)]
+    state.update(stage=OptState.UNSCALED, found_inf_per_device=found)
+
+
 def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler, worker: Worker) -> bool:
     """Whether a scaler is to call the `step` of a RemoteOptimizer or its wrapper whatever it finds.
 
@@ -218,7 +230,7 @@ def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler, worker: Worker)
     state = scaler._per_optimizer_states[id(optimizer)]
     if has_waiting_ranks(worker):
         if state["stage"] is OptState.READY:
-            scaler.unscale_(optimizer)
+            _unscale(scaler, optimizer)
         return True
     drop_rows_on_overflow(scaler, optimizer, worker)
     if any(state["found_inf_per_device"].values()):
