@@ -25,7 +25,7 @@ class RankSetTest {
               set -> set.remove(rank),
               set -> set.contains(rank - 9),
               set -> set.addAll(some),
-              set -> set.addAll(some) && set.addAll(some),
+              set -> set.addAll(new RankSet(RankSet.bits(set))),
               set -> set.removeAll(some),
               set -> set.removeIf(one -> one % 7 == rank % 7));
       var change = changes.get(random.nextInt(changes.size()));
