@@ -62,6 +62,22 @@ public final class StoredModel {
       boolean checkpointed,
       boolean evicting,
       List<Parent> parents) {
+    Summary named(String other) {
+      return new Summary(
+          other,
+          ids,
+          parameters,
+          attachments,
+          aliases,
+          workers,
+          tables,
+          elements,
+          storedBytes,
+          checkpointed,
+          evicting,
+          parents);
+    }
+
     static Summary of(ModelSpec spec) {
       long elements = 0;
       BitSet attachments = new BitSet();
@@ -261,8 +277,19 @@ public final class StoredModel {
         model.toBuilder().setFrozen(frozen).setCatalogIndex(catalogIndex).build(), summary);
   }
 
+  /** Decodes nothing: the name is the first field, and encoded messages can be concatenated. */
   StoredModel named(String name, long catalogIndex) {
-    return with(spec().toBuilder().setName(name).build(), catalogIndex);
+    ByteString rest = model.getSpec().substring(nameField(name()).size());
+    return new StoredModel(
+        model.toBuilder()
+            .setSpec(nameField(name).concat(rest))
+            .setCatalogIndex(catalogIndex)
+            .build(),
+        summary.named(name));
+  }
+
+  private static ByteString nameField(String name) {
+    return ModelSpec.newBuilder().setName(name).build().toByteString();
   }
 
   StoredModel with(ModelSpec spec, long catalogIndex) {

@@ -8,11 +8,14 @@ import io.tensorhold.server.base.RefusedModel;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.CatalogView;
 import io.tensorhold.server.catalog.StoredModel;
+import java.lang.ref.SoftReference;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReferenceArray;
+import java.util.function.Predicate;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -23,7 +26,7 @@ import org.jspecify.annotations.Nullable;
  * authentication code: to decode the one or verify the other for each push would take longer than
  * the rest of a small push. What was looked up stays valid until the catalog applies another entry,
  * and is then compared with it. Models take an eighth of the heap at most: if another one does not
- * fit, large ones are dropped, or else all, and those in use are decoded again.
+ * fit, large ones are dropped first. These are decoded again only if the heap was needed meanwhile.
  */
 public final class CatalogCache {
   /** Longest wait for a catalog replica that is behind. */
@@ -74,9 +77,12 @@ public final class CatalogCache {
 
   private final CatalogView catalog;
   private final CatalogState state;
-  private final long maxParameters =
-      Runtime.getRuntime().maxMemory() / HEAP_SHARE / PARAMETER_BYTES;
+  private final long maxParameters;
   private final Map<Long, Entry> models = new ConcurrentHashMap<>();
+
+  /** Large models that were dropped, until the garbage collector needs their heap. */
+  private final Map<Long, SoftReference<Entry>> dropped = new HashMap<>();
+
   private final Object decoding = new Object();
   private long parameters;
 
@@ -86,6 +92,11 @@ public final class CatalogCache {
 
   /** An empty cache of this server's replica of the catalog. */
   public CatalogCache(CatalogView catalog) {
+    this(catalog, Runtime.getRuntime().maxMemory() / HEAP_SHARE / PARAMETER_BYTES);
+  }
+
+  CatalogCache(CatalogView catalog, long maxParameters) {
+    this.maxParameters = maxParameters;
     this.catalog = catalog;
     this.state = catalog.state();
   }
@@ -116,11 +127,7 @@ public final class CatalogCache {
     long now = state.appliedIndex();
     Entry entry = models.get(id);
     if (entry == null || entry.validAt != now) {
-      StoredModel stored = state.byId(id);
-      if (stored == null || stored.state() == ModelState.DELETING) {
-        remove(id);
-        throw unknown(id, stored == null ? "" : ": it was deleted");
-      }
+      StoredModel stored = stored(id, true);
       entry = entry != null && entry.isCurrent(stored) ? entry : decode(stored);
       entry.validAt = now;
     }
@@ -128,6 +135,19 @@ public final class CatalogCache {
       throw unknown(id, ": it is still being loaded");
     }
     return entry.model;
+  }
+
+  /** The same without decoding it. */
+  public StoredModel stored(long id, boolean loading) {
+    StoredModel stored = state.byId(id);
+    if (stored == null || stored.state() == ModelState.DELETING) {
+      remove(id);
+      throw unknown(id, stored == null ? "" : ": it was deleted");
+    }
+    if (!loading && stored.state() == ModelState.LOADING) {
+      throw unknown(id, ": it is still being loaded");
+    }
+    return stored;
   }
 
   private static Refusal unknown(long id, String why) {
@@ -145,19 +165,30 @@ public final class CatalogCache {
 
   /** Large ones in turn, since many clients begin with the same at once; small ones don't wait. */
   private Entry decode(StoredModel model) {
+    Entry kept = findDecoded(model);
+    if (kept != null) {
+      return kept;
+    }
     long size = MODEL + (long) model.parameters() * (PARENTS + model.parents().size()) / PARENTS;
     size += model.hyper().size(); // a group takes about as much as a parameter
     if (size <= SMALL) {
       return add(model.id(), new Entry(CachedModel.of(model), size, -1));
     }
     synchronized (decoding) {
-      Entry known = models.get(model.id());
-      if (known != null && known.isCurrent(model)) {
+      Entry known = findDecoded(model);
+      if (known != null) {
         return known;
       }
       makeSpace(model.id(), size);
       return add(model.id(), new Entry(CachedModel.of(model), size, -1));
     }
+  }
+
+  /** The current entry of a model, also one that was dropped; null if it must be decoded. */
+  private synchronized @Nullable Entry findDecoded(StoredModel model) {
+    SoftReference<Entry> soft = dropped.remove(model.id());
+    Entry entry = soft == null ? models.get(model.id()) : soft.get();
+    return entry != null && entry.isCurrent(model) ? add(model.id(), entry) : null;
   }
 
   private synchronized Entry add(long id, Entry decoded) {
@@ -170,21 +201,27 @@ public final class CatalogCache {
   /** Drops a model's entry, and large ones if that is not enough; small ones only after these. */
   private synchronized void makeSpace(long id, long size) {
     remove(id);
-    if (parameters + size > maxParameters) {
-      models.forEach(
-          (other, entry) -> {
-            if (entry.size > SMALL && parameters + size > maxParameters) {
-              remove(other);
-            }
-          });
-    }
-    if (parameters + size > maxParameters) {
-      models.clear();
-      parameters = 0;
+    drop(size, entry -> entry.size > SMALL);
+    drop(size, _ -> true);
+  }
+
+  private void drop(long needed, Predicate<Entry> which) {
+    for (Map.Entry<Long, Entry> one : models.entrySet()) {
+      if (parameters + needed <= maxParameters) {
+        return;
+      }
+      if (which.test(one.getValue())) {
+        remove(one.getKey());
+        if (one.getValue().size > SMALL) {
+          dropped.values().removeIf(soft -> soft.refersTo(null));
+          dropped.put(one.getKey(), new SoftReference<>(one.getValue()));
+        }
+      }
     }
   }
 
   private synchronized void remove(long id) {
+    dropped.remove(id);
     Entry removed = models.remove(id);
     if (removed != null) {
       parameters -= removed.size;

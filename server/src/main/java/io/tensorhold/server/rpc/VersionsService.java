@@ -24,7 +24,6 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelCheck;
 import io.tensorhold.server.catalog.ModelVersions;
-import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
@@ -259,7 +258,7 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
         () -> {
           server.checkShard(request.getShard());
           var _ = node.catalogCache().caughtUp(request.getCatalogIndex()).join();
-          long first = ParameterIds.of(model(request.getModelId())).first();
+          long first = model(request.getModelId()).ids().first();
           ShardLog log = node.shard(request.getShard());
           var _ = log.leadership().requireLeads();
           return log.fence()
@@ -294,7 +293,7 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
         });
   }
 
-  private Model model(long id) {
-    return node.catalogCache().model(id, false).model();
+  private StoredModel model(long id) {
+    return node.catalogCache().stored(id, false);
   }
 }

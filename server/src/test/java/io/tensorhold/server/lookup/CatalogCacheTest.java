@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatCode;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.proto.v1.DType;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ModelState;
 import io.tensorhold.proto.v1.OpenSessionRequest;
 import io.tensorhold.server.base.Reason;
@@ -13,6 +14,8 @@ import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.CatalogView;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
+import java.util.Arrays;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.BooleanSupplier;
@@ -164,5 +167,44 @@ class CatalogCacheTest {
       }
     }
     takingOver.join();
+  }
+
+  private long create(String name, int tensors) {
+    CatalogCommand.Builder create = CatalogCommand.newBuilder();
+    var spec = create.getCreateBuilder().getSpecBuilder().setName(name);
+    for (int i = 0; i < tensors; i++) {
+      spec.addParametersBuilder().setName("w" + i).setDtype(DType.F32).addDims(1);
+    }
+    return apply(create).getModel().getId();
+  }
+
+  @Test
+  void largeModelsThatDoNotFitTogetherAreNotDecodedInTurns() {
+    CatalogCache small = new CatalogCache(catalog, 3000);
+    long[] ids = {create("little", 1), create("a", 2000), create("b", 2000)};
+    List<CachedModel> first = Arrays.stream(ids).mapToObj(id -> small.model(id, false)).toList();
+    assertThat(Arrays.stream(ids).mapToObj(small::isCached)).containsExactly(true, false, true);
+
+    for (int i = 0; i < 2 * ids.length; i++) {
+      assertThat(small.model(ids[i % 3], false)).isSameAs(first.get(i % 3));
+    }
+  }
+
+  @Test
+  void aDroppedModelThatHasChangedIsDecodedAgain() {
+    CatalogCache small = new CatalogCache(catalog, 3000);
+    long id = create("a", 2000);
+    var _ = small.model(id, false);
+    var _ = small.model(create("b", 2000), false);
+    ModelSpec before = catalog.state.find("a", false).getSpec();
+
+    for (String name : List.of("é".repeat(200), "c")) {
+      CatalogCommand.Builder rename = CatalogCommand.newBuilder();
+      rename.getRenameModelBuilder().setModelId(id).setName(name);
+      apply(rename);
+      ModelSpec renamed = before.toBuilder().setName(name).build();
+      assertThat(small.model(id, false).model().getSpec()).isEqualTo(renamed);
+      assertThat(catalog.state.snapshot().getModels(0).getSpec()).isEqualTo(renamed.toByteString());
+    }
   }
 }

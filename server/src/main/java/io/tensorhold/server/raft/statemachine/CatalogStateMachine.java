@@ -136,7 +136,8 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
       throw new IllegalStateException(
           "entry %d of the catalog's log is damaged".formatted(entry.getIndex()), e);
     }
-    replayCost.addAndGet(ENTRY_COST + data.size());
+    // A short command may have decoded or built the specification of a large model.
+    replayCost.addAndGet(ENTRY_COST + Math.max(data.size(), reply.getModel().getSpec().size()));
     updateLastAppliedTermIndex(entry.getTerm(), entry.getIndex());
     onChange.run();
     return CompletableFuture.completedFuture(own ? new CatalogReplyMessage(reply) : Message.EMPTY);
