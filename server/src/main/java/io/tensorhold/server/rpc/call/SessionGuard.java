@@ -32,11 +32,16 @@ public final class SessionGuard {
   /** Debt that is free of charge, as of a program that outlives its cluster. */
   private static final long FREE_NANOS = 100 * GUESS_NANOS;
 
+  private static final long WARNING_NANOS = TimeUnit.MINUTES.toNanos(10);
+
   private final ClusterLogs node;
   private final LongSupplier nanos;
 
   /** By identity, when its wrong numbers are paid off: a leaky bucket. Nearly always empty. */
   private final Map<String, Long> paidAt = new ConcurrentHashMap<>();
+
+  /** Identities that the log has named lately. */
+  private final Map<String, Long> warnedAt = new ConcurrentHashMap<>();
 
   public SessionGuard(ClusterLogs node, LongSupplier nanos) {
     this.node = node;
@@ -93,8 +98,9 @@ public final class SessionGuard {
   private void charge(Principal caller) {
     if (!caller.operates()) {
       long now = nanos.getAsLong();
-      long paid = paidAt.merge(caller.name(), now + GUESS_NANOS, (was, _) -> was + GUESS_NANOS);
-      if (paid - now <= GUESS_NANOS) {
+      paidAt.merge(caller.name(), now + GUESS_NANOS, (was, _) -> was + GUESS_NANOS);
+      warnedAt.values().removeIf(time -> now - time > WARNING_NANOS);
+      if (warnedAt.putIfAbsent(caller.name(), now) == null) {
         log.warn("a client of {} names a session that is not its own", caller.name());
       }
     }

@@ -73,6 +73,9 @@ public final class Workers implements Roster {
 
   private long leaseTerm = -1;
 
+  /** Sessions whose ends are on their way through the log. */
+  private final Set<Long> expiring = ConcurrentHashMap.newKeySet();
+
   /** How many times the patience for a straggler a rank may take between two rounds of a job. */
   private static final int EVALUATION = 10;
 
@@ -407,6 +410,9 @@ public final class Workers implements Roster {
     }
     for (WorkerSession worker : expired(leadership.term())) {
       long session = worker.getSession();
+      if (!expiring.add(session)) {
+        continue;
+      }
       logger.warn(
           "rank {} of model {} ({}, session {}): no heartbeat for {} ms, its session ends",
           worker.getRank(),
@@ -415,7 +421,9 @@ public final class Workers implements Roster {
           Long.toUnsignedString(session),
           worker.getLeaseMs());
       var _ =
-          end(session, false, 0)
+          CompletableFuture.completedFuture(session)
+              .thenCompose(_ -> end(session, false, 0))
+              .whenComplete((_, _) -> expiring.remove(session))
               .exceptionally(
                   failure -> {
                     logger.info(
