@@ -4,13 +4,21 @@ import static io.tensorhold.cli.AccessTest.connect;
 import static io.tensorhold.cli.AccessTest.grant;
 import static io.tensorhold.cli.AccessTest.model;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.SoftAssertions.assertSoftly;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import io.grpc.ManagedChannel;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.examples.LocalCluster;
+import io.tensorhold.proto.v1.CatalogGrpc;
+import io.tensorhold.proto.v1.ClusterMap;
+import io.tensorhold.proto.v1.DeleteModelRequest;
+import io.tensorhold.proto.v1.ListModelsRequest;
 import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.wire.BearerToken;
+import io.tensorhold.wire.channel.TokenHeader;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -69,6 +77,47 @@ class AuditTest {
                   .contains("operator|Access/ChangeAccess|" + revoked + "||OK")
                   .contains("eve|Access/ChangeAccess|revoke eve||OK"));
       assertThat(lines).filteredOn(changed::equals).hasSize(50);
+    }
+  }
+
+  @Test
+  void aDeletionThatTheLogDoesNotAnswerIsNoRefusal() throws Exception {
+    try (LocalCluster servers = Replicas.processes()) {
+      // The leader must still lead when the others have stopped and the deletion comes.
+      String[] flags = {"--shards=1", "--raft.election-timeout-max=5000"};
+      Replicas.start(servers, flags, flags);
+      BearerToken admin;
+      String leader;
+      try (TensorholdClient client = Replicas.connect(servers)) {
+        Replicas.untilPlaced(servers, client);
+        var _ = client.create(model("bert"));
+        ClusterMap map = client.map();
+        leader =
+            map.getServersList().stream()
+                .filter(server -> server.getId().equals(map.getCatalogLeader()))
+                .findAny()
+                .orElseThrow()
+                .getAddress();
+        admin = BearerToken.of(client.access().init(false));
+      }
+      ManagedChannel channel = AccessTest.channel(leader);
+      try {
+        var catalog = CatalogGrpc.newBlockingStub(channel).withInterceptors(new TokenHeader(admin));
+        var _ = catalog.listModels(ListModelsRequest.getDefaultInstance());
+        Path log = null;
+        for (int i = 0; i < 3; i++) {
+          if (servers.address(i).equals(leader)) {
+            log = servers.directory().resolve("server-" + i).resolve("audit.log");
+          } else {
+            servers.pause(i);
+          }
+        }
+        assertThatThrownBy(
+            () -> catalog.deleteModel(DeleteModelRequest.newBuilder().setName("bert").build()));
+        assertThat(log).content().containsPattern("Catalog/DeleteModel.*bert.*may have been made");
+      } finally {
+        channel.shutdownNow();
+      }
     }
   }
 }

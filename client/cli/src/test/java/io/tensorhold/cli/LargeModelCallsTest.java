@@ -4,17 +4,26 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import io.grpc.ManagedChannel;
 import io.grpc.Status;
+import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.proto.v1.CatalogGrpc;
 import io.tensorhold.proto.v1.ClusterGrpc;
 import io.tensorhold.proto.v1.CreateModelRequest;
+import io.tensorhold.proto.v1.Grant;
 import io.tensorhold.proto.v1.MeasureModelRequest;
 import io.tensorhold.proto.v1.MeasureSharingRequest;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.proto.v1.RenameModelRequest;
 import io.tensorhold.proto.v1.VersionsGrpc;
+import io.tensorhold.wire.BearerToken;
+import io.tensorhold.wire.channel.TokenHeader;
+import java.util.ArrayList;
 import java.util.HashSet;
+import java.util.Iterator;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
@@ -83,5 +92,32 @@ class LargeModelCallsTest {
     CreateModelRequest request = CreateModelRequest.newBuilder().setSpec(spec).build();
     assertThat(atOnce(4, () -> CatalogGrpc.newFutureStub(channel).createModel(request)))
         .contains(Status.Code.RESOURCE_EXHAUSTED);
+  }
+
+  @Test
+  void aFloodOfChangesEndsWithTheRevocationOfItsCaller() throws Exception {
+    long id = client.create(ManyTensorsTest.experts("experts", 90_000)).id();
+    BearerToken admin = BearerToken.of(client.access().init(false));
+    try (TensorholdClient operator =
+        TensorholdClient.connect(new ClientOptions(List.of(server.address(0))).withToken(admin))) {
+      List<Grant> grants = List.of(AccessTest.grant(Permission.MANAGE, "experts*"));
+      BearerToken eve = BearerToken.of(operator.access().createToken("eve", null, grants));
+      var catalog = CatalogGrpc.newFutureStub(channel).withInterceptors(new TokenHeader(eve));
+      operator.setOptimizer("experts", Map.of("", Map.of("lr", 0.5))); // answers are decoded now
+      List<Future<?>> flood = new ArrayList<>();
+      for (int i = 0; i < 300; i++) {
+        var rename = RenameModelRequest.newBuilder().setModelId(id).setName("experts" + i);
+        flood.add(catalog.renameModel(rename.build()));
+      }
+      var _ = flood.getFirst().get();
+      operator.access().revoke("eve", new byte[0]);
+
+      Iterator<Future<?>> calls = flood.iterator();
+      assertThat(atOnce(flood.size(), calls::next)).contains(Status.Code.UNAVAILABLE);
+      assertThat(server.log(0).lines().filter(line -> line.contains("is renamed")))
+          .hasSizeBetween(1, 100);
+      assertThat(server.log(0)).doesNotContain("did not answer");
+      assertThat(operator.list("", false).getFirst().getName()).matches("experts[0-9]{1,2}");
+    }
   }
 }

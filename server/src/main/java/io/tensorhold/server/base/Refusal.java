@@ -12,6 +12,9 @@ import org.jspecify.annotations.Nullable;
 public final class Refusal extends RuntimeException {
   private static final long serialVersionUID = 1L;
 
+  /** Detail of a change that may take effect after all: a leader gave it to its log. */
+  public static final String IN_DOUBT = "in-doubt";
+
   private final Reason reason;
   private final transient Map<String, String> details = new LinkedHashMap<>();
 

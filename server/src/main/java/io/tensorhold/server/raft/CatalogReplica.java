@@ -13,6 +13,7 @@ import io.tensorhold.wire.BackupVersion;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.function.BooleanSupplier;
 import org.apache.ratis.protocol.Message;
 import org.apache.ratis.protocol.RaftGroupId;
@@ -106,6 +107,7 @@ final class CatalogReplica implements CatalogLog {
 
   private CompletableFuture<CatalogReply> log(CatalogCommand command, long bytes) {
     reserveMemory(bytes, limitFor(command, memoryLimit));
+    boolean leads = leadership().leads();
     return RaftNode.limited(
             raft.write(
                     group,
@@ -113,7 +115,15 @@ final class CatalogReplica implements CatalogLog {
                     this::leadership)
                 // Also if nobody waits any more, or Ratis would keep its model.
                 .thenApply(reply -> CatalogReplyMessage.take(reply.getMessage())))
-        .whenComplete((reply, failure) -> releaseMemory(bytes))
+        .whenComplete(
+            (reply, failure) -> {
+              releaseMemory(bytes);
+              Throwable cause =
+                  failure instanceof CompletionException ? failure.getCause() : failure;
+              if (leads && cause instanceof Refusal unanswered) {
+                var _ = unanswered.with(Refusal.IN_DOUBT, true);
+              }
+            })
         .thenApply(CatalogReplica::requireAccepted);
   }
 

@@ -37,6 +37,7 @@ import java.time.Duration;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Supplier;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -63,7 +64,7 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
 
   @Override
   public void createModel(CreateModelRequest request, StreamObserver<Model> reply) {
-    errors.respond(
+    respondInTurn(
         reply,
         () ->
             loaders.create(
@@ -97,7 +98,7 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
 
   @Override
   public void publishModel(PublishModelRequest request, StreamObserver<Model> reply) {
-    errors.respond(reply, () -> change(command().setPublish(request), "published"));
+    respondInTurn(reply, () -> change(command().setPublish(request), "published"));
   }
 
   @Override
@@ -117,12 +118,12 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
 
   @Override
   public void renameModel(RenameModelRequest request, StreamObserver<Model> reply) {
-    errors.respond(reply, () -> change(command().setRenameModel(request), "renamed"));
+    respondInTurn(reply, () -> change(command().setRenameModel(request), "renamed"));
   }
 
   @Override
   public void pauseEviction(PauseEvictionRequest request, StreamObserver<Model> reply) {
-    errors.respond(
+    respondInTurn(
         reply,
         () -> {
           String what = request.getPaused() ? "no longer evicted from" : "evicted from again";
@@ -135,7 +136,9 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
     errors.respond(
         reply,
         () ->
-            changeHyper(request)
+            server
+                .answers()
+                .change(() -> changeHyper(request))
                 // Pushes name the catalog index of their own handle, which is from before.
                 .thenCompose(model -> sync.awaitOthers().thenApply(synced -> model)));
   }
@@ -260,17 +263,23 @@ final class CatalogService extends CatalogGrpc.CatalogImplBase {
     return catalog.append(command.build());
   }
 
+  private void respondInTurn(
+      StreamObserver<Model> reply, Supplier<CompletableFuture<Model>> change) {
+    errors.respond(reply, () -> server.answers().change(change));
+  }
+
   /** Changes a model, and logs what it is now and whose request that was. */
   private CompletableFuture<Model> change(CatalogCommand.Builder command, String what) {
     String client = client();
     return append(command)
-        .thenApply(
+        .thenApplyAsync( // not in the thread that applies the log
             done -> {
               long id = done.getModel().getId();
               StoredModel now = catalog.state().byId(id);
               log(now == null ? "" : now.name(), id, what, client);
               return StoredModel.encoded(done.getModel()); // the request's objects are still held
-            });
+            },
+            server.executor());
   }
 
   private static String client() {

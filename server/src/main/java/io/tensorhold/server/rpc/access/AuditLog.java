@@ -70,14 +70,17 @@ public final class AuditLog {
   }
 
   /**
-   * Writes a change.
+   * Writes a change that was made, or may have been.
    *
    * @param detail see {@link AuditDetail}
    */
-  void done(String who, String from, String method, String on, String detail) {
+  void done(String who, String from, String method, String on, String result, String detail) {
     int bytes =
         LINE_BYTES + (who + from + method + on + detail).getBytes(StandardCharsets.UTF_8).length;
-    write(takeShare(who, from, bytes) ? log : excess, who, from, method, on, "OK", detail);
+    // A long change of access must not hide its last grants.
+    boolean whole = method.equals("Access/ChangeAccess");
+    String shown = whole ? VisibleText.of(on) : VisibleText.of(on, TEXT_BYTES);
+    write(takeShare(who, from, bytes) ? log : excess, who, from, method, shown, result, detail);
   }
 
   /** Counts a change; false if the identity has used up its share. */
@@ -94,9 +97,9 @@ public final class AuditLog {
   }
 
   /** Writes a change that may come at each step, unless there were too many in this hour. */
-  void doneOften(String who, String from, String method, String on) {
+  void doneOften(String who, String from, String method, String on, String result) {
     if (frequent.allows(new Kind(who, from, method, on))) {
-      write(who, from, method, on, "OK", "");
+      write(who, from, method, on, result, "");
     }
   }
 
@@ -171,19 +174,17 @@ public final class AuditLog {
 
   private void write(
       String who, String from, String method, String on, String result, String detail) {
-    write(log, who, from, method, on, result, detail);
+    write(log, who, from, method, VisibleText.of(on, TEXT_BYTES), result, detail);
   }
 
   private static void write(
       Logger to, String who, String from, String method, String on, String result, String detail) {
-    // A long change of access must not hide its last grants.
-    boolean whole = method.equals("Access/ChangeAccess") && result.equals("OK");
     LoggingEventBuilder event =
         to.atInfo()
             .addKeyValue("who", who)
             .addKeyValue("from", from)
             .addKeyValue("method", method)
-            .addKeyValue("on", whole ? VisibleText.of(on) : VisibleText.of(on, TEXT_BYTES))
+            .addKeyValue("on", on)
             .addKeyValue("result", result);
     if (!detail.isEmpty()) {
       event = event.addKeyValue("detail", VisibleText.of(detail, 2 * TEXT_BYTES));

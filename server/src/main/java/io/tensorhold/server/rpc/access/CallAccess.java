@@ -117,6 +117,7 @@ public final class CallAccess<Q, A> {
    */
   public void begin() {
     call.setCaller(this::who);
+    call.setRecheck(this::requireStillAllowed);
     boolean anybody = rule.needs() == Needs.NOTHING || rule.needs() == Needs.SERVER;
     boolean early =
         method.equals(STATUS)
@@ -430,14 +431,7 @@ public final class CallAccess<Q, A> {
   private A selected(A response) {
     AccessTable table = control.table();
     if (audited && table.initialized()) {
-      if (rule.needs() == Needs.NOTHING && !caller.server() && !who().operates()) {
-        // Anybody can repeat it, and it has changed nothing: limited as refusals are.
-        control.audit().refused(name(table), caller.from(), method, model, "OK");
-      } else if (method.equals(SET_OPTIMIZER)) {
-        control.audit().doneOften(name(table), caller.from(), method, model);
-      } else {
-        control.audit().done(name(table), caller.from(), method, model, detail);
-      }
+      auditChange(table, "OK");
     }
     if (!mayBeAnswered(table)) {
       throw changed();
@@ -467,6 +461,13 @@ public final class CallAccess<Q, A> {
     return audited || admitted.by(table) || isStillAllowed(table);
   }
 
+  private void requireStillAllowed() {
+    AccessTable table = control.table();
+    if (!admitted.by(table) && !isStillAllowed(table)) {
+      throw changed();
+    }
+  }
+
   private boolean isStillAllowed(AccessTable table) {
     if (!enforced(table) || rule.needs() == Needs.NOTHING || caller.server()) {
       return true;
@@ -491,10 +492,26 @@ public final class CallAccess<Q, A> {
   }
 
   /** Writes a failure of the call to the audit log, if its success would be there. */
-  public void failed(String status) {
+  public void failed(ErrorInfo error) {
     AccessTable table = control.table();
-    if (audited && !refusalAudited && table.initialized()) {
-      control.audit().refused(name(table), caller.from(), method, model, status);
+    if (!audited || refusalAudited || !table.initialized()) {
+      return;
+    }
+    if (error.containsMetadata(Refusal.IN_DOUBT)) {
+      auditChange(table, error.getReason() + ", but may have been made");
+    } else {
+      control.audit().refused(name(table), caller.from(), method, model, error.getReason());
+    }
+  }
+
+  private void auditChange(AccessTable table, String result) {
+    if (rule.needs() == Needs.NOTHING && !caller.server() && !who().operates()) {
+      // Anybody can repeat it, and it has changed nothing: limited as refusals are.
+      control.audit().refused(name(table), caller.from(), method, model, result);
+    } else if (method.equals(SET_OPTIMIZER)) {
+      control.audit().doneOften(name(table), caller.from(), method, model, result);
+    } else {
+      control.audit().done(name(table), caller.from(), method, model, result, detail);
     }
   }
 

@@ -1,22 +1,17 @@
 package io.tensorhold.server.rpc.call;
 
 import io.grpc.Context;
-import io.tensorhold.server.base.Reason;
-import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.rpc.call.Connections.Call;
-import io.tensorhold.server.rpc.call.Connections.Connection;
-import java.util.ArrayDeque;
-import java.util.LinkedHashMap;
 import java.util.Map;
-import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 import java.util.function.Supplier;
 
 /**
- * Builds answers that grow with the catalog, a few at once for each identity. A request of some
- * bytes can ask for megabytes of heap, and a caller may have hundreds of calls. Thread-safe.
+ * Builds answers and makes changes that grow with the catalog, a few at once for each identity. A
+ * request of some bytes can ask for megabytes of heap, and a caller may have hundreds of calls.
+ * Thread-safe.
  */
 public final class AnswerLanes {
   /** Heap of the server for each answer that an identity may have built at once. */
@@ -28,7 +23,11 @@ public final class AnswerLanes {
           2,
           Math.max(2, Runtime.getRuntime().availableProcessors()));
 
-  private final Map<String, Lane> byIdentity = new ConcurrentHashMap<>();
+  /** Changes of an identity that are made at once. */
+  static final int CHANGES = 2;
+
+  private final Map<String, Lane> answers = new ConcurrentHashMap<>();
+  private final Map<String, Lane> changes = new ConcurrentHashMap<>();
   private final Executor pool;
 
   public AnswerLanes(Executor pool) {
@@ -37,44 +36,29 @@ public final class AnswerLanes {
 
   /** The answer of the present call, built in its turn after something else is complete. */
   public <T> CompletableFuture<T> build(CompletableFuture<?> ready, Supplier<T> answer) {
-    Context call = Context.current();
-    Connection connection = Call.current().connection();
-    Lane lane = byIdentity.computeIfAbsent(Call.current().caller().name(), _ -> new Lane(pool));
+    Context context = Context.current();
+    Call call = Call.current();
+    Lane lane = answers.computeIfAbsent(call.caller().name(), _ -> new Lane(pool, AT_ONCE));
     return ready.thenCompose(
         _ ->
-            CompletableFuture.supplyAsync(
-                () -> {
-                  if (call.isCancelled()) {
-                    throw new Refusal(Reason.UNAVAILABLE, "the call was cancelled");
-                  }
-                  return answer.get();
-                },
-                task -> lane.add(connection, task)));
+            lane.add(
+                call.connection(), context, () -> CompletableFuture.completedFuture(answer.get())));
   }
 
-  /** Connections take turns: in an open cluster all callers have the same identity. */
-  static final class Lane {
-    private final LinkedHashMap<Connection, Queue<Runnable>> waiting = new LinkedHashMap<>();
-    private final BoundedExecutor threads;
-
-    Lane(Executor pool) {
-      threads = new BoundedExecutor(pool, AT_ONCE);
-    }
-
-    void add(Connection connection, Runnable task) {
-      synchronized (this) {
-        waiting.computeIfAbsent(connection, _ -> new ArrayDeque<>()).add(task);
-      }
-      threads.execute(() -> next().run());
-    }
-
-    private synchronized Runnable next() {
-      Map.Entry<Connection, Queue<Runnable>> first = waiting.pollFirstEntry();
-      Runnable task = first.getValue().remove();
-      if (!first.getValue().isEmpty()) {
-        waiting.putLast(first.getKey(), first.getValue());
-      }
-      return task;
-    }
+  /**
+   * Makes the present call's change of the catalog in its turn, if the caller still may. All
+   * replicas apply changes one after another, and some take as long as their model is large: with
+   * few of each identity in the log, nobody's wait for long.
+   */
+  public <T> CompletableFuture<T> change(Supplier<CompletableFuture<T>> change) {
+    Call call = Call.current();
+    Lane lane = changes.computeIfAbsent(call.caller().name(), _ -> new Lane(pool, CHANGES));
+    return lane.add(
+        call.connection(),
+        Context.current(),
+        () -> {
+          call.requireStillAllowed();
+          return change.get();
+        });
   }
 }

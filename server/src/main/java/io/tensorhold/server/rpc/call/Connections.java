@@ -166,6 +166,7 @@ public final class Connections {
     private @Nullable Connection connection;
     private Context.@Nullable CancellableContext context;
     private volatile Supplier<Principal> caller = () -> Principal.unlimited("");
+    private volatile Runnable recheck = () -> {};
     private volatile @Nullable CallerLimits limits;
     private long inFlight;
     private boolean over;
@@ -198,6 +199,16 @@ public final class Connections {
     /** Sets who calls. */
     public void setCaller(Supplier<Principal> who) {
       caller = who;
+    }
+
+    /** Sets what throws if the caller could not send the call's requests any more. */
+    public void setRecheck(Runnable check) {
+      recheck = check;
+    }
+
+    /** Refuses a call that has waited, and whose grant has ended meanwhile. */
+    void requireStillAllowed() {
+      recheck.run();
     }
 
     /** Sets the limits that the call shares with others of its caller. */

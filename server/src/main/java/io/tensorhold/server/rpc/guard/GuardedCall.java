@@ -112,7 +112,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
     closed = true;
     if (!status.isOk()) {
       ErrorInfo error = errors.infoOf(status, trailers);
-      access.failed(error.getReason());
+      access.failed(error);
       Refusal other = access.mayBeAnswered() ? access.withoutNames(error) : CallAccess.changed();
       if (other != null) {
         errors.close(delegate(), other);

@@ -55,7 +55,7 @@ class AuditLogTest {
     }
     int refused = events.list.size();
     assertThat(refused).isBetween(ofOne + 100, 1100);
-    log.done("alice", "10.0.0.2", "Catalog/DeleteModel", "bert", "");
+    log.done("alice", "10.0.0.2", "Catalog/DeleteModel", "bert", "OK", "");
     assertThat(text(refused)).contains("alice", "bert");
     now.addAndGet(TimeUnit.HOURS.toNanos(2));
     log.refused("", "10.0.0.1", "Catalog/DeleteModel", "n", "UNAUTHENTICATED");
@@ -71,22 +71,22 @@ class AuditLogTest {
     excess.setAdditive(false);
     excess.addAppender(apart);
     for (int i = 0; i < 5000; i++) {
-      log.done("eve", "10.0.0.1", "Versions/TagVersion", "m", "t".repeat(1000));
+      log.done("eve", "10.0.0.1", "Versions/TagVersion", "m", "OK", "t".repeat(1000));
     }
     int kept = events.list.size();
     assertThat(kept).isBetween(800, 1050);
     assertThat(text(kept - 1)).contains("eve", "further changes");
     assertThat(apart.list).hasSize(5000 - (kept - 1));
-    log.done("alice", "10.0.0.1", "Catalog/DeleteModel", "bert", "");
+    log.done("alice", "10.0.0.1", "Catalog/DeleteModel", "bert", "OK", "");
     now.addAndGet(TimeUnit.HOURS.toNanos(2));
-    log.done("eve", "10.0.0.1", "Catalog/DeleteModel", "m", "");
+    log.done("eve", "10.0.0.1", "Catalog/DeleteModel", "m", "OK", "");
     assertThat(events.list).hasSize(kept + 2);
   }
 
   @Test
   void changeOfAccessNamesAllItsGrants() {
     String change = "add eve" + ", READ bert".repeat(500);
-    log.done("operator", "10.0.0.1", "Access/ChangeAccess", change, "");
+    log.done("operator", "10.0.0.1", "Access/ChangeAccess", change, "OK", "");
     assertThat(text(0)).contains(change);
   }
 
