@@ -572,11 +572,13 @@ final class BspStep {
     Set<Arrival> touched = new LinkedHashSet<>();
     for (Item item : done) {
       items.remove(item.key, item);
-      item.gradients.values().forEach(gradient -> touched.add(gradient.arrival));
+      for (Gradient gradient : item.gradients.values()) {
+        gradient.arrival.items.remove(item);
+        touched.add(gradient.arrival);
+      }
     }
     List<Arrival> complete = new ArrayList<>();
     for (Arrival arrival : touched) {
-      arrival.items.removeAll(done);
       if (arrival.items.isEmpty() && arrivals.remove(arrival)) {
         complete.add(arrival);
       }

@@ -6,6 +6,7 @@ import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.bsp.BspStep.Item;
+import java.util.ArrayList;
 import java.util.BitSet;
 import java.util.HashMap;
 import java.util.List;
@@ -44,8 +45,12 @@ final class KnownNorms {
 
   final long modelId;
 
-  /** By rank, the norms of each item that it was answered with last. */
-  private final Map<Integer, Map<BlockKey, Measured>> told = new HashMap<>();
+  /** The norms of each item that ranks were answered with last. Most ranks have the same. */
+  private final Map<BlockKey, List<Told>> told = new HashMap<>();
+
+  private final BitSet answeredRanks = new BitSet();
+
+  private record Told(Measured norms, BitSet ranks) {}
 
   /** The latest norms of each item. */
   private final Map<BlockKey, Measured> latest = new HashMap<>();
@@ -75,23 +80,37 @@ final class KnownNorms {
 
   /** Notes that a rank is answered with the norms of what it has sent. */
   void tell(Arrival arrival) {
-    Map<BlockKey, Measured> ofRank =
-        told.computeIfAbsent(arrival.push.rank(), rank -> new HashMap<>());
+    int rank = arrival.push.rank();
+    answeredRanks.set(rank);
     for (Item item : arrival.items) {
-      ofRank.put(item.key, Objects.requireNonNull(item.measured));
+      Measured norms = Objects.requireNonNull(item.measured);
+      List<Told> all = told.computeIfAbsent(item.key, _ -> new ArrayList<>(1));
+      all.forEach(one -> one.ranks.clear(rank));
+      all.removeIf(one -> one.ranks.isEmpty());
+      if (all.isEmpty() || !all.getLast().norms.equals(norms)) {
+        all.add(new Told(norms, new BitSet()));
+      }
+      all.getLast().ranks.set(rank);
     }
+  }
+
+  private @Nullable Measured told(int rank, Item item) {
+    for (Told one : told.getOrDefault(item.key, List.of())) {
+      if (one.ranks.get(rank)) {
+        return one.norms;
+      }
+    }
+    return null;
   }
 
   /** The ranks that have got the norms of any item. */
   BitSet answeredRanks() {
-    BitSet ranks = new BitSet();
-    told.keySet().forEach(ranks::set);
-    return ranks;
+    return (BitSet) answeredRanks.clone();
   }
 
   /** The message with an item of a rank that was answered with its norms; null if it was not. */
   @Nullable Message answered(int rank, Item item) {
-    Measured measured = told.getOrDefault(rank, Map.of()).get(item.key);
+    Measured measured = told(rank, item);
     return measured == null
         ? null
         : measured.of().stream().filter(one -> one.rank() == rank).findAny().orElse(null);
@@ -123,10 +142,9 @@ final class KnownNorms {
     if (factors == null) {
       return null;
     }
-    Map<BlockKey, Measured> ofRank = told.getOrDefault(arrival.push.rank(), Map.of());
     boolean outdated = false;
     for (Item item : items) {
-      Measured measured = ofRank.get(item.key);
+      Measured measured = told(arrival.push.rank(), item);
       outdated |= measured != null && !measured.of().equals(item.messages());
     }
     if (!outdated) {

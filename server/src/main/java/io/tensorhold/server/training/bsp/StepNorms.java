@@ -85,11 +85,11 @@ final class StepNorms {
     for (SquaredNorms one : sink.state().measure(scaled, parameters)) {
       norms.put(new BlockKey(one.parameter(), one.block()), one);
     }
+    List<Message> messages = items.getFirst().messages();
     for (Item item : items) {
       SquaredNorms none = new SquaredNorms(item.key.parameter(), item.key.block(), 0, 0, 0);
       item.measured =
-          new Measured(
-              scale, norms.getOrDefault(item.key, none), Map.of(), item.messages(), sources);
+          new Measured(scale, norms.getOrDefault(item.key, none), Map.of(), messages, sources);
     }
   }
 
