@@ -290,6 +290,17 @@ public final class ClusterSurvey {
             .with("value", serverId);
       }
     }
+    // The catalog keeps one of its last two servers until it has left the shards. Any other ends
+    // as soon as it has left the catalog, though a shard may be busy with a copy for hours.
+    Optional<String> needed =
+        map.getServersCount() > 2 ? lostMajority(serverId, map, held) : Optional.empty();
+    if (needed.isPresent()) {
+      throw new Refusal(
+              Reason.REQUEST_INVALID,
+              "server %s can't be removed yet: %s; drain it first, which waits until its replicas have moved"
+                  .formatted(serverId, needed.get()))
+          .with("value", serverId);
+    }
   }
 
   /**
@@ -336,7 +347,7 @@ public final class ClusterSurvey {
         .filter(shard -> copies.stream().noneMatch(copy -> copy.shard() == shard.getShard()));
   }
 
-  /** A shard without a leader can't change its voters: removed servers still count among them. */
+  /** A shard needs a majority to change its voters, and removed servers still count among them. */
   private static Optional<String> lostMajority(
       String serverId, ClusterMap map, List<ShardStatus> held) {
     Set<String> staying = new HashSet<>();
@@ -345,11 +356,13 @@ public final class ClusterSurvey {
     for (Shard shard : map.getShardsList()) {
       List<ShardStatus> replicas =
           held.stream().filter(one -> one.shard() == shard.getShard()).toList();
-      if (replicas.stream().anyMatch(ShardStatus::leads)) {
-        continue;
-      }
+      boolean led = replicas.stream().anyMatch(one -> one.leads() && !one.members().isEmpty());
       List<List<String>> groups =
-          replicas.stream().map(ShardStatus::members).filter(one -> !one.isEmpty()).toList();
+          replicas.stream()
+              .filter(one -> one.leads() || !led) // followers may be behind
+              .map(ShardStatus::members)
+              .filter(one -> !one.isEmpty())
+              .toList();
       int least = 0;
       if (groups.isEmpty() && shard.getReplicasCount() > 1) {
         // No replica reports its voters, and the catalog lacks those that were removed.

@@ -123,23 +123,23 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
 
   @Override
   public void removeServer(RemoveServerRequest request, StreamObserver<ClusterMap> reply) {
-    errors.respond(
-        reply,
-        () -> {
-          String id = request.getServerId();
-          List<Integer> only = survey.onlyOn(id);
-          if (!only.isEmpty()) {
-            throw new Refusal(
-                    Reason.REQUEST_INVALID,
-                    "server %s holds the only replica of shards %s: it can't be removed; drain it first, and wait until they have moved"
-                        .formatted(id, only))
-                .with("value", id);
-          }
-          survey.requireMajorityWithout(id);
-          CatalogCommand.Builder command = CatalogCommand.newBuilder();
-          command.getRemoveBuilder().setServerId(id);
-          return append(command, "server %s is removed".formatted(id));
-        });
+    errors.respondNow(reply, () -> remove(request.getServerId()));
+  }
+
+  /** One at a time, as replacements are. */
+  private synchronized ClusterMap remove(String id) {
+    List<Integer> only = survey.onlyOn(id);
+    if (!only.isEmpty()) {
+      throw new Refusal(
+              Reason.REQUEST_INVALID,
+              "server %s holds the only replica of shards %s: it can't be removed; drain it first, and wait until they have moved"
+                  .formatted(id, only))
+          .with("value", id);
+    }
+    survey.requireMajorityWithout(id);
+    CatalogCommand.Builder command = CatalogCommand.newBuilder();
+    command.getRemoveBuilder().setServerId(id);
+    return append(command, "server %s is removed".formatted(id)).join();
   }
 
   @Override

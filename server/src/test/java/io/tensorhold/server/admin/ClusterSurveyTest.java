@@ -185,4 +185,18 @@ class ClusterSurveyTest {
     survey.requireMajorityWithout("s3");
     survey.requireMajorityWithout("s4");
   }
+
+  /** The shard has a leader, which is busy with the copy for a third voter. */
+  @Test
+  void oneOfTwoVotersIsNeitherRemovedNorReplaced() {
+    held = List.of(new ShardStatus(0, true, List.of("s2", "s4"), List.of(), 0));
+    assertThatThrownBy(() -> survey.requireMajorityWithout("s4")).hasMessageContaining("drain it");
+    survey.requireMajorityWithout("s3");
+
+    down.add("s4");
+    assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
+        .hasMessageContaining("shard 0 would never have a majority again");
+    assertThatThrownBy(() -> survey.requireReplaceable("s4"))
+        .hasMessageContaining("shard 0 would never have a majority again");
+  }
 }
