@@ -129,4 +129,25 @@ class LostFilesTest {
       assertThat(server.node().shard(0).state().flushedIndex()).isNegative();
     }
   }
+
+  @Test
+  void aDeletedLastSegmentIsRefusedUntilItsLossIsAccepted() throws IOException {
+    try (SingleServerNode server = start()) { // its term begins another segment
+      server.append(0, 1).join();
+    }
+    Files.delete(
+        FileUtil.list(log(SHARD).segments()).stream()
+            .filter(file -> file.toString().contains("inprogress"))
+            .findAny()
+            .orElseThrow());
+
+    assertThatThrownBy(() -> start().close())
+        .hasMessageContaining("the last log file of shard 0 is gone")
+        .hasMessageContaining(log(SHARD).segmentMark().toString());
+
+    Files.delete(log(SHARD).segmentMark());
+    try (SingleServerNode server = start()) {
+      assertThat(server.append(0, 1).join()).isPositive();
+    }
+  }
 }

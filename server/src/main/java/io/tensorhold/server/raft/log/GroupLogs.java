@@ -244,6 +244,7 @@ public record GroupLogs(DataFiles files) {
       } else {
         Files.deleteIfExists(log.emptied());
       }
+      requireMarkedSegment(log, name, server);
       return;
     }
     MembershipFile members = MembershipFile.last(log);
@@ -259,6 +260,26 @@ public record GroupLogs(DataFiles files) {
         "{} has no log files in {}. Unless it has just been copied to this server, they were deleted: keep the other servers running until it has caught up",
         name,
         log.segments());
+  }
+
+  /** Checks that a log has not lost its last segment, of which entries were synced. */
+  private static void requireMarkedSegment(GroupLog log, String name, String server)
+      throws IOException {
+    SegmentMark mark = SegmentMark.of(log);
+    if (mark == null
+        || mark.read() <= RatisSegment.HEADER_BYTES
+        || mark.first() <= RatisSegment.list(log).getLast().first()) {
+      return;
+    }
+    String loss =
+        "the last log file of %s is gone, %s".formatted(name, log.openSegment(mark.first()));
+    MembershipFile members = MembershipFile.last(log);
+    if (members != null && members.hasOnlyVoter(server)) {
+      throw new IOException(
+          "%s, and with it acknowledged writes: restore the data directory from a backup. To go on without them, delete %s"
+              .formatted(loss, mark.file()));
+    }
+    logger.warn("{}: keep the other servers running until it has caught up", loss);
   }
 
   /** Tells the next start that this server itself deletes the last segment of a log. */

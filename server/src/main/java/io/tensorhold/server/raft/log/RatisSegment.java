@@ -34,7 +34,7 @@ import org.slf4j.LoggerFactory;
  */
 record RatisSegment(Path file, long first, @Nullable Long last) {
   private static final Logger log = LoggerFactory.getLogger(RatisSegment.class);
-  private static final int HEADER_BYTES = 8;
+  static final int HEADER_BYTES = 8;
   private static final int CRC_BYTES = 4;
 
   /** Term, index and content. */

@@ -1,5 +1,6 @@
 package io.tensorhold.server.raft.log;
 
+import io.tensorhold.server.base.FileUtil;
 import java.io.File;
 import java.io.IOException;
 import java.nio.ByteBuffer;
@@ -9,6 +10,7 @@ import java.nio.channels.FileLock;
 import java.nio.channels.ReadableByteChannel;
 import java.nio.channels.WritableByteChannel;
 import java.nio.file.OpenOption;
+import java.nio.file.Path;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -24,6 +26,7 @@ public final class SegmentChannel extends FileChannel {
   private static final Logger logger = LoggerFactory.getLogger(SegmentChannel.class);
 
   private final FileChannel file;
+  private final Path segments;
   private final SegmentMark mark;
 
   /** End of the last buffer that was written whole. */
@@ -35,7 +38,8 @@ public final class SegmentChannel extends FileChannel {
   private long marked;
   private boolean warned;
 
-  private SegmentChannel(FileChannel file, SegmentMark mark) {
+  private SegmentChannel(FileChannel file, Path segments, SegmentMark mark) {
+    this.segments = segments;
     this.file = file;
     this.mark = mark;
   }
@@ -46,7 +50,8 @@ public final class SegmentChannel extends FileChannel {
     if (segment.length() == 0) {
       mark.clear(); // it may be of a deleted segment of this name
     }
-    return new SegmentChannel(FileChannel.open(segment.toPath(), options), mark);
+    return new SegmentChannel(
+        FileChannel.open(segment.toPath(), options), segment.getParentFile().toPath(), mark);
   }
 
   @Override
@@ -66,6 +71,9 @@ public final class SegmentChannel extends FileChannel {
   /** A failure is only logged: the records themselves are durable. */
   private void setMark(long length) {
     try {
+      if (marked == 0) {
+        FileUtil.force(segments); // a start takes a marked segment that is not there for lost
+      }
       mark.set(length);
       marked = length;
     } catch (IOException e) {

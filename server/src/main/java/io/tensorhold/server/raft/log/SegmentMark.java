@@ -11,6 +11,7 @@ import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.util.regex.Matcher;
 import java.util.zip.CRC32C;
+import org.jspecify.annotations.Nullable;
 
 /**
  * The length up to which a segment of Ratis's log is known to be whole records that are fsynced.
@@ -25,7 +26,7 @@ import java.util.zip.CRC32C;
  *
  * <p>Like a {@link SyncMark} it is written after an fsync and is not fsynced itself. An earlier
  * mark, which a loss of power may leave, is still true: the mark is cleared durably before a
- * segment is created or loses whole records.
+ * segment is created or loses whole records, and set only when its name is durable.
  */
 public record SegmentMark(Path file, long first) {
   private static final int CRC_OFFSET = 16;
@@ -43,14 +44,23 @@ public record SegmentMark(Path file, long first) {
 
   /** The length; 0 if the mark is missing, torn, cleared or of another segment. */
   long read() throws IOException {
-    ByteBuffer in;
+    ByteBuffer in = content(file);
+    return in != null && in.getLong() == first ? in.getLong() : 0;
+  }
+
+  /** The mark that a log has, whichever segment that is of; null if it is missing or torn. */
+  static @Nullable SegmentMark of(GroupLog log) throws IOException {
+    ByteBuffer in = content(log.segmentMark());
+    return in == null ? null : new SegmentMark(log.segmentMark(), in.getLong());
+  }
+
+  private static @Nullable ByteBuffer content(Path file) throws IOException {
     try {
-      in = ByteBuffer.wrap(Files.readAllBytes(file)).order(ByteOrder.LITTLE_ENDIAN);
+      ByteBuffer in = ByteBuffer.wrap(Files.readAllBytes(file)).order(ByteOrder.LITTLE_ENDIAN);
+      return in.limit() >= BYTES && in.getInt(CRC_OFFSET) == crc(in) ? in : null;
     } catch (NoSuchFileException none) {
-      return 0;
+      return null;
     }
-    boolean whole = in.limit() >= BYTES && in.getInt(CRC_OFFSET) == crc(in);
-    return whole && in.getLong() == first ? in.getLong() : 0;
   }
 
   void set(long length) throws IOException {

@@ -80,6 +80,7 @@ public final class LogTruncation {
   /** Deletes the last segment durably. */
   public static Path deleteFile(File segment) {
     try {
+      SegmentMark.of(segment.toPath()).clear();
       Files.delete(segment.toPath());
       FileUtil.force(segment.getParentFile().toPath());
       return segment.toPath();
