@@ -2,9 +2,16 @@ package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import io.grpc.ManagedChannel;
+import io.tensorhold.examples.LocalCluster;
+import io.tensorhold.proto.v1.CatalogGrpc;
+import io.tensorhold.proto.v1.ClusterGrpc;
 import io.tensorhold.proto.v1.ClusterMap;
+import io.tensorhold.proto.v1.GetClusterMapRequest;
+import io.tensorhold.proto.v1.OpenSessionRequest;
 import io.tensorhold.proto.v1.Server;
 import java.util.Arrays;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -58,6 +65,44 @@ class MoveLeadersTest {
 
     SharedCluster.restart(2);
 
+    assertThat(run("status", "--wait", "120").out()).contains(" is healthy");
+  }
+
+  /** Ratis checks for a majority only while it has nothing else to do. */
+  @Test
+  void aBusyLeaderThatNobodyAnswersStepsDown() throws Exception {
+    LocalCluster servers = SharedCluster.processes();
+    Replicas.until("a leader", () -> !SharedCluster.client().map().getCatalogLeader().isEmpty());
+    ClusterMap map = SharedCluster.client().map();
+    String leader =
+        map.getServersList().stream()
+            .filter(server -> server.getId().equals(map.getCatalogLeader()))
+            .findAny()
+            .orElseThrow()
+            .getAddress();
+    int[] others = IntStream.range(0, 3).filter(i -> !servers.address(i).equals(leader)).toArray();
+    ManagedChannel channel = AccessTest.channel(leader);
+    try {
+      for (int other : others) {
+        servers.pause(other);
+      }
+      Replicas.until(
+          "the end of its lead",
+          () -> {
+            var _ =
+                CatalogGrpc.newFutureStub(channel)
+                    .openSession(OpenSessionRequest.getDefaultInstance());
+            ClusterMap now =
+                ClusterGrpc.newBlockingStub(channel)
+                    .getClusterMap(GetClusterMapRequest.getDefaultInstance());
+            return !now.getCatalogLeader().equals(map.getCatalogLeader());
+          });
+    } finally {
+      channel.shutdownNow();
+      for (int other : others) {
+        servers.resume(other);
+      }
+    }
     assertThat(run("status", "--wait", "120").out()).contains(" is healthy");
   }
 }

@@ -103,6 +103,7 @@ final class ServingWatch implements AutoCloseable {
       return;
     }
     node.listenToCatalog();
+    node.checkMajorities();
     data.raiseFormat(node.catalog().state().formatLevel());
   }
 

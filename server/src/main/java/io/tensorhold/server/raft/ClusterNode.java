@@ -58,6 +58,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   private final RaftNode raft;
   private final CatalogReplica catalog;
   private final CatalogCache catalogCache;
+  private final LostMajorities majorities;
   private final CatalogReopener reopener;
   private final List<ShardReplica> shards = new ArrayList<>();
   private final Map<RaftGroupId, ShardReplica> shardsByGroup = new HashMap<>();
@@ -108,6 +109,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     this.catalog =
         new CatalogReplica(raft, RaftGroups.catalogId(clusterId), me.getId(), catalogMemory);
     this.catalogCache = new CatalogCache(catalog);
+    this.majorities = new LostMajorities(raft);
     this.fetcher =
         new SnapshotFetcher(peers, catalog::addressOf, diskSpace, SnapshotFetcher.STALL_TIMEOUT);
     this.logs = new GroupLogs(files);
@@ -282,6 +284,12 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   /** Whether this server's replica of the catalog has ended, which nothing restarts. */
   public boolean hasLostCatalog() {
     return raft.groups().isClosed(catalog.group());
+  }
+
+  /** Steps down where no majority answers this server. Called every second, by one thread. */
+  public void checkMajorities() {
+    majorities.check(catalog.group(), "catalog");
+    shards.forEach(shard -> majorities.check(shard.group(), "shard " + shard.shard()));
   }
 
   /** Notes whether the catalog has a leader; see {@link CatalogLog#age}. Called every second. */

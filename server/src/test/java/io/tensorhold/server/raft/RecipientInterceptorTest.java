@@ -134,17 +134,21 @@ class RecipientInterceptorTest {
 
   /** A leader whose log begins at 10 tells the server to get the state before that. */
   private InstallSnapshotReplyProto tellOfSnapshot(String addressee) {
+    return tellOfSnapshot(addressee, InstallSnapshotRequestProto.newBuilder().setLeaderTerm(1));
+  }
+
+  private InstallSnapshotReplyProto tellOfSnapshot(
+      String addressee, InstallSnapshotRequestProto.Builder request) {
     CompletableFuture<InstallSnapshotReplyProto> answer = new CompletableFuture<>();
     StreamObserver<InstallSnapshotRequestProto> stream =
         RaftServerProtocolServiceGrpc.newStub(channel).installSnapshot(completing(answer));
     stream.onNext(
-        InstallSnapshotRequestProto.newBuilder()
+        request
             .setServerRequest(
                 RaftRpcRequestProto.newBuilder()
                     .setRequestorId(RaftPeerId.valueOf("leader").toByteString())
                     .setReplyId(RaftPeerId.valueOf(addressee).toByteString())
                     .setRaftGroupId(ProtoUtils.toRaftGroupIdProtoBuilder(GROUP)))
-            .setLeaderTerm(1)
             .setNotification(
                 InstallSnapshotRequestProto.NotificationProto.newBuilder()
                     .setFirstAvailableTermIndex(
@@ -412,5 +416,19 @@ class RecipientInterceptorTest {
     assertThatThrownBy(() -> tellOfSnapshot("former"))
         .hasMessageContaining("this is server self now");
     assertThat(toldOfSnapshot).isNotDone();
+  }
+
+  @Test
+  void aDeposedLeaderDoesNotChangeTheMembers() throws Exception {
+    opens.countDown();
+    node.groups().prepare(GROUP, self);
+    var request = InstallSnapshotRequestProto.newBuilder();
+    request.setLastRaftConfigurationLogEntryProto(members(8, List.of("a", "leader"), List.of()));
+    tellOfSnapshot("self", request.setLeaderTerm(2));
+    assertThat(node.groups().members(GROUP)).containsExactly("a", "leader");
+
+    request.setLastRaftConfigurationLogEntryProto(members(5, List.of("b", "leader"), List.of()));
+    tellOfSnapshot("self", request.setLeaderTerm(1));
+    assertThat(node.groups().members(GROUP)).containsExactly("a", "leader");
   }
 }

@@ -106,7 +106,7 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
           } else if (message instanceof AppendEntriesRequestProto append) {
             compare(append);
           }
-          super.onMessage(message);
+          super.onMessage(withoutStaleMembers(message));
         } else if (!refused) {
           refused = true;
           call.close(Status.UNAVAILABLE.withDescription(fault), new Metadata());
@@ -199,6 +199,24 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
     } catch (IOException | IllegalStateException notOpen) {
       // Ratis refuses the candidate, which asks again.
     }
+  }
+
+  /** Ratis takes over the members that a snapshot has, also from a leader that it refuses. */
+  @SuppressWarnings("unchecked") // the message's own type
+  private <Q> Q withoutStaleMembers(Q message) {
+    if (message instanceof InstallSnapshotRequestProto install) {
+      try {
+        RaftServer.Division division =
+            Objects.requireNonNull(server.get())
+                .getDivision(ProtoUtils.toRaftGroupId(install.getServerRequest().getRaftGroupId()));
+        if (install.getLeaderTerm() < division.getInfo().getCurrentTerm()) {
+          return (Q) install.toBuilder().clearLastRaftConfigurationLogEntryProto().build();
+        }
+      } catch (IOException notHeld) {
+        // Ratis refuses the message.
+      }
+    }
+    return message;
   }
 
   /** Compares a database with the entry before those that its leader sends. */
