@@ -18,6 +18,7 @@ import io.netty.handler.codec.http.QueryStringDecoder;
 import io.netty.handler.codec.http.QueryStringEncoder;
 import io.netty.handler.flow.FlowControlHandler;
 import io.netty.handler.ssl.SslHandler;
+import io.netty.util.NetUtil;
 import io.tensorhold.client.TensorholdException;
 import java.io.IOException;
 import java.io.InputStream;
@@ -278,6 +279,10 @@ final class Exchange {
                 .equalsIgnoreCase(
                     request.headers().get("X-Forwarded-Proto", "").split(",", 2)[0].strip());
     String host = request.headers().get("X-Forwarded-Host", header(HttpHeaderNames.HOST));
+    if (host == null && channel.localAddress() instanceof InetSocketAddress own) { // HTTP/1.0
+      host =
+          NetUtil.toSocketAddressString(NetUtil.toAddressString(own.getAddress()), own.getPort());
+    }
     return (tls ? "https://" : "http://") + String.valueOf(host).split(",", 2)[0] + prefixed(path);
   }
 
