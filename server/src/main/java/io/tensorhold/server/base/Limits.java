@@ -148,6 +148,9 @@ public final class Limits {
    */
   public static final int ENDED_SESSIONS = 4096;
 
+  /** Number of ranks that the catalog knows as finished or lost, of models without workers. */
+  public static final int IDLE_RANKS = 2 * WORKERS;
+
   /** Number of recorded deletions of models, whose responses can be repeated. */
   public static final int DELETIONS = 1024;
 

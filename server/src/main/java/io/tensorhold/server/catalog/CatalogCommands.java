@@ -36,9 +36,6 @@ final class CatalogCommands {
   /** What clusters with servers of the first release don't take. */
   static final String HYPER = "changed hyper-parameters";
 
-  /** Estimated bytes of the heap for a live worker. */
-  static final long WORKER_BYTES = 1024;
-
   private final Object lock;
   private final ClusterMembers members;
   private final ModelTable models;
@@ -48,6 +45,7 @@ final class CatalogCommands {
   private final Editions editions;
   private final Deletions deletions = new Deletions();
   private final ModelCreation creation;
+  private final ShardRecords records;
   private volatile AccessTable access = new AccessTable(AccessRules.getDefaultInstance());
 
   /** The change of a valid command. */
@@ -80,6 +78,7 @@ final class CatalogCommands {
     this.workers = workers;
     this.sessions = sessions;
     this.versions = versions;
+    this.records = new ShardRecords(members, versions);
     this.editions = new Editions(models, versions, workers);
     this.creation = new ModelCreation(lock, members, models, versions, editions);
   }
@@ -107,7 +106,7 @@ final class CatalogCommands {
         case PUBLISH -> publish(command.getPublish(), atIndex, logged);
         case DELETE -> delete(command.getDelete(), atIndex, logged);
         case PAUSE_EVICTION -> pause(command.getPauseEviction());
-        case FREED -> Plan.of(reply -> models.remove(command.getFreed().getModelId()));
+        case FREED -> Plan.of(reply -> freed(command.getFreed().getModelId()));
         case JOIN_MODEL -> join(command.getJoinModel(), command.getNewSession(), atIndex, logged);
         case END_SESSION -> Plan.of(reply -> workers.end(command.getEndSession()));
         case OPEN_SESSION -> Plan.of(reply -> reply.setId(open(command.getNewSession())));
@@ -153,6 +152,16 @@ final class CatalogCommands {
   /** Who may do what. Does not take the lock. */
   AccessTable access() {
     return access;
+  }
+
+  /** Estimated bytes of the heap for access, and in the shards. */
+  long heldBytes() {
+    return access.heldBytes() + records.heldBytes();
+  }
+
+  private void freed(long model) {
+    models.remove(model);
+    records.freed(model);
   }
 
   private void found(CatalogCommand.Found found, long atIndex) {
@@ -240,6 +249,9 @@ final class CatalogCommands {
     StoredModel model = editions.named(models.requireReady(request.getModelId()));
     String name = request.getName();
     ModelCheck.checkName("model", name);
+    if (!logged && !request.getAside().isEmpty()) { // it enters the log even if it is not needed
+      ModelCheck.checkName("model", request.getAside());
+    }
     StoredModel present = models.named(name);
     if (present == null || present.id() == model.id()) {
       return renaming(
@@ -319,7 +331,9 @@ final class CatalogCommands {
     }
     return former == null
         ? new Plan(
-            ModelVersions.bytesOf(seal.getName()) + 2L * seal.getCommit().getSerializedSize(),
+            ModelVersions.bytesOf(seal.getName())
+                + 2L * seal.getCommit().getSerializedSize()
+                + records.addedBySeal(model.id()),
             reply -> reply.setVersion(versions.begin(seal, members.formatLevel())))
         : Plan.of(reply -> reply.setVersion(former));
   }
@@ -402,12 +416,13 @@ final class CatalogCommands {
       versions.requireWhole(model);
     }
     return new Plan(
-        WORKER_BYTES,
+        CatalogState.WORKER_BYTES + records.addedByJoin(model.id(), rank),
         reply -> {
           WorkerSession worker = former;
           if (worker == null) {
             worker = workers.join(request, model, rank, sessions.next(how, true));
             sessions.opened(worker.getSession());
+            records.joined(model.id(), rank);
           }
           reply
               .getJoinedBuilder()
@@ -427,6 +442,7 @@ final class CatalogCommands {
 
   void write(CatalogSnapshot.Builder snapshot) {
     deletions.write(snapshot);
+    records.write(snapshot);
     creation.write(snapshot);
     if (access.initialized()) {
       snapshot.setAccess(access.rules());
@@ -435,6 +451,7 @@ final class CatalogCommands {
 
   void restore(CatalogSnapshot snapshot) {
     deletions.restore(snapshot);
+    records.restore(snapshot);
     creation.restore(snapshot);
     access = new AccessTable(snapshot.getAccess());
   }

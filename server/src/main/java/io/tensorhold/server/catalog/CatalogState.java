@@ -32,6 +32,9 @@ import org.jspecify.annotations.Nullable;
  * a small one, since specifications are validated and built outside of it.
  */
 public final class CatalogState {
+  /** Estimated bytes of the heap for a live worker whose rank its model has had before. */
+  public static final long WORKER_BYTES = 1024;
+
   private static final int FORMAT = 1;
 
   /** Held while a command is applied. */
@@ -300,10 +303,7 @@ public final class CatalogState {
 
   /** Estimated bytes of the heap for all of it. */
   public synchronized long heldBytes() {
-    return models.heldBytes()
-        + versions.heldBytes()
-        + commands.access().heldBytes()
-        + CatalogCommands.WORKER_BYTES * workers.size();
+    return models.heldBytes() + versions.heldBytes() + commands.heldBytes() + workers.heldBytes();
   }
 
   /** A snapshot at one index. It shares the specifications, and so takes little memory. */

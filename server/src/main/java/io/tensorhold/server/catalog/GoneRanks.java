@@ -4,13 +4,18 @@ import static java.util.stream.Collectors.toSet;
 
 import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.catalog.log.CatalogGoneRank;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.CatalogWorker;
+import java.util.ArrayList;
+import java.util.Collection;
 import java.util.Collections;
 import java.util.HashMap;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.OptionalInt;
 import java.util.Set;
 import java.util.TreeMap;
@@ -33,8 +38,14 @@ import org.jspecify.annotations.Nullable;
  * same job if the same programs come back, which their labels tell. After a loss they don't, nor
  * when all ranks have ended as many rounds, as a job that is started again may have the same ones:
  * then only a process that has lived through it keeps its rounds.
+ *
+ * <p>Marks count for the catalog's memory. Those of models without workers are also bounded by
+ * number, since nothing else ends them: the model that has been idle longest forgets its job.
  */
 final class GoneRanks {
+  /** Estimated heap of a mark with its entries in maps, besides its label. */
+  private static final int MARK_BYTES = 448;
+
   /**
    * A rank without a worker.
    *
@@ -117,10 +128,30 @@ final class GoneRanks {
     }
   }
 
-  private final Map<Long, TreeMap<Integer, Mark>> marks = new HashMap<>();
+  private final Map<Long, TreeMap<Integer, Mark>> marks = new LinkedHashMap<>();
 
   /** The maps in it are immutable. */
   private final Map<Long, Map<Integer, GoneRank>> view = new ConcurrentHashMap<>();
+
+  /**
+   * What the marks of a model come to.
+   *
+   * @param idle their number if the model has no worker, else 0
+   * @param lost sessions of its lost workers
+   */
+  private record Totals(long bytes, int idle, List<Long> lost) {}
+
+  /** By model, in the order of their last changes, which snapshots keep. */
+  private final LinkedHashMap<Long, Totals> totals = new LinkedHashMap<>();
+
+  private final Map<Long, CatalogWorker> lostBySession = new HashMap<>();
+  private long heldBytes;
+  private int idle;
+
+  /** Estimated bytes of the heap. */
+  long heldBytes() {
+    return heldBytes;
+  }
 
   /** A view that any thread may read. */
   Map<Long, Map<Integer, GoneRank>> view() {
@@ -230,14 +261,7 @@ final class GoneRanks {
 
   /** The worker with a session's number, if it was lost and has no successor; else null. */
   @Nullable CatalogWorker lost(long session) {
-    for (TreeMap<Integer, Mark> known : marks.values()) {
-      for (Mark mark : known.values()) {
-        if (mark.lost != null && mark.lost.getSession().getSession() == session) {
-          return mark.lost;
-        }
-      }
-    }
-    return null;
+    return lostBySession.get(session);
   }
 
   /**
@@ -264,26 +288,60 @@ final class GoneRanks {
     Map<Integer, GoneRank> kinds = new TreeMap<>();
     known.forEach((rank, mark) -> kinds.put(rank, mark.kind(least)));
     view.put(model, Collections.unmodifiableMap(kinds));
+    count(model, known.values(), earliest.isEmpty());
+    while (idle > Limits.IDLE_RANKS) {
+      forget(totals.keySet().stream().filter(this::isIdle).findFirst().orElseThrow());
+    }
+  }
+
+  private boolean isIdle(long model) {
+    return Objects.requireNonNull(totals.get(model)).idle > 0;
+  }
+
+  private void count(long model, Collection<Mark> known, boolean withoutWorkers) {
+    uncount(model);
+    long bytes = 0;
+    List<Long> lost = new ArrayList<>();
+    for (Mark mark : known) {
+      String label = mark.lost == null ? mark.program : mark.lost.getSession().getLabel();
+      bytes += MARK_BYTES + 3L * label.length();
+      if (mark.lost != null) {
+        lost.add(mark.lost.getSession().getSession());
+        lostBySession.put(lost.getLast(), mark.lost);
+      }
+    }
+    Totals now = new Totals(bytes, withoutWorkers ? known.size() : 0, lost);
+    totals.put(model, now);
+    heldBytes += now.bytes;
+    idle += now.idle;
+  }
+
+  private void uncount(long model) {
+    Totals former = totals.remove(model);
+    if (former != null) {
+      heldBytes -= former.bytes;
+      idle -= former.idle;
+      former.lost.forEach(lostBySession::remove);
+    }
   }
 
   void forget(long model) {
+    uncount(model);
     marks.remove(model);
     view.remove(model);
   }
 
   void write(CatalogSnapshot.Builder snapshot) {
-    new TreeMap<>(marks)
-        .forEach(
-            (model, some) ->
-                some.forEach(
-                    (rank, mark) ->
-                        snapshot.addGoneRanks(mark.stored().setModelId(model).setRank(rank))));
+    for (long model : totals.keySet()) {
+      Objects.requireNonNull(marks.get(model))
+          .forEach(
+              (rank, mark) -> snapshot.addGoneRanks(mark.stored().setModelId(model).setRank(rank)));
+    }
   }
 
   /** Reads the marks; {@link #update} makes the view of them. */
   void restore(CatalogSnapshot snapshot) {
-    marks.clear();
-    view.clear();
+    models().forEach(this::forget);
     for (CatalogGoneRank one : snapshot.getGoneRanksList()) {
       int rounds = Math.max(one.getRounds(), one.getFinished() ? 1 : 0); // of earlier releases
       marks
@@ -301,7 +359,7 @@ final class GoneRanks {
     }
   }
 
-  /** The models that have marks. */
+  /** The models that have marks; after {@link #restore}, in the order of the snapshot. */
   List<Long> models() {
     return List.copyOf(marks.keySet());
   }

@@ -173,6 +173,17 @@ public final class ModelVersions {
     return bytesOf(version.getName()) + 2L * version.getCommit().getSerializedSize();
   }
 
+  /** Number of all versions, in any state. */
+  int count() {
+    return versions.size();
+  }
+
+  /** The same of a model. */
+  int count(long modelId) {
+    ModelEntry entry = entry(modelId);
+    return entry == null ? 0 : entry.all.size();
+  }
+
   long heldBytes() {
     return heldBytes;
   }

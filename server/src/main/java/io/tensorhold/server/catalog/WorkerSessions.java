@@ -352,8 +352,9 @@ final class WorkerSessions {
     return known == null ? Map.of() : new TreeMap<>(known);
   }
 
-  int size() {
-    return live.size();
+  /** Estimated bytes of the heap. */
+  long heldBytes() {
+    return CatalogState.WORKER_BYTES * live.size() + gone.heldBytes();
   }
 
   Collection<WorkerSession> all() {

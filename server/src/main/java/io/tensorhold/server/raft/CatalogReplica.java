@@ -106,7 +106,7 @@ final class CatalogReplica implements CatalogLog {
   }
 
   private CompletableFuture<CatalogReply> log(CatalogCommand command, long bytes) {
-    reserveMemory(bytes, limitFor(command, memoryLimit));
+    reserveMemory(bytes, limitFor(command, bytes, memoryLimit));
     boolean leads = leadership().leads();
     return RaftNode.limited(
             raft.write(
@@ -130,9 +130,9 @@ final class CatalogReplica implements CatalogLog {
   /**
    * How much of the memory may be taken after a command. The last part is for what ends by itself.
    */
-  private static long limitFor(CatalogCommand command, long memory) {
-    if (command.hasJoinModel()) {
-      return memory;
+  private static long limitFor(CatalogCommand command, long bytes, long memory) {
+    if (command.hasJoinModel()) { // a new rank stays, and must leave space for those that return
+      return bytes > CatalogState.WORKER_BYTES ? memory - memory / RESERVE / 8 : memory;
     }
     if (BackupVersion.is(command.getSeal().getName())) {
       return memory - memory / RESERVE / 4;
@@ -141,8 +141,8 @@ final class CatalogReplica implements CatalogLog {
   }
 
   private synchronized void reserveMemory(long bytes, long limit) {
-    long sum = state.heldBytes() + pendingBytes + bytes;
-    if (bytes > 0 && sum > limit) {
+    long sum = bytes == 0 ? 0 : state.heldBytes() + pendingBytes + bytes;
+    if (sum > limit) {
       throw Refusal.limit(
           "memory.catalog",
           sum,
