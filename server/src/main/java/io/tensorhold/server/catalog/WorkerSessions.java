@@ -40,6 +40,9 @@ final class WorkerSessions {
   /** Live workers by model and rank. */
   private final Map<Long, TreeMap<Integer, WorkerSession>> ranks = new HashMap<>();
 
+  /** By model, how many of those that train it have ended each number of rounds. */
+  private final Map<Long, TreeMap<Integer, Integer>> byRounds = new HashMap<>();
+
   /** Live workers by the nonce of their request. */
   private final Map<Long, WorkerSession> nonces = new HashMap<>();
 
@@ -78,7 +81,7 @@ final class WorkerSessions {
   /** Refuses a worker beside one that has the model alone, or that is to have it. */
   private static void requireTogether(
       JoinModelRequest request, StoredModel model, Collection<WorkerSession> live) {
-    for (WorkerSession other : live) {
+    for (WorkerSession other : live.stream().limit(1).toList()) { // one that is alone is the first
       if (request.getAlone() || other.getAlone()) {
         throw new Refusal(
                 Reason.RANK_TAKEN,
@@ -149,6 +152,20 @@ final class WorkerSessions {
       nonces.put(worker.getNonce(), session);
     }
     groups[SessionNumber.group(session.getSession())]++;
+    countRounds(worker, 1);
+  }
+
+  private void countRounds(CatalogWorker worker, int more) {
+    if (!worker.getSession().getAlone()) {
+      long model = worker.getSession().getModelId();
+      TreeMap<Integer, Integer> counts = byRounds.computeIfAbsent(model, _ -> new TreeMap<>());
+      if (counts.merge(worker.getRounds(), more, Integer::sum) == 0) {
+        counts.remove(worker.getRounds());
+      }
+      if (counts.isEmpty()) {
+        byRounds.remove(model);
+      }
+    }
   }
 
   private void requireBelowLimit(long session) {
@@ -248,7 +265,12 @@ final class WorkerSessions {
     gone.correct(model, correction);
     for (CatalogWorker worker : workers) {
       EndedRounds corrected = correction.apply(EndedRounds.of(worker));
-      live.put(worker.getSession().getSession(), corrected.into(worker.toBuilder()));
+      if (!corrected.equals(EndedRounds.of(worker))) {
+        CatalogWorker changed = corrected.into(worker.toBuilder());
+        live.put(worker.getSession().getSession(), changed);
+        countRounds(worker, -1);
+        countRounds(changed, 1);
+      }
     }
   }
 
@@ -259,7 +281,8 @@ final class WorkerSessions {
 
   /** The fewest rounds of a job that a live worker has ended; empty if there is none. */
   private OptionalInt earliest(long model) {
-    return workers(model).stream().mapToInt(CatalogWorker::getRounds).min();
+    TreeMap<Integer, Integer> counts = byRounds.get(model);
+    return counts == null ? OptionalInt.empty() : OptionalInt.of(counts.firstKey());
   }
 
   /** The live workers that train a model. */
@@ -283,6 +306,7 @@ final class WorkerSessions {
       ranks.remove(model);
     }
     nonces.remove(worker.getNonce());
+    countRounds(worker, -1);
     groups[SessionNumber.group(session)]--;
     if (SessionNumber.plain(session)) {
       ended.add(session);
@@ -370,6 +394,7 @@ final class WorkerSessions {
     live.clear();
     ranks.clear();
     nonces.clear();
+    byRounds.clear();
     firstSessions.clear();
     Arrays.fill(groups, 0);
     snapshot.getWorkersList().forEach(this::add);
