@@ -5,6 +5,7 @@ import static io.tensorhold.cli.UploadedFiles.random;
 import static io.tensorhold.cli.UploadedFiles.safetensors;
 import static io.tensorhold.cli.UploadedFiles.text;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatCode;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.fasterxml.jackson.databind.JsonNode;
@@ -463,5 +464,15 @@ class UploadTest extends Uploading {
       assertThat(hub.download(name, "v" + i).get("file"))
           .isEqualTo(text(second.equals("200") ? "commit-2" : "commit-1"));
     }
+  }
+
+  @Test
+  @Tag("long")
+  void onlyTheFirstBasesOfACardAreTried() throws Exception {
+    hub.commit(created("team/ninth"), model(0)).json();
+    Map<String, byte[]> tuned = new TreeMap<>(model(1));
+    tuned.put("README.md", text("---\nbase_model: [a, b, c, d, e, f, g, h, team/ninth]\n---\n"));
+    hub.commit(created("team/merged"), tuned).json();
+    assertThatCode(() -> client.delete("team/ninth", false)).doesNotThrowAnyException();
   }
 }

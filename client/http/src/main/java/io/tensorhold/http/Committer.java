@@ -36,6 +36,9 @@ import org.slf4j.LoggerFactory;
 final class Committer {
   private static final Logger log = LoggerFactory.getLogger(Committer.class);
 
+  /** Base models of a card that are tried: a merge names many, and each is looked up whole. */
+  private static final int BASES = 8;
+
   /** For commits of the same model through other servers. */
   private static final Duration PATIENCE = Duration.ofMinutes(10);
 
@@ -317,7 +320,7 @@ final class Committer {
   private @Nullable Version baseModel(TensorholdClient client, ModelCard card, ModelSpec spec) {
     Set<String> names =
         spec.getParametersList().stream().map(one -> one.getName()).collect(Collectors.toSet());
-    for (String name : card.values("base_model")) {
+    for (String name : card.values("base_model").stream().distinct().limit(BASES).toList()) {
       try {
         ModelHandle base = revisions.model(client, name);
         if (base.tables().isEmpty()
