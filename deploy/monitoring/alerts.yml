@@ -97,6 +97,6 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} listens beyond its host without access control or TLS."}
       - alert: TensorholdBackupOld
-        expr: time() - max by (instance, archive) (tensorhold_checkpoint_timestamp_seconds) > 36 * 3600
+        expr: time() - max by (instance, archive, file) (tensorhold_checkpoint_timestamp_seconds) > 36 * 3600
         labels: {severity: critical}
         annotations: {summary: "The last checkpoint of {{ $labels.instance }} in {{ $labels.archive }} is {{ $value | humanizeDuration }} old."}

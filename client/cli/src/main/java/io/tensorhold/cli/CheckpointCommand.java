@@ -200,25 +200,30 @@ final class CheckpointCommand implements Callable<Integer> {
     }
   }
 
-  /** The collector reads whole files alone, whose names end with {@code .prom}. */
+  /**
+   * The collector reads whole files alone, whose names end with {@code .prom}. It refuses the same
+   * labels in two of them.
+   */
   private void writeMetrics(Path file, Instant ended) throws IOException {
     String where = named.getLast();
-    String archive =
-        (where.contains("://") ? SECRETS.matcher(where).replaceAll("") : where)
-            .replace("\\", "\\\\")
-            .replace("\"", "\\\"");
+    String archive = where.contains("://") ? SECRETS.matcher(where).replaceAll("") : where;
     Path whole = file.resolveSibling(file.getFileName() + ".new");
     Files.writeString(
         whole,
         """
         # HELP tensorhold_checkpoint_timestamp_seconds When the last checkpoint to an archive ended, in Unix time.
         # TYPE tensorhold_checkpoint_timestamp_seconds gauge
-        tensorhold_checkpoint_timestamp_seconds{archive="%s"} %d
+        tensorhold_checkpoint_timestamp_seconds{archive="%s",file="%s"} %d
         """
-            .formatted(archive.replace("\n", "\\n"), ended.getEpochSecond()));
+            .formatted(
+                label(archive), label(String.valueOf(file.getFileName())), ended.getEpochSecond()));
     // The collector is another user, and a job that handles keys has a strict umask.
     var _ = whole.toFile().setReadable(true, false);
     Files.move(whole, file, StandardCopyOption.ATOMIC_MOVE);
+  }
+
+  private static String label(String value) {
+    return value.replace("\\", "\\\\").replace("\"", "\\\"").replace("\n", "\\n");
   }
 
   private void print(Archive.Saved saved, List<String> models, Progress progress) {

@@ -21,6 +21,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.server.store.BlockLayout;
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
@@ -34,6 +35,7 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.LongConsumer;
 import java.util.stream.Stream;
@@ -182,7 +184,7 @@ class ArchiveTest {
     assertThat(run(server, "verify", archive).err()).contains("is lost");
   }
 
-  /** Keeps objects in memory, and fails after so many writes. */
+  /** Keeps objects in memory, replaces those that it has, and fails after so many writes. */
   private static final class FailingStore implements ObjectStore {
     private final Map<String, byte[]> objects = new ConcurrentHashMap<>();
     private final AtomicInteger writesLeft = new AtomicInteger();
@@ -194,7 +196,8 @@ class ArchiveTest {
       }
       byte[] bytes = new byte[content.remaining()];
       content.get(bytes);
-      return objects.putIfAbsent(name, bytes) == null;
+      objects.put(name, bytes);
+      return true;
     }
 
     @Override
@@ -416,5 +419,29 @@ class ArchiveTest {
     client.delete("rows again", false);
     client.delete("beside", false);
     client.delete("again", false);
+  }
+
+  @Test
+  void aCheckpointDoesNotReplaceOneOfItsNameThatEndedMeanwhile() throws Exception {
+    TrainedModel.ids(client, client.create(TrainedModel.spec("slow", Consistency.ASP).build()));
+    var _ = client.create(TrainedModel.spec("quick", Consistency.ASP).build());
+    FailingStore store = new FailingStore();
+    store.writesLeft.set(Integer.MAX_VALUE);
+    AtomicBoolean overtaken = new AtomicBoolean();
+    try (Archive archive = new Archive(store)) {
+      LongConsumer overtake =
+          bytes -> {
+            try {
+              if (!overtaken.getAndSet(true)) {
+                archive.save(client, "x", List.of("quick"), 1, _ -> {});
+              }
+            } catch (IOException e) {
+              throw new UncheckedIOException(e);
+            }
+          };
+      assertThatThrownBy(() -> archive.save(client, "x", List.of("slow"), 1, overtake))
+          .hasMessageContaining("has a checkpoint x");
+      assertThat(archive.contents("x")).map(Archive.Held::model).containsExactly("quick");
+    }
   }
 }

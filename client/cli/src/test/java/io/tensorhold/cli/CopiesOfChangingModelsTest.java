@@ -258,4 +258,21 @@ class CopiesOfChangingModelsTest extends NextVersionFixture {
       archive.verify("all", 2, bytes -> {});
     }
   }
+
+  @Test
+  void backupOfListedModelsHasTheOneThatWasSetAside() throws IOException {
+    String former = file(3, 4);
+    done("load", file(1, 2), "--name=staged a");
+    done("load", former, "--name=staged b");
+    var listed = client.list("staged ", false);
+    var _ = client.replace(client.model("staged a"), "staged b", "set aside");
+    String where = folder.resolve("archive").toString();
+    try (Archive archive = Archive.open(where)) {
+      archive.saveListed(client, "all", listed, 1, bytes -> {});
+      assertThat(archive.contents("all"))
+          .map(Archive.Held::model)
+          .containsExactly("staged a", "staged b", "set aside");
+    }
+    done("verify", former, "--model=set aside", "--archive", where);
+  }
 }

@@ -94,7 +94,9 @@ class ScriptedCommandsTest {
     String archive = "s3://KEY:SE/CRET@bucket/x?token=SECRET";
     assertThat(RanCommand.of("checkpoint", "m", archive, server, "--metrics-file=" + file).status())
         .isNotZero();
-    assertThat(file).content().endsWith("{archive=\"s3://bucket/x\"} 0\n");
+    assertThat(file)
+        .content()
+        .endsWith("{archive=\"s3://bucket/x\",file=\"%s\"} 0\n".formatted(file.getFileName()));
   }
 
   @Test

@@ -230,7 +230,8 @@ public final class Archive implements Closeable {
 
   /**
    * The same of models as {@link TensorholdClient#list} has returned them. Those that are deleted
-   * meanwhile are left out, with a warning; {@link #contents} tells which it has.
+   * meanwhile are left out, with a warning. One whose name another has taken is saved under its new
+   * one. {@link #contents} tells which it has.
    */
   public Saved saveListed(
       TensorholdClient client,
@@ -261,7 +262,9 @@ public final class Archive implements Closeable {
         writer.know(latest.get());
       }
       Manifest manifest = writing.run();
-      if (!store.create(FOLDER + name, ManifestFile.write(store + "/" + FOLDER + name, manifest))) {
+      ByteBuffer encoded = ManifestFile.write(store + "/" + FOLDER + name, manifest);
+      // Some stores ignore the condition of a write, and another job may have ended meanwhile.
+      if (unordered().contains(name) || !store.create(FOLDER + name, encoded)) {
         throw taken(name);
       }
       try {

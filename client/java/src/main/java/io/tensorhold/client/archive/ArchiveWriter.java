@@ -226,11 +226,30 @@ final class ArchiveWriter {
         throw e;
       }
     }
+    writeDisplaced(listed, written);
     if (written.isEmpty() && !listed.isEmpty()) {
       throw new TensorholdException(
           "MODEL_UNKNOWN", "all models were deleted meanwhile: nothing is saved");
     }
     return manifest(written);
+  }
+
+  /** Adds the listed models whose names others have taken, under the names that they have now. */
+  private void writeDisplaced(List<Entry> listed, List<Written> written) throws IOException {
+    Set<Long> missing = new HashSet<>();
+    listed.forEach(entry -> missing.add(entry.getId()));
+    written.forEach(one -> missing.remove(one.model.id()));
+    for (Entry now : missing.isEmpty() ? List.<Entry>of() : client.list("", false)) {
+      if (missing.contains(now.getId())) {
+        if (written.stream().anyMatch(one -> one.name.equals(now.getName()))) {
+          logger.warn(
+              "the model that was renamed to {} meanwhile is left out, since another is saved under that name: take the checkpoint again",
+              quote(now.getName()));
+        } else {
+          ifExisting(now).ifPresent(written::add);
+        }
+      }
+    }
   }
 
   /** Writes a model, or the one that has taken its name; empty if none is left. */
