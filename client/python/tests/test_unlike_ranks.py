@@ -382,3 +382,26 @@ def test_weights_are_averaged_over_the_ranks_that_send_some(client, name):
         together(lambda rank: (first, second)[rank].step(*sent[rank]), 2)
     np.testing.assert_array_equal(client.pull(name)["w"], ONE)
     np.testing.assert_allclose(client.pull_rows(model.table("rows"), [1, 2]), [ONE, 2 * ONE], 1e-6)
+
+
+@pytest.mark.parametrize("relative", [True, False])
+def test_a_rank_that_comes_late_keeps_no_edit_twice(client, name, relative, recwarn):
+    first = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.Linear(2, 1))
+    nets = [first, copy.deepcopy(first)]
+    halved = first[0].weight.detach() / 2
+    create_from_module(client, name, first, optimizer=SGD, consistency="bsp", workers=2)
+
+    def work(rank: int) -> None:
+        net = nets[rank]
+        with client.join(name, rank, 2) as worker:
+            until(lambda: rank == 0 or waits(worker))
+            optimizer = RemoteOptimizer(net, worker)
+            with torch.no_grad():
+                net[0].weight.copy_(net[0].weight / 2 if relative else halved)
+            net[0].requires_grad_(False)
+            net(torch.eye(2)).sum().backward()
+            optimizer.step()
+
+    together(work, 2)
+    torch.testing.assert_close([net[0].weight for net in nets], [halved, halved])
+    assert any("after it had taken over" in str(one.message) for one in recwarn) == relative

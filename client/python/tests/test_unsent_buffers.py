@@ -90,3 +90,45 @@ def test_close_waits_for_the_buffers_of_the_last_inner_steps(client, name, monke
 
         monkeypatch.setattr(worker.core, "change", slowly)
     assert_stored(client, name, net)
+
+
+def test_a_buffer_with_nan_keeps_no_other_from_being_stored(client, name):
+    net = network()
+    net.register_buffer("best", torch.zeros(1))
+    net.register_buffer("epoch", torch.zeros(1))
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    worker = client.join(name, 0, 1)
+    RemoteOptimizer(net, worker)
+    net.get_buffer("best").fill_(torch.nan)
+    net.get_buffer("epoch").fill_(3)
+    with pytest.raises(tensorhold.InvalidError, match="best"):
+        worker.close()
+    assert client.pull(name, ["epoch"])["epoch"] == 3
+
+
+@pytest.mark.parametrize(
+    ("codec", "largest", "beyond"),
+    [("f16", 65519, 65520), ("bf16", 3.39e38, 3.4e38), ("q8_0", 8.32e6, 8.33e6),
+     ("q4_0", 524150, 524160)],
+)  # fmt: skip
+def test_finite_values_are_not_stored_as_nan(client, name, codec, largest, beyond):
+    net = nn.Module()
+    net.register_buffer("mask", torch.full((32, 32), -float(beyond)).triu(1))
+    with pytest.raises(tensorhold.InvalidError, match=f"mask overflows as {codec}"):
+        create_from_module(client, name, net, codec=codec)
+    net.get_buffer("mask").clamp_(min=-largest)
+    create_from_module(client, name, net, codec=codec)
+    assert pull_state_dict(client, name)["mask"].isfinite().all()
+
+
+def test_an_outer_step_tells_of_layers_that_were_thawed_behind_it(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    net[0].requires_grad_(False)
+    inner = momentum(net)
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, inner, worker, 2)
+        net[0].requires_grad_(True)
+        train(net, inner)
+        with pytest.warns(UserWarning, match="leaves out 0.weight"):
+            outer.sync()

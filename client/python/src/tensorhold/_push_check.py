@@ -10,8 +10,9 @@ from collections.abc import Iterable
 
 import numpy as np
 
-from tensorhold._arrays import first_nonfinite
+from tensorhold._arrays import Array, checked, first_nonfinite, push_parts
 from tensorhold._blocks import BlockPart
+from tensorhold._layout import whole
 from tensorhold._model import Parameter, Table
 from tensorhold._rows import RowMessage
 from tensorhold.codecs import Codec, decode
@@ -19,6 +20,13 @@ from tensorhold.errors import TensorholdError, error
 
 EXPONENTS = {Codec.F16: 0x7C00, Codec.BF16: 0x7F80}
 """The bits that are all set in a NaN or an infinity."""
+OVERFLOWS = {
+    Codec.F16: 65520.0,
+    Codec.BF16: (2 - 2.0**-8) * 2.0**127,
+    Codec.Q8_0: 127 * 65520.0,
+    Codec.Q4_0: 8 * 65520.0,
+}
+"""The least magnitude that is rounded to infinity, or whose group's f16 scale is."""
 
 
 def require_optimizer(of: Parameter | Table) -> None:
@@ -46,6 +54,25 @@ def check_blocks(operation: str, parts: Iterable[BlockPart]) -> None:
         if not parameter.model.spec.allow_nonfinite and (bad := _first_bad(part)) is not None:
             raise _not_finite(
                 f"value {bad} of the payload for block {part.block} of {parameter.name}"
+            )
+
+
+def check_range(parameter: Parameter, values: Array) -> None:
+    """Raises InvalidError for finite values of a tensor that would be stored as NaN or infinite."""
+    limit = OVERFLOWS.get(parameter.codec)
+    if limit is None or parameter.model.spec.allow_nonfinite:
+        return
+    array, source = checked(parameter, values, parameter.shape)
+    if source is parameter.codec:
+        return
+    for part in push_parts(parameter, whole(parameter.shape), array, source):
+        block = decode(source, np.frombuffer(part.pieces[0], np.uint8), part.elements)
+        largest = float(max(-block.min(initial=0), block.max(initial=0)))
+        if limit <= largest < np.inf:
+            raise error(
+                "NONFINITE",
+                f"a magnitude in {parameter.name} overflows as {parameter.codec.label}: "
+                f"value={largest:g} allowed=below {limit:g}; store this tensor as f32",
             )
 
 

@@ -118,6 +118,7 @@ class Buffers:
             {key: one for key, one in known.items() if key in worker.model and key not in kept}
         )
         """Names of the tensors that had other values than the model."""
+        self._taken: Iterable[str] = self.overwritten
         if module is not None and self.overwritten:
             filled = {key for key in state if names.get(key, key) in worker.model}
             tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))
@@ -173,6 +174,29 @@ class Buffers:
             and one.data_ptr() == address
             and writes(one) != count
         }
+
+    def before_step(self) -> None:
+        """Undoes edits that were made twice, at the first step of a BSP rank other than 0.
+
+        Rank 0 stores its edits before it waits for the others. One that comes late takes these
+        values over, and then runs the same lines.
+        """
+        taken, self._taken = self._taken, ()
+        core, tensors = self._core, self._edits.tensors
+        edited = self._set_by_hand({name: tensors[name] for name in taken if name in tensors})
+        if not edited or core.model.consistency != "bsp":
+            return
+        shards = self._loop.run(training_status(core.cluster, core.model.id)).shards
+        # Through `data`: a step that overlaps begins in the backward pass.
+        if any(0 in wait.waiting for shard in shards for wait in shard.waits) and (
+            twice := self._take_over({name: tensors[name].data for name in edited})
+        ):
+            warnings.warn(
+                f"this rank has changed {', '.join(twice[:5])} after it had taken over rank 0's "
+                f"changes: it has rank 0's values again, but this step's gradients are of others; "
+                f"have all ranks make their optimizers before rank 0 steps, as with a barrier",
+                stacklevel=3,
+            )
 
     def held(self) -> dict[str, torch.Tensor]:
         """All tensors of the worker, by their names in the model."""
@@ -312,16 +336,15 @@ class Buffers:
 
     async def _push_in_turn(self, changed: Changes, began: float) -> None:
         async with self._turn:
-            await self._push(changed, began, partly=True)
+            await self._push(changed, began)
 
-    async def _push(self, changed: Changes, began: float, partly: bool = False) -> None:
+    async def _push(self, changed: Changes, began: float) -> None:
         sizes = (self._core.model[name].elements for name in changed)
         longest = time.monotonic() - began + PERIOD_SECONDS / SHARE + 4 * sum(sizes) / SLOWEST_RATE
         try:
             if changed and await self._counts():
-                store = self._store_valid if partly else self._core.change
                 whole = {key: one for key, one in changed.items() if not one.partial}
-                await store(await self._unrounded(whole))
+                await self._store_valid(await self._unrounded(whole))
                 await self._set_elements(changed)
                 self._settle(changed)
             else:

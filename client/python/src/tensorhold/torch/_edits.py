@@ -55,6 +55,8 @@ class Untrained(Protocol):
 
     def trains(self, names: Iterable[str]) -> None: ...
 
+    def before_step(self) -> None: ...
+
     def stepped(self) -> None: ...
 
 
@@ -211,6 +213,8 @@ class Edits:
                     f"{name} has a gradient, and a later RemoteOptimizer of this worker trains "
                     f"another tensor of that name: make a new RemoteOptimizer of this one",
                 )
+        if self.buffers is not None:
+            self.buffers.before_step()
         # A reader in another thread may be sending values that the program has put back since.
         if self._turn.locked() or self.any():
             self._loop.run(self.send_all())

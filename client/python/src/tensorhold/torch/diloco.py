@@ -211,6 +211,17 @@ class DiLoCo:
                 stacklevel=3,
             )
 
+    def _warn_of_bypassed(self) -> None:
+        """Tells of thawed tensors that have gradients, and that no `step` has seen."""
+        if thawed := [
+            name for name, one in self._frozen.items() if one.requires_grad and one.grad is not None
+        ]:
+            warnings.warn(
+                f"this outer step leaves out {', '.join(thawed[:5])} ({len(thawed)} in all), which "
+                f"were thawed since the last DiLoCo.step(): call that, not the inner optimizer's",
+                stacklevel=2,
+            )
+
     def _warn_of_added(self) -> None:
         added = [
             one
@@ -335,6 +346,7 @@ class DiLoCo:
         """
         if self not in self._parts.all:
             self._take_turn()
+        self._warn_of_bypassed()
         for other in self._parts.all:
             if other is not self:  # this step would take the number of its pending one
                 other._end_pending()

@@ -21,7 +21,7 @@ from tensorhold._arrays import checked, push_parts
 from tensorhold._existing import warn_of_tensors
 from tensorhold._layout import whole
 from tensorhold._model import TIED as TIED
-from tensorhold._push_check import check_blocks
+from tensorhold._push_check import check_blocks, check_range
 from tensorhold._rates import at_base_rate
 from tensorhold._specs import parameter_specs, with_codecs
 from tensorhold.client import Client
@@ -302,6 +302,8 @@ def _create(
     stored: dict[str, Tensor | TableSpec] = {**tables, **_tensors(state, tied, codec, own)}
     model = client.create_model(name, stored, aliases=tied, loading=True, **options)
     try:
+        for key, values in arrays.items():
+            check_range(model[key], values)
         for some in in_portions(arrays, f"to {name}", progress):
             client.push(model, {key: arrays[key] for key in some})
         add_state(model)
@@ -368,6 +370,8 @@ def push_state_dict(
                 f"other values in the state dict",
             )
     arrays = {key: _to_stored(model[key], state[key]) for key in names.values()}
+    for key, values in arrays.items():
+        check_range(model[key], values)
     send_before_restoring(client, model)
     for place, some in enumerate(in_portions(arrays, f"to {model.name}", progress)):
         if place == 0:  # a push checks only its own portion
