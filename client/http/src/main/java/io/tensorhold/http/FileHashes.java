@@ -48,6 +48,9 @@ final class FileHashes implements AutoCloseable {
   /** By commit and path. Not by ETag, which for some states consists of checksums alone. */
   private final Map<List<String>, UploadedFile> known = new LinkedHashMap<>(16, 0.75f, true);
 
+  /** Those that read much hold their turns for seconds: an address has two, the rest don't wait. */
+  private final Shares longListings = new Shares(4);
+
   private final Set<List<String>> queued = new HashSet<>();
 
   private final HeldDescriptions descriptions;
@@ -100,15 +103,35 @@ final class FileHashes implements AutoCloseable {
   /**
    * What a listing says of each file, by path.
    *
+   * @param client as {@link Shares} know it
    * @param id name of the field with git's hash
    * @param sha256 name of the field with the other, in {@code lfs}
    */
   Map<String, Map<String, Object>> fields(
-      Revision revision, Collection<ModelFile> files, String id, String sha256) throws IOException {
+      Object client, Revision revision, Collection<ModelFile> files, String id, String sha256)
+      throws IOException {
+    long unknown =
+        files.stream()
+            .filter(file -> oid(known(revision, file)).isEmpty())
+            .mapToLong(file -> Math.min(file.bytes(), AWAITED_BYTES))
+            .sum();
+    boolean reads = unknown > GIT_BYTES && longListings.take(client, 1);
+    try {
+      return fields(revision, files, id, sha256, reads ? AWAITED_BYTES : GIT_BYTES);
+    } finally {
+      if (reads) {
+        longListings.free(client, 1);
+      }
+    }
+  }
+
+  private Map<String, Map<String, Object>> fields(
+      Revision revision, Collection<ModelFile> files, String id, String sha256, long mostBytes)
+      throws IOException {
     Map<String, Map<String, Object>> all = new HashMap<>();
     List<ModelFile> smallFirst = new ArrayList<>(files);
     smallFirst.sort(Comparator.comparingLong(ModelFile::bytes));
-    long allowed = AWAITED_BYTES;
+    long allowed = mostBytes;
     for (ModelFile file : smallFirst) {
       UploadedFile hashes = known(revision, file);
       if (oid(hashes).isEmpty() && file.bytes() <= allowed) {

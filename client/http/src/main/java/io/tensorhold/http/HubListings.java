@@ -81,7 +81,7 @@ final class HubListings {
         NavigableSet<String> files = names(found);
         SortedSet<String> asked = new TreeSet<>(exchange.values("paths"));
         asked.removeIf(path -> !files.contains(path) && inside(files, path).isEmpty());
-        Answers.json(exchange, entries(found, asked));
+        Answers.json(exchange, entries(exchange, found, asked));
       }
       default -> {
         String folder =
@@ -163,7 +163,9 @@ final class HubListings {
     info.put("lastModified", date(found.unixMillis()));
     Collection<ModelFile> files = found.snapshot().files().values();
     Map<String, Map<String, Object>> fields =
-        exchange.asks("blobs") ? hashes.fields(found, files, "blobId", "sha256") : Map.of();
+        exchange.asks("blobs")
+            ? hashes.fields(exchange.client(), found, files, "blobId", "sha256")
+            : Map.of();
     List<Map<String, Object>> siblings = new ArrayList<>();
     for (ModelFile file : files) {
       Map<String, Object> sibling = new LinkedHashMap<>(Map.of("rfilename", file.name()));
@@ -222,11 +224,12 @@ final class HubListings {
     return Arrays.mismatch(one.toCharArray(), other.toCharArray());
   }
 
-  private List<Map<String, Object>> entries(Revision found, Collection<String> paths)
-      throws IOException {
+  private List<Map<String, Object>> entries(
+      Exchange exchange, Revision found, Collection<String> paths) throws IOException {
     Map<String, ModelFile> files = found.snapshot().files();
     List<ModelFile> listed = paths.stream().filter(files::containsKey).map(files::get).toList();
-    Map<String, Map<String, Object>> fields = hashes.fields(found, listed, "oid", "oid");
+    Map<String, Map<String, Object>> fields =
+        hashes.fields(exchange.client(), found, listed, "oid", "oid");
     List<Map<String, Object>> entries = new ArrayList<>();
     for (String path : paths) {
       Map<String, Object> entry = new LinkedHashMap<>();
@@ -251,7 +254,7 @@ final class HubListings {
     int from = folder.isEmpty() ? 0 : folder.length() + 1;
     Stream<String> rest =
         paths(inside, from, exchange.asks("recursive"), exchange.value(CURSOR)).stream();
-    Answers.json(exchange, entries(found, page(exchange, rest, path -> path)));
+    Answers.json(exchange, entries(exchange, found, page(exchange, rest, path -> path)));
   }
 
   private Map<String, Object> references(TensorholdClient client, ModelHandle model) {
