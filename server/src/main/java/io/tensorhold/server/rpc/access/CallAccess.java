@@ -364,7 +364,7 @@ public final class CallAccess<Q, A> {
       allowed = id;
       return request;
     }
-    boolean hidden = !who.may(Permission.READ, name);
+    boolean hidden = !who.may(Permission.READ, name) || DataRequests.readsLoading(request);
     Refusal why =
         hidden
             ? new Refusal(Reason.MODEL_UNKNOWN, "")
@@ -381,9 +381,14 @@ public final class CallAccess<Q, A> {
 
   /**
    * Whether a push is part of a load or an upload, or changes a file, which may be code that
-   * readers run. A grant to push is one to train.
+   * readers run. A grant to push is one to train. Also whether a pull is of a load that has begun
+   * with another model's values: its readers may have no grant for those, nor ever get them.
    */
   private boolean isForManagers(Q request, long id) {
+    if (DataRequests.readsLoading(request)) {
+      StoredModel source = control.models().catalog().byId(id);
+      return source != null && source.state() == ModelState.LOADING && !source.parents().isEmpty();
+    }
     if (!(request instanceof Frame<?> push)) {
       return false;
     }

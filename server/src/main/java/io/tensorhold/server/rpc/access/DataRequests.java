@@ -6,6 +6,7 @@ import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.PullRowsRequest;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushRowsHeader;
+import io.tensorhold.proto.v1.ScanRowsRequest;
 import io.tensorhold.wire.frame.Frame;
 
 /** What access control reads and changes in requests of any type, with or without a payload. */
@@ -17,6 +18,16 @@ final class DataRequests {
     return request instanceof Frame
         || (request instanceof PullRequest blocks && blocks.hasRoom())
         || (request instanceof PullRowsRequest rows && rows.hasRoom());
+  }
+
+  /** Whether it is a pull or scan that also asks for a model that is being loaded. */
+  static boolean readsLoading(Object request) {
+    return switch (request) {
+      case PullRequest blocks -> blocks.getLoading();
+      case PullRowsRequest rows -> rows.getLoading();
+      case ScanRowsRequest scan -> scan.getLoading();
+      default -> false;
+    };
   }
 
   private static Message message(Object request) {
