@@ -82,6 +82,14 @@ class GrantToManageTest {
         Parameter weights = next.model().parameter("w");
         assertThat(owner.pullFloats(weights)).containsExactly(7);
         assertThatThrownBy(() -> reader.pullFloats(weights)).hasMessageContaining("no model has");
+
+        owner.delete("secret", false, true);
+        Replicas.until(
+            "the end of flattening",
+            () ->
+                owner.status(false).values().stream()
+                    .allMatch(one -> one.getControllerWorkCount() == 0));
+        assertThatThrownBy(() -> reader.pullFloats(weights)).hasMessageContaining("no model has");
       }
     }
   }

@@ -381,13 +381,14 @@ public final class CallAccess<Q, A> {
 
   /**
    * Whether a push is part of a load or an upload, or changes a file, which may be code that
-   * readers run. A grant to push is one to train. Also whether a pull is of a load that has begun
-   * with another model's values: its readers may have no grant for those, nor ever get them.
+   * readers run. A grant to push is one to train. Also whether a pull is of a load, which may have
+   * begun with the values of a model that its readers have no grant for, and that may be gone
+   * since.
    */
   private boolean isForManagers(Q request, long id) {
     if (DataRequests.readsLoading(request)) {
       StoredModel source = control.models().catalog().byId(id);
-      return source != null && source.state() == ModelState.LOADING && !source.parents().isEmpty();
+      return source != null && source.state() == ModelState.LOADING;
     }
     if (!(request instanceof Frame<?> push)) {
       return false;
