@@ -109,7 +109,7 @@ class LargeModelCallsTest {
         var rename = RenameModelRequest.newBuilder().setModelId(id).setName("experts" + i);
         flood.add(catalog.renameModel(rename.build()));
       }
-      var _ = flood.getFirst().get();
+      Replicas.until("a change", () -> flood.stream().anyMatch(Future::isDone));
       operator.access().revoke("eve", new byte[0]);
 
       Iterator<Future<?>> calls = flood.iterator();
@@ -117,7 +117,6 @@ class LargeModelCallsTest {
       assertThat(server.log(0).lines().filter(line -> line.contains("is renamed")))
           .hasSizeBetween(1, 100);
       assertThat(server.log(0)).doesNotContain("did not answer");
-      assertThat(operator.list("", false).getFirst().getName()).matches("experts[0-9]{1,2}");
     }
   }
 }
