@@ -336,15 +336,18 @@ class Buffers:
 
     async def _push_in_turn(self, changed: Changes, began: float) -> None:
         async with self._turn:
-            await self._push(changed, began)
+            await self._push(changed, began, background=True)
 
-    async def _push(self, changed: Changes, began: float) -> None:
+    async def _push(self, changed: Changes, began: float, background: bool = False) -> None:
         sizes = (self._core.model[name].elements for name in changed)
         longest = time.monotonic() - began + PERIOD_SECONDS / SHARE + 4 * sum(sizes) / SLOWEST_RATE
         try:
             if changed and await self._counts():
                 whole = {key: one for key, one in changed.items() if not one.partial}
-                await self._store_valid(await self._unrounded(whole))
+                # Otherwise all or nothing: a pull that restores a diverged module comes next.
+                partly = background or self._core.closed
+                store = self._store_valid if partly else self._core.change
+                await store(await self._unrounded(whole))
                 await self._set_elements(changed)
                 self._settle(changed)
             else:
