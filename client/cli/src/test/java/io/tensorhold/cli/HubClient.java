@@ -74,6 +74,15 @@ record HubClient(String server, String token) {
     return send("GET", path, "text/plain", new byte[0]);
   }
 
+  /** Some bytes of a file, without a token. */
+  HttpResponse<byte[]> part(String path, int from, int to) throws Exception {
+    return HTTP.send(
+        HttpRequest.newBuilder(URI.create("http://" + server + path))
+            .header("Range", "bytes=%d-%d".formatted(from, to - 1))
+            .build(),
+        HttpResponse.BodyHandlers.ofByteArray());
+  }
+
   Answer post(String path, Object body) throws Exception {
     return send("POST", path, "application/json", JSON.writeValueAsBytes(body));
   }

@@ -19,10 +19,12 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.Commit;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
+import java.net.http.HttpResponse;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
@@ -402,8 +404,9 @@ class UploadTest extends Uploading {
   private void forge(String name, int bytes) {
     ModelHandle model = client.model(name);
     Version main = client.versions(model).tags().get("main");
-    try (NextEdition next =
-            client.versions(model).nextHashedEdition(model.model().getSpec(), main);
+    ModelSpec.Builder spec = model.model().getSpec().toBuilder();
+    spec.getParametersBuilder(0).setDims(0, bytes);
+    try (NextEdition next = client.versions(model).nextHashedEdition(spec.build(), main);
         Session session = client.openSession("edit")) {
       MemorySegment other = MemorySegment.ofArray(random(bytes, 2));
       session
@@ -424,11 +427,32 @@ class UploadTest extends Uploading {
     forge(name, bytes);
     String file = "/" + name + "/resolve/forged/code.bin";
     assertThatThrownBy(() -> hub.get(file).bytes())
-        .isInstanceOf(bytes < MIB ? AssertionError.class : IOException.class);
+        .isInstanceOf(bytes <= MIB ? AssertionError.class : IOException.class);
     assertThat(hub.get(file).said()).startsWith("400").contains("which has other bytes");
     assertSame("pinned", hub.download(name, "commit-1"), first);
     hub.commit(name, first).json();
     assertSame("again", hub.download(name, "main"), first);
+  }
+
+  /** Some clients keep a part, and complete it from any file with the same ETag. */
+  @ParameterizedTest
+  @ValueSource(ints = {MIB, 11 * MIB})
+  @Tag("long")
+  void noFalseByteIsSentUnderTheHashOfASmallFile(int bytes) throws Exception {
+    String name = created("team/forged-part-" + bytes);
+    byte[] right = random(MIB, 1);
+    hub.commit(name, Map.of("code.bin", right)).json();
+    forge(name, bytes);
+    HttpResponse<byte[]> pinned = hub.part("/" + name + "/resolve/commit-1/code.bin", 5, 100);
+    assertThat(pinned.body()).isEqualTo(Arrays.copyOfRange(right, 5, 100));
+    HttpResponse<byte[]> forged = hub.part("/" + name + "/resolve/forged/code.bin", 0, 100);
+    if (bytes == MIB) {
+      assertThat(forged.statusCode()).isEqualTo(400);
+    } else {
+      assertThat(forged.headers().allValues("ETag"))
+          .hasSize(1)
+          .isNotEqualTo(pinned.headers().allValues("ETag"));
+    }
   }
 
   @ParameterizedTest

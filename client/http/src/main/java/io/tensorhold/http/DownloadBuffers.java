@@ -57,9 +57,10 @@ final class DownloadBuffers {
 
     /** Memory for the piece, unless it has its own. */
     ByteBuffer memory(int bytes) {
-      MemorySegment own = OffHeap.allocate(capacity());
-      memory = own;
-      return own.asByteBuffer().limit(bytes);
+      if (memory == null) {
+        memory = OffHeap.allocate(capacity());
+      }
+      return memory.asByteBuffer().limit(bytes);
     }
 
     /** The piece is being sent. */

@@ -19,9 +19,10 @@ import org.jspecify.annotations.Nullable;
  * Compares files with the hashes that their commits list, while they are downloaded.
  *
  * <p>The Hub's clients cache files by hash for all revisions of a repository, and a commit that
- * comes over gRPC can list any hash. So the first whole download of each file is hashed, and its
- * last piece is withheld if the hash is false. A file is not hashed before its download: that can
- * take longer than clients wait. A commit does hash a file that it keeps in place of an upload.
+ * comes over gRPC can list any hash. So a small file, as all code is, is hashed before any of it is
+ * sent: some clients keep a broken download, and complete it from another commit. For a large one
+ * that can take longer than clients wait: its first whole download is hashed, and the last piece is
+ * withheld if the hash is false. A commit hashes a file that it keeps in place of an upload.
  * Thread-safe.
  */
 final class HashChecks {
@@ -46,6 +47,11 @@ final class HashChecks {
       this.remaining = file.bytes();
     }
 
+    /** Whether all of the file must pass before any of it is sent. */
+    boolean comesFirst() {
+      return file.bytes() <= FileHashes.GIT_BYTES;
+    }
+
     /**
      * Takes the next bytes of the file, before they are sent.
      *
@@ -67,7 +73,7 @@ final class HashChecks {
   /**
    * Begins the check of a download.
    *
-   * @return null if the file has no listed hash, has been checked, or is sent only in part
+   * @return null if the file has no listed hash, has been checked, or is large and sent in part
    * @throws TensorholdException CHECKSUM if its hash is known to be false
    */
   @Nullable Check begin(Revision revision, ModelFile file, Range sent) {
@@ -78,7 +84,7 @@ final class HashChecks {
     }
     if (right != null
         || FileHashes.oid(hashes).isEmpty()
-        || sent.end() - sent.begin() < file.bytes()) {
+        || (file.bytes() > FileHashes.GIT_BYTES && sent.end() - sent.begin() < file.bytes())) {
       return null;
     }
     Check check = new Check(revision, file, hashes);

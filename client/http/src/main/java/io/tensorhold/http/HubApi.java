@@ -215,6 +215,10 @@ final class HubApi {
       for (long at = range.begin(); at < range.end(); at = end) {
         DownloadBuffers.Piece piece = pieces.next();
         end = at + Math.min(file.piece(at, piece.capacity()), range.end() - at);
+        if (check != null && check.comesFirst() && end - at < file.bytes()) {
+          checkWhole(exchange, found, file, check, piece);
+          check = null;
+        }
         boolean allowed = !paced && System.nanoTime() - asked < ALLOWED_NANOS;
         LocalBytes localBytes = allowed ? found.snapshot().localBytes(blocks, file, at, end) : null;
         ChannelFuture sent;
@@ -245,6 +249,23 @@ final class HubApi {
         piece.sending(sent, end - at);
       }
       exchange.end();
+    }
+  }
+
+  private static void checkWhole(
+      Exchange exchange,
+      Revision found,
+      ModelFile file,
+      HashChecks.Check check,
+      DownloadBuffers.Piece piece)
+      throws IOException {
+    for (long at = 0; at < file.bytes(); ) {
+      ByteBuffer read = piece.memory(file.piece(at, piece.capacity()));
+      try (var _ = exchange.reading()) {
+        found.snapshot().read(found.reader(), file, at, read);
+      }
+      check.accept(read.flip());
+      at += read.limit();
     }
   }
 

@@ -54,7 +54,9 @@ final class Revisions {
     /** The hashes that were stored with a file; none unless this is the upload that had it. */
     UploadedFile hashes(ModelFile file) {
       UploadedFile listed = snapshot.uploaded(file.name());
-      return version == null || !version.hasCommit()
+      // A large file is sent before its check ends, so it must not pass for a small one.
+      boolean oversized = file.bytes() > FileHashes.GIT_BYTES && listed.getSha256().isEmpty();
+      return version == null || !version.hasCommit() || oversized
           ? UploadedFile.getDefaultInstance()
           : listed.toBuilder().clearHead().clearTensors().build();
     }
