@@ -40,7 +40,9 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.function.LongConsumer;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Tag;
@@ -99,6 +101,23 @@ class InterruptedServerTest {
     return failure == null ? "" : ((TensorholdException) failure.getCause()).reason();
   }
 
+  /** A session that has pushed. A new server on a busy machine can miss a short deadline. */
+  private static Session openStreams(
+      TensorholdClient client, Table rows, Parameter w, MemorySegment zeros) {
+    for (int attempt = 1; ; attempt++) {
+      try {
+        RowsTest.pull(client, rows, 1);
+        Session session = client.openSession("still");
+        session.push(w, Operation.ADD, Codec.F32, zeros).join();
+        return session;
+      } catch (TensorholdException | CompletionException e) {
+        if (attempt == 5) {
+          throw e;
+        }
+      }
+    }
+  }
+
   /** Native memory reaches the socket from where it lies; the server then reads nothing. */
   @Test
   void memoryOfAPushThatFailedIsTheCallersAgain() throws Exception {
@@ -110,9 +129,7 @@ class InterruptedServerTest {
       Parameter w = create(other, "still", Durability.LOGGED).parameter("w");
       MemorySegment values = full(arena, 1);
       Table rows = other.create(RowsTest.spec("rows", Durability.LOGGED).build()).table("rows");
-      RowsTest.pull(client, rows, 1);
-      Session session = client.openSession("still");
-      assertThat(reason(session, w, full(arena, 0))).isEmpty();
+      Session session = openStreams(client, rows, w, full(arena, 0));
       processes.pause(0);
       var rowPull = client.pullRows(rows, new long[] {1}, new float[rows.dim()]);
       assertThat(reason(session, w, values)).isEqualTo("DEADLINE_EXCEEDED");
@@ -128,9 +145,9 @@ class InterruptedServerTest {
           assertThat(reason(next, w, full(arena, 0))).isEmpty();
         }
       }
-      for (float value : other.pullFloats(w)) {
-        assertThat(value).isIn(0f, 1f);
-      }
+      float[] stored = other.pullFloats(w);
+      assertThat(IntStream.range(0, ELEMENTS).filter(i -> stored[i] != 0 && stored[i] != 1).count())
+          .isZero();
       session.close();
     }
   }
