@@ -425,6 +425,7 @@ class UploadRequestsTest extends Uploading {
             ".git",
             "git~1/config",
             ".g\u200cit/config",
+            ".cache./huggingface/a",
             ".cache/huggingface/download/a.metadata")) {
       assertThat(hub.commit(name, Map.of(path, text("x"))).said()).startsWith("400");
       spec.addParameters(file.setName(path));

@@ -45,6 +45,9 @@ final class Exchange {
   /** Parts of a path and parameters: each becomes objects, which stay while the request waits. */
   private static final int URL_PARTS = 272; // the deepest file has 256
 
+  /** Of the scheme, host and prefix, which an answer may repeat in thousands of links. */
+  private static final int ORIGIN_CHARS = 512;
+
   private static final Pattern AUTHORITY = Pattern.compile("(?i)https?://([^/?#]+)/?");
 
   private static final int PATIENCE_SECONDS = 30;
@@ -61,6 +64,7 @@ final class Exchange {
   private final Requests.Body body;
   private final HttpLimits limits;
   private final Object client;
+  private final String origin;
   private final List<String> path;
   private final QueryStringDecoder query;
   private final Map<String, String> headers = new TreeMap<>();
@@ -105,6 +109,10 @@ final class Exchange {
     if (absolute.lookingAt()) { // RFC 9112, 3.2.2
       request.headers().set(HttpHeaderNames.HOST, absolute.group(1));
       request.setUri("/" + request.uri().substring(absolute.end()));
+    }
+    this.origin = origin();
+    if (origin.length() > ORIGIN_CHARS) {
+      throw new IllegalArgumentException("characters of host and prefix: limit=" + ORIGIN_CHARS);
     }
     this.query = new QueryStringDecoder(request.uri());
     var _ = query.parameters(); // fails here if they can't be decoded
@@ -273,6 +281,10 @@ final class Exchange {
 
   /** The URL of a path of this server, as the client reaches it, perhaps through a proxy. */
   String url(String path) {
+    return origin + path;
+  }
+
+  private String origin() {
     boolean tls =
         channel.pipeline().get(SslHandler.class) != null
             || "https"
@@ -283,7 +295,7 @@ final class Exchange {
       host =
           NetUtil.toSocketAddressString(NetUtil.toAddressString(own.getAddress()), own.getPort());
     }
-    return (tls ? "https://" : "http://") + String.valueOf(host).split(",", 2)[0] + prefixed(path);
+    return (tls ? "https://" : "http://") + String.valueOf(host).split(",", 2)[0] + prefixed("");
   }
 
   /** A path of this server with the prefix that a proxy has taken off, if any. */

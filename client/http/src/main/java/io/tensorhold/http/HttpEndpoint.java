@@ -208,7 +208,7 @@ public final class HttpEndpoint implements HttpListener {
             if (exchange.is(HttpMethod.POST) && hasForm(exchange.path())) {
               Callers.requireKnown(caller);
               exchange.readForm();
-            } else if (FIGURES.contains(exchange.rawPath())) {
+            } else if (FIGURES.contains("/" + String.join("/", exchange.path()))) {
               Callers.requireKnown(caller);
             }
             exchange.lookUp(() -> answer(caller.client, exchange));

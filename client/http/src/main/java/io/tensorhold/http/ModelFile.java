@@ -39,7 +39,7 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
 
   /** Leads to what Git and the Hub's client keep in a folder, also on Windows and macOS. */
   private static final Pattern OF_TOOLS =
-      Pattern.compile("(?i)(^|/)(\\.git|git~1|\\.cache/huggingface)[. ]*([/:]|$)");
+      Pattern.compile("(?i)(^|/)(\\.git|git~1|\\.cache[. ]*/huggingface)[. ]*([/:]|$)");
 
   /** Of a piece that is read at once: each block that arrives is compared with all its views. */
   private static final int PIECE_PARTS = 512;

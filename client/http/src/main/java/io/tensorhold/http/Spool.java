@@ -18,7 +18,9 @@ import java.time.Duration;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.HexFormat;
+import java.util.LinkedHashSet;
 import java.util.Map;
+import java.util.SequencedSet;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.LongSupplier;
 import java.util.stream.Stream;
@@ -53,6 +55,10 @@ final class Spool {
   private final SecureRandom random = new SecureRandom();
   private final Shares places = new Shares(MAX_WAITING);
   private final Map<String, Link> links = new HashMap<>();
+
+  /** The same links by identity, oldest first. */
+  private final Map<Object, SequencedSet<String>> linksOf = new HashMap<>();
+
   private final Map<Key, Waiting> waiting = new HashMap<>();
 
   /** The links of waiting files: a client that has lost the answer sends its file again. */
@@ -159,20 +165,37 @@ final class Spool {
   }
 
   /**
-   * The last part of a link by which a file can be sent.
+   * The last part of a link by which a file can be sent. An identity without a free place loses its
+   * oldest unused link: clients ask anew for each attempt.
    *
    * @param identity of the caller, or its address if the cluster is open
    * @param check throws once the caller may no longer upload
    */
   synchronized String link(Key key, long bytes, Object identity, Runnable check) {
     if (!places.take(identity, 1)) {
-      throw new TensorholdException(
-          "UNAVAILABLE", "too many files of this identity wait for their commits: try again later");
+      SequencedSet<String> unused = linksOf.get(identity);
+      if (unused == null) {
+        throw new TensorholdException(
+            "UNAVAILABLE",
+            "too many files of this identity wait for their commits: try again later");
+      }
+      var _ = removeLink(unused.getFirst());
     }
     touch(key.repository());
     String link = secret();
     links.put(link, new Link(key, bytes, identity, check));
+    linksOf.computeIfAbsent(identity, _ -> new LinkedHashSet<>()).add(link);
     return link;
+  }
+
+  /** Whether a link was unused; its place is then the caller's to use or free. */
+  private boolean removeLink(String link) {
+    Link gone = links.remove(link);
+    if (gone != null) {
+      linksOf.computeIfPresent(
+          gone.identity(), (_, own) -> own.remove(link) && own.isEmpty() ? null : own);
+    }
+    return gone != null;
   }
 
   /**
@@ -228,7 +251,7 @@ final class Spool {
     }
     synchronized (this) {
       touch(key.repository());
-      boolean unused = links.remove(link) != null;
+      boolean unused = removeLink(link);
       if (!unused
           || waiting.putIfAbsent(key, new Waiting(file, link, announced.identity())) != null) {
         file.close();
@@ -330,8 +353,8 @@ final class Spool {
     long now = nanos.getAsLong();
     active.values().removeIf(at -> now - at > IDLE.toNanos());
     for (Map.Entry<String, Link> link : Map.copyOf(links).entrySet()) {
-      if (!active.containsKey(link.getValue().key().repository())) {
-        places.free(links.remove(link.getKey()).identity(), 1);
+      if (!active.containsKey(link.getValue().key().repository()) && removeLink(link.getKey())) {
+        places.free(link.getValue().identity(), 1);
       }
     }
     Map.copyOf(waiting).keySet().stream()

@@ -13,6 +13,7 @@ import io.netty.handler.codec.http.HttpMethod;
 import io.netty.handler.codec.http.HttpRequest;
 import io.netty.handler.codec.http.HttpResponse;
 import io.netty.handler.codec.http.HttpVersion;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import javax.net.ssl.SSLHandshakeException;
@@ -36,6 +37,20 @@ class RequestsTest {
     } finally {
       logger.setLevel(before);
       logger.detachAppender(events);
+    }
+  }
+
+  /** An answer can have thousands of links. */
+  @Test
+  void noLinksAreMadeOfALongHostOrPrefix() throws Exception {
+    String text = "/" + "a".repeat(600);
+    for (String header : List.of("Host", "X-Forwarded-Host", "X-Forwarded-Prefix", "Other")) {
+      String url = header.equals("Other") ? "http:/" + text : "/";
+      HttpRequest request = new DefaultHttpRequest(HttpVersion.HTTP_1_1, HttpMethod.POST, url);
+      request.headers().set(header, text);
+      EmbeddedChannel channel =
+          requested(new Requests(new HttpLimits(), new Backlog(), _ -> true), request);
+      assertThat(channel.<HttpResponse>readOutbound().status().code()).as(header).isEqualTo(400);
     }
   }
 

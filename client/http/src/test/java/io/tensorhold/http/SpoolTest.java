@@ -104,15 +104,21 @@ class SpoolTest {
   }
 
   @Test
-  void oneIdentityLeavesLinksForOthers() throws IOException {
+  void unusedLinksBlockNeitherTheirIdentityNorOthers() throws IOException {
     Spool spool = spool();
     Spool.Key key = new Spool.Key("greedy", SHA256);
-    assertThatThrownBy(
-            () -> Stream.generate(() -> spool.link(key, 1, "bob", () -> {})).forEach(_ -> {}))
-        .hasMessageContaining("of this identity");
+    List<String> links =
+        Stream.generate(() -> spool.link(key, CONTENT.length, "bob", () -> {}))
+            .limit(30_000)
+            .toList();
     assertThat(spool.has(sent(spool, "other"))).isTrue();
+    Spool.Body body = _ -> new ByteArrayInputStream(CONTENT);
+    assertThatThrownBy(() -> spool.receive(links.get(19_000), body))
+        .hasMessageContaining("expired");
+    spool.receive(links.get(21_000), body);
+    assertThat(spool.has(key)).isTrue();
     spool.forget("greedy");
-    assertThat(spool.link(key, 1, "bob", () -> {})).isNotEmpty();
+    assertThat(spool.has(key)).isFalse();
   }
 
   @Test
