@@ -8,6 +8,7 @@ import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.Server;
 import java.time.Duration;
 import java.time.Instant;
+import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.HexFormat;
 import java.util.LinkedHashMap;
@@ -235,8 +236,13 @@ final class AccessCommand implements Callable<Integer> {
       show(
           globals,
           name,
-          "Keep it: it is not shown again. It has all grants of %s, also earlier and later ones."
-              .formatted(name),
+          "Keep it: it is not shown again. It has all grants of %s, also earlier and later ones.%s"
+              .formatted(
+                  name,
+                  expires == null
+                      ? ""
+                      : " It expires at %s (--days)."
+                          .formatted(expires.truncatedTo(ChronoUnit.SECONDS))),
           access -> access.createToken(name, expires, grants));
       return 0;
     }

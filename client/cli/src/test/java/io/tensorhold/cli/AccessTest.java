@@ -117,6 +117,7 @@ class AccessTest {
       RanCommand made =
           run(server, operator, "access", "token", "create", "trainer", "--push=bert*");
       Files.writeString(trainer, made.out());
+      assertThat(made.err()).containsPattern("expires at \\d{4}-");
       assertThat(run(server, trainer, "ls").out()).contains("bert-base").doesNotContain("secret");
       assertThat(run(server, trainer, "rm", "bert-base").err())
           .contains("trainer has no grant to manage \"bert-base\"");

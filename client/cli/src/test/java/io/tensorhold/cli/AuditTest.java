@@ -52,7 +52,7 @@ class AuditTest {
           admin.access().createToken("eve", null, List.of(grant(Permission.OPERATE, "")));
       byte[] spare = BearerToken.sha256(admin.access().createToken("eve", null, List.of()));
       admin.access().revoke("eve", spare);
-      String revoked = "revoke token %s of eve".formatted(HexFormat.of().formatHex(spare, 0, 4));
+      String id = HexFormat.of().formatHex(spare, 0, 4);
       try (TensorholdClient eve = connect(server, BearerToken.of(token))) {
         eve.access().revoke("eve", new byte[0]);
       }
@@ -74,10 +74,12 @@ class AuditTest {
                   .contains("operator|Versions/DeleteVersion|bert|version \"v1\"|OK")
                   .contains("operator|Catalog/RenameModel|bert|to \"gpt\"|OK")
                   .contains(changed)
-                  .contains("operator|Access/ChangeAccess|" + revoked + "||OK")
+                  .contains("operator|Access/ChangeAccess|add eve, a token|token " + id + "|OK")
+                  .contains("operator|Access/ChangeAccess|revoke token " + id + " of eve||OK")
                   .contains("eve|Access/ChangeAccess|revoke eve||OK"));
       assertThat(lines).filteredOn(changed::equals).hasSize(50);
     }
+    assertThat(data.resolve("audit.log")).content().contains("10 more changes of hyper-parameters");
   }
 
   @Test

@@ -269,11 +269,13 @@ public final class AccessControl implements AutoCloseable {
       swept = now;
       streams.forEach(CallAccess::endIfRevoked);
     }
+    audit.tick();
   }
 
   @Override
   public void close() {
     sweeper.shutdownNow();
+    audit.writeCounts();
     storedRows.close();
   }
 }

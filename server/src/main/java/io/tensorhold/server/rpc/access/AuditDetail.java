@@ -1,5 +1,7 @@
 package io.tensorhold.server.rpc.access;
 
+import com.google.protobuf.ByteString;
+import io.tensorhold.proto.v1.ChangeAccessRequest;
 import io.tensorhold.proto.v1.CreateModelRequest;
 import io.tensorhold.proto.v1.DeleteModelRequest;
 import io.tensorhold.proto.v1.DeleteVersionRequest;
@@ -8,6 +10,8 @@ import io.tensorhold.proto.v1.PauseEvictionRequest;
 import io.tensorhold.proto.v1.RenameModelRequest;
 import io.tensorhold.proto.v1.SealVersionRequest;
 import io.tensorhold.proto.v1.TagVersionRequest;
+import io.tensorhold.server.catalog.AccessTable;
+import java.util.HexFormat;
 
 /** What the audit log says of a change beside the name of its model. */
 final class AuditDetail {
@@ -35,8 +39,18 @@ final class AuditDetail {
               + (rename.getAside().isEmpty() ? "" : ", aside " + quoted(rename.getAside()));
       case DrainServerRequest drain when drain.getStay() -> "undone";
       case PauseEvictionRequest pause when !pause.getPaused() -> "undone";
+      case ChangeAccessRequest change when change.hasInit() ->
+          "token " + tokenId(change.getInit().getToken().getSha256());
+      case ChangeAccessRequest change when change.getAdd().getTokensCount() == 1 ->
+          "token " + tokenId(change.getAdd().getTokens(0).getSha256());
       default -> "";
     };
+  }
+
+  /** The beginning of a token's hash, as {@code access list} shows it. */
+  static String tokenId(ByteString hash) {
+    return HexFormat.of()
+        .formatHex(hash.substring(0, Math.min(hash.size(), AccessTable.ID_BYTES)).toByteArray());
   }
 
   private static String base(CreateModelRequest fork) {

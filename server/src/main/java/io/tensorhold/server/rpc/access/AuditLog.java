@@ -110,6 +110,18 @@ public final class AuditLog {
     }
   }
 
+  /** Writes the counts of an hour that has ended. */
+  void tick() {
+    refusals.tick();
+    frequent.tick();
+  }
+
+  /** Writes the counts so far, before the server stops. */
+  void writeCounts() {
+    refusals.writeCount();
+    frequent.writeCount();
+  }
+
   private record Kind(String who, String from, String method, String on) {}
 
   /** Lets some events of an hour through, and counts the others. */
@@ -132,17 +144,25 @@ public final class AuditLog {
       this.verb = verb;
     }
 
-    synchronized boolean allows(Kind kind) {
+    synchronized void writeCount() {
+      if (left > 0) {
+        write("", "", "", "", "%d more %s within an hour".formatted(left, events), "");
+        left = 0;
+      }
+    }
+
+    synchronized void tick() {
       if (nanos.getAsLong() - hour > HOUR) {
-        if (left > 0) {
-          write("", "", "", "", "%d more %s within an hour".formatted(left, events), "");
-        }
+        writeCount();
         hour = nanos.getAsLong();
         written.clear();
         byAddress.clear();
         all = 0;
-        left = 0;
       }
+    }
+
+    synchronized boolean allows(Kind kind) {
+      tick();
       List<String> address = Caller.addresses(kind.from);
       int free = HOURLY - all;
       for (String part : address) {

@@ -53,7 +53,6 @@ import io.tensorhold.proto.v1.VersionsGrpc;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RefusedModel;
-import io.tensorhold.server.catalog.AccessTable;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.rpc.access.MethodRule.Needs;
@@ -64,7 +63,6 @@ import io.tensorhold.wire.BackupVersion;
 import io.tensorhold.wire.frame.DataMethods;
 import io.tensorhold.wire.frame.Frame;
 import java.util.HashMap;
-import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
@@ -375,8 +373,7 @@ final class MethodRules {
   }
 
   private static String text(ChangeAccessRequest.Revoke revoke) {
-    byte[] hash = revoke.getToken().toByteArray();
-    String id = HexFormat.of().formatHex(hash, 0, Math.min(hash.length, AccessTable.ID_BYTES));
+    String id = AuditDetail.tokenId(revoke.getToken());
     return (id.isEmpty() ? "revoke " : "revoke token " + id + " of ") + revoke.getIdentity();
   }
 

@@ -58,8 +58,9 @@ class AuditLogTest {
     log.done("alice", "10.0.0.2", "Catalog/DeleteModel", "bert", "OK", "");
     assertThat(text(refused)).contains("alice", "bert");
     now.addAndGet(TimeUnit.HOURS.toNanos(2));
-    log.refused("", "10.0.0.1", "Catalog/DeleteModel", "n", "UNAUTHENTICATED");
+    log.tick();
     assertThat(text(refused + 1)).contains("more refusals");
+    log.refused("", "10.0.0.1", "Catalog/DeleteModel", "n", "UNAUTHENTICATED");
     assertThat(text(refused + 2)).contains("10.0.0.1");
   }
 
