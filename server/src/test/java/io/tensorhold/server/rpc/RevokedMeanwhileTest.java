@@ -47,6 +47,8 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.locks.LockSupport;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -157,6 +159,35 @@ class RevokedMeanwhileTest {
         };
     var ann = TrainingGrpc.newBlockingStub(to(revoking, "ann"));
     assertEnded(() -> ann.getTrainingStatus(GetTrainingStatusRequest.getDefaultInstance()));
+  }
+
+  @Test
+  void aCallIsNotAnsweredAfterItsTokenHasExpired() throws Exception {
+    init();
+    addAnn("m");
+    AtomicLong expiry = new AtomicLong();
+    var waiting =
+        new CatalogGrpc.CatalogImplBase() {
+          @Override
+          public void describeModel(DescribeModelRequest request, StreamObserver<Model> reply) {
+            while (System.currentTimeMillis() <= expiry.get()) {
+              LockSupport.parkUntil(expiry.get() + 1);
+            }
+            errors.respondNow(reply, Model::getDefaultInstance);
+          }
+        };
+    var stub = CatalogGrpc.newBlockingStub(to(waiting, "brief"));
+    ThrowingCallable call =
+        () -> stub.describeModel(DescribeModelRequest.newBuilder().setName("m").build());
+    assertThatThrownBy(call).hasMessageStartingWith("UNAUTHENTICATED");
+    expiry.set(System.currentTimeMillis() + 500);
+    ChangeAccessRequest.Builder add = ChangeAccessRequest.newBuilder();
+    add.getAddBuilder()
+        .setName("ann")
+        .addTokens(hash("brief").toBuilder().setExpiresUnixMs(expiry.get()));
+    change(add);
+    // On a busy machine it expires before the call arrives.
+    assertThatThrownBy(call).hasMessageMatching("(?s).*(access has changed|UNAUTHENTICATED).*");
   }
 
   /** As on a server that was away: the entries that a call waits for close the cluster. */

@@ -48,6 +48,11 @@ final class Admitted<Q> {
     return allowing == table;
   }
 
+  /** Has them decided again, also by the same table. */
+  void doubt() {
+    allowing = null;
+  }
+
   /** Whether a caller could send them all now; their models may have been renamed. */
   synchronized boolean areAllowed(Principal who, AccessTable table, ModelLookup lookup) {
     if (models.size() > MODELS) {

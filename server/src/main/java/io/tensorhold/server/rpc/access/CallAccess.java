@@ -464,14 +464,25 @@ public final class CallAccess<Q, A> {
    * told so in any case.
    */
   private boolean mayBeAnswered(AccessTable table) {
-    return audited || admitted.by(table) || isStillAllowed(table);
+    return audited || isAllowedNow(table);
   }
 
   private void requireStillAllowed() {
-    AccessTable table = control.table();
-    if (!admitted.by(table) && !isStillAllowed(table)) {
+    if (!isAllowedNow(control.table())) {
       throw changed();
     }
+  }
+
+  private boolean isAllowedNow(AccessTable table) {
+    // A token expires without a change of the table. Streams are swept for that.
+    if (ending == null
+        && caller.hasToken()
+        && principal(table) != null
+        && caller.in(table, System.currentTimeMillis()) == null) {
+      known = null;
+      admitted.doubt();
+    }
+    return admitted.by(table) || isStillAllowed(table);
   }
 
   private boolean isStillAllowed(AccessTable table) {
