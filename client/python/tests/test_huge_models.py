@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import socket
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -78,6 +79,28 @@ def create(server: Server, spec: types_pb2.ModelSpec) -> None:
 def get(server: Server, path: str) -> bytes:
     with urllib.request.urlopen(f"http://{server.http_address}/{path}", timeout=120) as answer:
         return bytes(answer.read())
+
+
+def test_commit_compares_more_blocks_than_the_heap_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setenv("TENSORHOLD_HEAP", "72m")
+        server = Server("--shards=1", "--memory.budget=32MiB")
+    try:
+        with tensorhold.connect(server.start().address, deadline=120) as client:
+            spec = tensorhold.Tensor([1_500_000, 256], block_elements=256)
+            model = client.create_model("m", {"w": spec})
+            client.versions(model).seal("v")
+            client.push(model, {"w": np.ones((1, 256), "f4")}, index={"w": np.s_[9000:9001, :]})
+        commit = urllib.request.Request(
+            f"http://{server.http_address}/api/models/m/commit/main",
+            b'{"key": "header", "value": {"summary": "empty"}}',
+            {"Content-Type": "application/x-ndjson"},
+        )
+        with pytest.raises(urllib.error.HTTPError) as refused:
+            urllib.request.urlopen(commit, timeout=120)
+        assert b"seal it first" in refused.value.read()
+    finally:
+        server.stop()
 
 
 def test_files_list_no_more_tensors_than_a_model_can_have(server: Server, name: str) -> None:

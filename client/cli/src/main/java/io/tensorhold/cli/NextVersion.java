@@ -1,6 +1,5 @@
 package io.tensorhold.cli;
 
-import io.tensorhold.client.BlockChange;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.NextEdition;
@@ -250,7 +249,7 @@ final class NextVersion {
   private boolean isPresent(Version version) {
     String now = versions.seal(BackupVersion.name()).getName(); // which nobody follows
     try {
-      return versions.diff(version.getName(), now).isEmpty();
+      return versions.firstChange(version.getName(), now).isEmpty();
     } finally {
       versions.delete(now);
     }
@@ -292,10 +291,10 @@ final class NextVersion {
         versions.delete(name);
         throw overtaken();
       }
-      List<BlockChange> since = versions.diff(checked, name);
-      if (!since.isEmpty()) {
+      Optional<Parameter> since = versions.firstChange(checked, name);
+      if (since.isPresent()) {
         versions.delete(name);
-        throw pushedTo(since.getFirst().parameter());
+        throw pushedTo(since.get());
       }
       versions.tag(name, MAIN);
     } finally {

@@ -243,6 +243,27 @@ class LoadedEditionTest {
   }
 
   @Test
+  void aPushToAFileIsLostNeitherToACommitNorToALoad() throws Exception {
+    String name = "pushed-file";
+    done("load", folder(SHORT, 1), "--name=" + name, "--seal=v1");
+    try (Session session = client.openSession("editor")) {
+      MemorySegment text = MemorySegment.ofArray(new byte[] {'[', ']'});
+      var _ =
+          session
+              .push(
+                  client.model(name).attachments().get("config.json"),
+                  Operation.ASSIGN,
+                  Codec.RAW,
+                  text)
+              .join();
+    }
+    HubClient hub = new HubClient(SharedServer.http(), "");
+    assertThat(hub.commit(name, Map.of("README.md", new byte[1])).said()).contains("seal it first");
+    done("load", folder(LONG, 2), "--name=" + name, "--seal=v2");
+    assertThat(hub.download(name, "before-v2").get("config.json")).containsExactly('[', ']');
+  }
+
+  @Test
   void refusedLoadLeavesTheModelAsItWas() throws IOException {
     done("load", folder(SHORT, 1), "--name=unchanged");
     assertThat(run("load", folder(LONG, 2, Float.NaN), "--name=unchanged", "--seal=v2").err())

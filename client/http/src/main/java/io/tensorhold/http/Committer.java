@@ -204,7 +204,7 @@ final class Committer {
     }
     String now = versions.seal(BackupVersion.name()).getName(); // which nobody follows
     try {
-      if (!versions.diff(sealed.getName(), now).isEmpty()) {
+      if (versions.firstChange(sealed.getName(), now).isPresent()) {
         throw new TensorholdException(
             "REQUEST_INVALID",
             "\"%s\" was pushed to since its version %s, and a commit would lose that: seal it first"

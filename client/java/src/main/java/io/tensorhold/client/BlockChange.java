@@ -9,10 +9,15 @@ import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
 import java.nio.ByteOrder;
 import java.time.Duration;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.Collections;
+import java.util.Deque;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
 
 /**
  * A block that differs between two versions.
@@ -24,24 +29,66 @@ public record BlockChange(Parameter parameter, int block, long bytes, float larg
   /** Blocks that are compared at a time, which bounds the memory. */
   private static final int AT_ONCE = 32;
 
+  /** Blocks that {@link #first} asks for at a time: it also runs in the heap of a server. */
+  private static final int BATCH_BLOCKS = 4096;
+
   private static final ValueLayout.OfFloat F32 =
       ValueLayout.JAVA_FLOAT_UNALIGNED.withOrder(ByteOrder.LITTLE_ENDIAN);
 
-  /** The blocks that differ, in the order of their parameters. */
-  static List<BlockChange> between(
+  /** A tensor or attachment that differs, if there is any. */
+  static Optional<Parameter> first(
       ClusterConnection cluster, ModelHandle model, Version from, Version to) {
     model.requireEditionOf(from);
+    Deque<Parameter> rest = new ArrayDeque<>(model.tensors());
+    rest.addAll(model.attachments().values());
+    int next = 0;
+    while (!rest.isEmpty()) {
+      List<BlockRange> batch = new ArrayList<>();
+      for (int free = BATCH_BLOCKS; free > 0 && !rest.isEmpty(); ) {
+        int count = Math.min(free, rest.getFirst().blocks() - next);
+        batch.add(rest.getFirst().range(next, count));
+        free -= count;
+        next += count;
+        if (next == rest.getFirst().blocks()) {
+          rest.removeFirst();
+          next = 0;
+        }
+      }
+      Set<Long> differing = differing(cluster, model, batch, from, to).keySet();
+      if (!differing.isEmpty()) {
+        return Optional.of(model.parameter(Collections.min(differing)));
+      }
+    }
+    return Optional.empty();
+  }
+
+  /** Of some blocks those that differ, by parameter. */
+  private static Map<Long, List<BlockHeader>> differing(
+      ClusterConnection cluster,
+      ModelHandle model,
+      List<BlockRange> blocks,
+      Version from,
+      Version to) {
     Map<Long, List<BlockHeader>> differing = new HashMap<>();
     BlockPull.run(
         cluster,
         model,
-        model.tensors().stream().map(Parameter::allBlocks).toList(),
+        blocks,
         PullRequest.newBuilder().setSince(from.getId()).setVersion(to.getId()),
-        (header, payload) -> {
+        (header, _) -> {
           if (!header.getUnchanged()) {
-            differing.computeIfAbsent(header.getParameterId(), id -> new ArrayList<>()).add(header);
+            differing.computeIfAbsent(header.getParameterId(), _ -> new ArrayList<>()).add(header);
           }
         });
+    return differing;
+  }
+
+  /** The blocks of tensors that differ, in the order of their parameters. */
+  static List<BlockChange> between(
+      ClusterConnection cluster, ModelHandle model, Version from, Version to) {
+    model.requireEditionOf(from);
+    List<BlockRange> all = model.tensors().stream().map(Parameter::allBlocks).toList();
+    Map<Long, List<BlockHeader>> differing = differing(cluster, model, all, from, to);
     List<BlockChange> changes = new ArrayList<>();
     for (Parameter parameter : model.tensors()) {
       List<BlockHeader> changed = differing.getOrDefault(parameter.id(), new ArrayList<>());

@@ -24,6 +24,7 @@ import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.function.LongConsumer;
@@ -216,10 +217,19 @@ public final class ModelVersions {
     return sealed;
   }
 
-  /** The blocks that differ between two named versions. */
+  /** The blocks of tensors that differ between two named versions. */
   public List<BlockChange> diff(String from, String to) {
     Version last = get(to);
     return BlockChange.between(cluster, model(last), get(from), last);
+  }
+
+  /**
+   * A tensor or attached file that differs between two named versions; empty if none does. Tables
+   * are not compared. Its memory does not grow with the number of blocks.
+   */
+  public Optional<Parameter> firstChange(String from, String to) {
+    Version last = get(to);
+    return BlockChange.first(cluster, model(last), get(from), last);
   }
 
   /**
