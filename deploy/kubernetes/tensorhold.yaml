@@ -81,7 +81,7 @@ spec:
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway # DoNotSchedule: never two servers on one node
+          whenUnsatisfiable: ScheduleAnyway # DoNotSchedule, and minDomains as replicas: never two servers on one node
           labelSelector:
             matchLabels: {app.kubernetes.io/name: tensorhold}
       containers:

@@ -412,6 +412,8 @@ class AccessTest {
       hub.create("operator/bert").json();
       assertThat(hub.commit("bert", files).said()).contains("operator/bert or _/bert");
       hub.commit("_/bert", files).json();
+      hub.post("/api/repos/create", Map.of("organization", "_", "name", "_/bert")).json();
+      assertThat(hub.commit("_/bert", files).said()).contains("can mean the models");
 
       HttpURLConnection deletion =
           (HttpURLConnection)

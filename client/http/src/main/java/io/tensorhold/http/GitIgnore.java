@@ -2,7 +2,6 @@ package io.tensorhold.http;
 
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.http.Revisions.Revision;
-import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.List;
@@ -67,9 +66,8 @@ final class GitIgnore {
     if (file == null) {
       return new GitIgnore("");
     }
-    ByteBuffer head = ByteBuffer.allocate((int) Math.min(MAX_BYTES, file.bytes()));
-    revision.snapshot().read(revision.reader(), file, 0, head);
-    String text = new String(head.array(), StandardCharsets.UTF_8);
+    byte[] head = revision.snapshot().head(revision.reader(), file, MAX_BYTES);
+    String text = new String(head, StandardCharsets.UTF_8);
     // A line that is cut off would be another pattern.
     return new GitIgnore(
         file.bytes() > MAX_BYTES ? text.substring(0, text.lastIndexOf('\n') + 1) : text);

@@ -7,7 +7,6 @@ import com.fasterxml.jackson.dataformat.yaml.YAMLFactory;
 import com.fasterxml.jackson.dataformat.yaml.YAMLParser;
 import io.tensorhold.http.Revisions.Revision;
 import java.io.IOException;
-import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -72,9 +71,8 @@ record ModelCard(Map<String, List<String>> fields) {
     if (file == null) {
       return NONE;
     }
-    ByteBuffer head = ByteBuffer.allocate((int) Math.min(HEAD_BYTES, file.bytes()));
-    revision.snapshot().read(revision.reader(), file, 0, head);
-    return PlatformThreads.call("http-card", () -> parse(head.array()));
+    byte[] head = revision.snapshot().head(revision.reader(), file, HEAD_BYTES);
+    return PlatformThreads.call("http-card", () -> parse(head));
   }
 
   /** The text of a field, or the texts of its list. */

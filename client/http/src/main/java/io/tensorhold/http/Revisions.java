@@ -132,11 +132,25 @@ final class Revisions {
     if (!plain.equals(id) && !Console.caller(client).may(Permission.READ, id)) {
       return handles.model(client, plain); // a grant for bert is none for _/bert
     }
+    if (plain.equals(id) || !exists(client, id)) {
+      return handles.model(client, plain);
+    }
+    if (Console.caller(client).may(Permission.READ, plain) && exists(client, plain)) {
+      throw new TensorholdException(
+          "REQUEST_INVALID",
+          "%s can mean the models \"%s\" and \"%s\": rename one with tensorhold mv"
+              .formatted(id, id, plain));
+    }
+    return handles.model(client, id);
+  }
+
+  private boolean exists(TensorholdClient client, String name) {
     try {
-      return handles.model(client, id);
+      var _ = handles.model(client, name);
+      return true;
     } catch (TensorholdException e) {
-      if (e.is(Reason.MODEL_UNKNOWN) && !plain.equals(id)) {
-        return handles.model(client, plain);
+      if (e.is(Reason.MODEL_UNKNOWN)) {
+        return false;
       }
       throw e;
     }

@@ -291,6 +291,11 @@ final class Snapshot {
    * @throws TensorholdException VERSION_UNKNOWN if that is of another state by now
    */
   void read(Reader reader, ModelFile file, long offset, ByteBuffer target) {
+    read(reader, file, offset, target, version == 0);
+  }
+
+  private void read(
+      Reader reader, ModelFile file, long offset, ByteBuffer target, boolean compared) {
     long end = offset + target.remaining();
     MemorySegment memory = MemorySegment.ofBuffer(target);
     Map<Codec, Map<Long, List<Part>>> wanted = new TreeMap<>();
@@ -307,7 +312,7 @@ final class Snapshot {
           .add(part);
     }
     memory.asSlice(at - offset).fill((byte) 0);
-    if (version == 0) {
+    if (compared) {
       measure(reader, parts);
     }
     wanted.forEach(
@@ -321,7 +326,9 @@ final class Snapshot {
                     .toList(),
                 codec,
                 (header, payload) -> {
-                  requireSame(header, codec, payload);
+                  if (compared) {
+                    requireSame(header, codec, payload);
+                  }
                   for (Part part : byTensor.get(header.getParameterId())) {
                     copy(part, header, payload, offset, memory);
                   }
@@ -335,6 +342,15 @@ final class Snapshot {
       }
     }
     target.position(target.limit());
+  }
+
+  /**
+   * The first bytes of a file as they are now. It needs no checksums, however large the file is.
+   */
+  byte[] head(Reader reader, ModelFile file, int maxBytes) {
+    ByteBuffer head = ByteBuffer.allocate((int) Math.min(maxBytes, file.bytes()));
+    read(reader, file, 0, head, false);
+    return head.array();
   }
 
   private static void copy(
