@@ -129,6 +129,14 @@ def test_ftrl_makes_weights_zero_that_do_not_matter(client, name):
     assert (weights[5:] == 0).mean() > 0.9
 
 
+@pytest.mark.parametrize("clipping", [{}, {"clip_norm": 1}, {"clip_value": 1}], ids=str)
+def test_a_worker_warns_if_averaged_weights_are_clipped(client, name, caplog, clipping):
+    tensors = {"w": [4], "mean": Tensor([4], optimizer=Optimizer("average"))}
+    client.create_model(name, tensors, optimizer=Optimizer("sgd", **clipping))
+    client.join(name, 0).close()
+    assert ("clips the weights that are sent for mean" in caplog.text) == bool(clipping)
+
+
 def test_averaged_workers_meet_at_the_mean_of_their_weights(client, name):
     average = Optimizer("average", {"weight": 1.0})
     start = np.full(1000, 5, np.float32)

@@ -6,6 +6,7 @@ These find the refusals before anything is sent.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
 
 import numpy as np
@@ -13,7 +14,7 @@ import numpy as np
 from tensorhold._arrays import Array, checked, first_nonfinite, push_parts
 from tensorhold._blocks import BlockPart
 from tensorhold._layout import whole
-from tensorhold._model import Parameter, Table
+from tensorhold._model import Model, Parameter, Table
 from tensorhold._rows import RowMessage
 from tensorhold.codecs import Codec, decode
 from tensorhold.errors import TensorholdError, error
@@ -27,6 +28,20 @@ OVERFLOWS = {
     Codec.Q4_0: 8 * 65520.0,
 }
 """The least magnitude that is rounded to infinity, or whose group's f16 scale is."""
+
+
+def warn_of_clipped_weights(model: Model) -> None:
+    """Logs that clipping changes what the optimizer `average` is sent."""
+    for parameter in model.spec.parameters:
+        optimizer = (parameter if parameter.HasField("optimizer") else model.spec).optimizer
+        if optimizer.kind == "average" and (optimizer.clip_norm or optimizer.clip_value):
+            logging.getLogger("tensorhold").warning(
+                'model "%s" clips the weights that are sent for %s as if they were gradients: keep '
+                "what has the optimizer average in a model without clip_norm and clip_value",
+                model.name,
+                parameter.name,
+            )
+            return
 
 
 def require_optimizer(of: Parameter | Table) -> None:

@@ -18,7 +18,7 @@ from tensorhold._heartbeat import keep_alive
 from tensorhold._hyper import Hyper
 from tensorhold._kept_rows import KeptRows
 from tensorhold._loop import LoopThread, is_crash, together
-from tensorhold._push_check import require_optimizer
+from tensorhold._push_check import require_optimizer, warn_of_clipped_weights
 from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
 from tensorhold._steps import StepCore, StepRecord
@@ -163,6 +163,7 @@ class WorkerCore:
                 model.name,
                 joined.rank,
             )
+        warn_of_clipped_weights(model)
         if model.checkpointed:
             cluster.unsaved.joined[model.id] = terms
         for shard, term in terms.items():

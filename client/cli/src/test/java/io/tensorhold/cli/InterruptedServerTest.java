@@ -1,12 +1,10 @@
 package io.tensorhold.cli;
 
+import static io.tensorhold.cli.Logged.warnings;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
-import ch.qos.logback.classic.Logger;
-import ch.qos.logback.classic.spi.ILoggingEvent;
-import ch.qos.logback.core.read.ListAppender;
 import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
@@ -50,7 +48,6 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
-import org.slf4j.LoggerFactory;
 
 /** What a session does when its server stands still, or is started again. */
 @Timeout(600)
@@ -236,19 +233,6 @@ class InterruptedServerTest {
 
   private static int warningsOfSeal(ModelVersions versions, String name) {
     return warnings(ModelVersions.class, () -> versions.seal(name));
-  }
-
-  private static int warnings(Class<?> source, Runnable work) {
-    ListAppender<ILoggingEvent> warnings = new ListAppender<>();
-    warnings.start();
-    Logger logger = (Logger) LoggerFactory.getLogger(source);
-    logger.addAppender(warnings);
-    try {
-      work.run();
-      return warnings.list.size();
-    } finally {
-      logger.detachAppender(warnings);
-    }
   }
 
   @Test

@@ -7,6 +7,7 @@ import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.NewModel;
 import io.tensorhold.client.RowGradients;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.Worker;
 import io.tensorhold.proto.v1.Consistency;
 import java.lang.foreign.MemorySegment;
@@ -120,6 +121,31 @@ class WaitingStepsTest {
     } finally {
       ahead.abandon();
       skipping.abandon();
+    }
+  }
+
+  @Test
+  void stepsThatWereSentAheadAreLeftBehind() {
+    client.create(model("sent", 1).bsp(2));
+    try (Worker early = client.joinModel("sent", Replicas.rank(0, 2))) {
+      var _ = List.of(step(early, 1), step(early, 2), step(early, 3));
+    }
+    try (Worker late = client.joinModel("sent", 1, 2)) {
+      LongStream.rangeClosed(1, 3).forEach(number -> step(late, number).join());
+      assertThat(client.pullFloats(late.model().parameter("w"))).containsExactly(-3);
+    }
+  }
+
+  /** A step with rows is sent only when the one before it has ended. */
+  @Test
+  void closeReportsStepsThatNoServerHas() {
+    client.create(model("queued", 1).table("t", 1).bsp(2));
+    ClientOptions options = new ClientOptions(List.of(SharedServer.address()));
+    try (TensorholdClient brief =
+        TensorholdClient.connect(options.withDeadline(Duration.ofSeconds(12)))) {
+      Worker early = brief.joinModel("queued", Replicas.rank(0, 2));
+      var _ = List.of(step(early, 1), step(early, 2));
+      assertThatThrownBy(early::close).isInstanceOf(TensorholdException.class);
     }
   }
 

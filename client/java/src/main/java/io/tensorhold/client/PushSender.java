@@ -336,6 +336,11 @@ final class PushSender {
         .sum();
   }
 
+  /** Whether a push or step has messages that no stream has got yet. */
+  synchronized boolean hasUnsent() {
+    return !submitted.isDone();
+  }
+
   /** All messages to a shard with smaller numbers have ended. */
   private synchronized long ackedBelow(int shard) {
     return Math.min(first(shard), first(ALL));

@@ -19,11 +19,14 @@ import java.util.SortedSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * A registered source of pushes, each of which is applied exactly once or not at all.
@@ -42,6 +45,7 @@ import org.jspecify.annotations.Nullable;
  * applied to the state of the checkpoint.
  */
 public final class Session implements AutoCloseable {
+  private static final Logger logger = LoggerFactory.getLogger(Session.class);
   private static final int END_SECONDS = 1;
 
   private final ClusterConnection cluster;
@@ -54,6 +58,10 @@ public final class Session implements AutoCloseable {
   private final LongAdder pushed = new LongAdder();
   private final LongAdder pushedAsF32 = new LongAdder();
   private final LongAdder pulled = new LongAdder();
+
+  /** The model of its worker, until {@link #step} has warned of it; else 0. */
+  private final AtomicLong unwarnedModel = new AtomicLong();
+
   private long closesBy;
 
   /** Whether it accepts no more pushes; those in flight fail at {@link #closesBy}. */
@@ -85,6 +93,11 @@ public final class Session implements AutoCloseable {
   /** Whether it is that of a worker. */
   boolean ofWorker() {
     return ofWorker;
+  }
+
+  /** Notes the model in which it holds a rank. */
+  void holdsRankIn(ModelHandle model) {
+    unwarnedModel.set(model.id());
   }
 
   /** Terms of the leaders whose memory holds what this session has pushed. */
@@ -143,8 +156,9 @@ public final class Session implements AutoCloseable {
 
   /**
    * A gradient of an asynchronous model: f32 of several tensors, encoded as {@link
-   * #encodeGradients} says. Step and rank are informational: only the steps of a {@link Worker} are
-   * counted.
+   * #encodeGradients} says. Step and rank are informational, except on the session of a {@link
+   * Worker} of that model: there it is the rank's step of that number, which is applied once
+   * however often it is sent.
    *
    * @return ends when every shard has made the step
    */
@@ -166,6 +180,12 @@ public final class Session implements AutoCloseable {
 
   private CompletableFuture<PushResult> step(
       ModelHandle model, Map<Parameter, @Nullable MemorySegment> values, Step step) {
+    if (unwarnedModel.compareAndSet(model.id(), 0)) {
+      logger.warn(
+          "Session.step on a worker's session makes a step of its rank in model \"{}\", and further"
+              + " gradients of that number are dropped: use Worker.step, or another session",
+          model.name());
+    }
     return withMemory(
         memory -> {
           List<BlockPart> blocks = gradients.encode(values, memory);
@@ -501,6 +521,11 @@ public final class Session implements AutoCloseable {
   /** Number of messages that are not acknowledged. */
   int inFlight() {
     return sender.inFlight();
+  }
+
+  /** See {@link PushSender#hasUnsent}. */
+  boolean hasUnsent() {
+    return sender.hasUnsent();
   }
 
   /** Stops waiting for steps that the servers hold until other ranks complete them. */

@@ -142,12 +142,21 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
     sessions.stream()
         .filter(session -> session.getModelId() == modelId)
         .forEach(session -> live.add(session.getRank()));
-    long waiting =
+    List<StepWait> waits =
         shards.stream()
             .filter(shard -> shard.getModelId() == modelId)
             .flatMap(shard -> shard.getWaitsList().stream())
             .filter(wait -> wait.getWaitingList().contains(rank))
-            .filter(wait -> wait.getMissingList().stream().noneMatch(live::contains))
+            .toList();
+    long first = waits.stream().mapToLong(StepWait::getStep).min().orElse(0);
+    // A step that was sent ahead also waits for its own rank, to complete the one before.
+    long waiting =
+        waits.stream()
+            .filter(
+                wait ->
+                    wait.getMissingList().stream()
+                        .filter(live::contains)
+                        .allMatch(one -> one == rank && wait.getStep() > first))
             .count();
     return !live.isEmpty() && messages > 0 && waiting >= messages;
   }

@@ -7,6 +7,9 @@ import io.tensorhold.proto.v1.HyperGroup;
 import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinModelResponse;
 import io.tensorhold.proto.v1.LeaveRequest;
+import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.OptimizerSpec;
+import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.TrainingGrpc;
 import io.tensorhold.proto.v1.WorkerReport;
 import java.lang.foreign.MemorySegment;
@@ -126,6 +129,8 @@ public final class Worker implements AutoCloseable {
     try {
       Map<Integer, ClaimRankResponse> claimed = claim(cluster, model, joined);
       Session session = sessions.apply(joined.getSession());
+      session.holdsRankIn(model);
+      warnOfClippedWeights(model.model().getSpec());
       warnOfLostPushes(cluster, model, claimed);
       claimed.forEach((shard, answer) -> session.terms().join(model.id(), shard, answer.getTerm()));
       long lastStep =
@@ -150,6 +155,22 @@ public final class Worker implements AutoCloseable {
           lastStep,
           model.model().getSpec().getName(),
           joined.getRank());
+    }
+  }
+
+  private static void warnOfClippedWeights(ModelSpec spec) {
+    for (ParameterSpec parameter : spec.getParametersList()) {
+      OptimizerSpec optimizer =
+          parameter.hasOptimizer() ? parameter.getOptimizer() : spec.getOptimizer();
+      if (optimizer.getKind().equals("average")
+          && (optimizer.getClipNorm() > 0 || optimizer.getClipValue() > 0)) {
+        logger.warn(
+            "model \"{}\" clips the weights that are sent for {} as if they were gradients: keep what has"
+                + " the optimizer average in a model without clip_norm and clip_value",
+            spec.getName(),
+            parameter.getName());
+        return;
+      }
     }
   }
 
@@ -426,7 +447,8 @@ public final class Worker implements AutoCloseable {
    * ranks make their next steps without this one, unless one of its steps has failed, or a
    * checkpoint of its client has reported steps as lost. A worker that is to come back is left with
    * {@link #abandon}. A step that the servers hold for 3 s for ranks without a live session is left
-   * behind: it is applied if they arrive before this worker's lease has run out.
+   * behind: it is applied if they arrive before this worker's lease has run out. That is not done
+   * while later steps have yet to be sent.
    *
    * @throws TensorholdException the first failure of a step or push that nobody has seen
    */
@@ -467,7 +489,9 @@ public final class Worker implements AutoCloseable {
       try {
         TrainingView view = TrainingView.ask(cluster, cluster.map(), model.id());
         int inFlight = session.inFlight();
-        if (inFlight != before || !view.waitsForAbsent(model.id(), rank(), inFlight)) {
+        if (inFlight != before
+            || session.hasUnsent()
+            || !view.waitsForAbsent(model.id(), rank(), inFlight)) {
           before = inFlight;
           since = System.nanoTime();
         } else if (System.nanoTime() - since >= patience) {

@@ -1,0 +1,49 @@
+package io.tensorhold.cli;
+
+import static io.tensorhold.cli.Logged.warnings;
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.NewModel;
+import io.tensorhold.client.Session;
+import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.Worker;
+import java.lang.foreign.MemorySegment;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+
+/** Calls that are allowed, and hardly ever meant. */
+@ExtendWith(SharedServer.class)
+class WorkerWarningsTest {
+  private final TensorholdClient client = SharedServer.client();
+
+  @ParameterizedTest
+  @CsvSource({"average,1,0,1", "average,0,1,1", "average,0,0,0", "sgd,1,1,0"})
+  void clippedWeights(String kind, double norm, double value, int expected) {
+    String name = "clipped " + kind + norm + value;
+    NewModel model = new NewModel(name).tensor("w", 1).optimizer(kind, Map.of());
+    model.spec().getOptimizerBuilder().setClipNorm(norm).setClipValue(value);
+    client.create(model);
+    assertThat(warnings(Worker.class, () -> client.joinModel(name, 0, 0).close()))
+        .isEqualTo(expected);
+  }
+
+  @Test
+  void stepsOfAWorkersSession() {
+    ModelHandle model =
+        client.create(
+            new NewModel("own session").tensor("w", 1).optimizer("sgd", Map.of("lr", 1.0)));
+    var ones = Map.of(model.parameter("w"), MemorySegment.ofArray(new float[] {1}));
+    try (Worker worker = client.joinModel(model.name(), 0, 0);
+        Session other = client.openSession("other")) {
+      assertThat(warnings(Session.class, () -> other.step(model, 1, 0, ones).join())).isZero();
+      Runnable step = () -> worker.session().step(model, 1, 0, ones).join();
+      assertThat(warnings(Session.class, step)).isOne();
+      assertThat(warnings(Session.class, step)).isZero();
+    }
+    assertThat(client.pullFloats(model.parameter("w"))).containsExactly(-2);
+  }
+}
