@@ -10,7 +10,13 @@ from test_habits import BSP, PLAIN, assert_stored, network, train
 from torch.optim import SGD
 
 from tensorhold import InvalidError, TableSpec
-from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteEmbedding,
+    RemoteOptimizer,
+    create_from_module,
+    pull_state_dict,
+)
 
 pytestmark = pytest.mark.long
 
@@ -71,3 +77,79 @@ def test_rows_of_inner_steps_are_sent_although_no_tensor_has_changed(client, nam
         words([7]).sum().backward()
         outer.step()
     assert client.pull_rows(words.table, [7]).tolist() == [[-1] * 4]
+
+
+@pytest.fixture
+def with_rows(client, name):
+    """A module, its worker and DiLoCo, and a backward pass that gives all the same gradient."""
+    net = torch.nn.Linear(1, 1, bias=False)
+    torch.nn.init.zeros_(net.weight)
+    tables = {"rows": TableSpec(1)}
+    model = create_from_module(client, name, net, optimizer=PLAIN, tables=tables, **BSP)
+    with client.join(name, 0, 1) as worker:
+        rows = RemoteEmbedding(client, model.table("rows"), worker=worker)
+        outer = DiLoCo(net, SGD(net.parameters(), lr=1), worker, 100)
+
+        def backward(gradient):
+            outer.zero_grad()
+            ((net.weight + rows(torch.tensor([0]))) * gradient).sum().backward()
+
+        yield net, worker, outer, backward
+
+
+def stored(client, name):
+    model = client.model(name)
+    return client.pull(model)["weight"].item(), client.pull_rows(model.table("rows"), [0]).item()
+
+
+@pytest.mark.parametrize("bad", [1e6, torch.nan])
+def test_rows_of_a_batch_without_a_step_are_not_sent(client, name, with_rows, bad):
+    _, worker, outer, backward = with_rows
+    backward(1)
+    outer.step()
+    backward(bad)
+    with pytest.warns(UserWarning, match="no step has sent"):
+        worker.close()
+    assert stored(client, name) == (-1, -1)
+
+
+def test_rows_wait_for_their_inner_step_through_an_outer_one(client, name, with_rows):
+    _, worker, outer, backward = with_rows
+    backward(1)
+    outer.step()
+    backward(10)
+    outer.sync()
+    assert stored(client, name) == (-1, -1)
+    outer.step()
+    worker.close()
+    assert stored(client, name) == (-11, -11)
+
+
+def test_rows_are_sent_if_the_program_makes_the_inner_steps(client, name, with_rows):
+    net, _, outer, backward = with_rows
+    backward(1)
+    SGD(net.parameters(), lr=1).step()
+    outer.sync()
+    assert stored(client, name) == (-1, -1)
+
+
+@pytest.mark.parametrize("bad", [1e6, torch.nan])
+def test_a_pull_undoes_inner_steps_of_rows_too(client, name, with_rows, bad):
+    net, worker, outer, backward = with_rows
+    backward(bad)
+    outer.step()
+    pull_state_dict(client, name, net, rows=False)
+    backward(1)
+    outer.step()
+    worker.close()
+    assert stored(client, name) == (-1, -1)
+
+
+def test_a_next_optimizer_undoes_no_inner_step_of_rows(client, name, with_rows):
+    net, worker, outer, backward = with_rows
+    backward(1)
+    net.zero_grad()
+    outer.step()
+    DiLoCo(net, SGD(net.parameters(), lr=1), worker, 100)
+    worker.close()
+    assert stored(client, name) == (0, -1)

@@ -24,6 +24,8 @@ class KeptRows:
         self._tried_accepted: list[tuple[str, Rows]] = []
         self._step: int | None = None
         """Number of the step that has tried them. Any other step finds them gone."""
+        self.accepted_only = False
+        """Set during an outer step, which leaves the new ones to the next inner step."""
 
     def add(self, table: Table, rows: Rows) -> None:
         self._tried.clear()
@@ -43,6 +45,12 @@ class KeptRows:
         """Drops those that a step has tried, but for the accepted ones."""
         self._tried.clear()
 
+    def forget_accepted(self, *, tried: bool) -> None:
+        """Drops those of inner steps that were undone; with `tried`, also of a refused step."""
+        self._accepted.clear()
+        if tried:
+            self._tried_accepted.clear()
+
     def give_to(self, step: int, *, again: bool = False) -> None:
         """Has a step try all of them; with `again`, also those of a step with another number."""
         if step != self._step:
@@ -50,10 +58,11 @@ class KeptRows:
             if not again:
                 self._tried.clear()
         self._step = step
-        self._tried += self._new
         self._tried_accepted += self._accepted
-        self._new.clear()
         self._accepted.clear()
+        if not self.accepted_only:
+            self._tried += self._new
+            self._new.clear()
 
     def made(self, step: int) -> None:
         """Drops those of a step that is made, so that no repetition of another has them."""

@@ -403,7 +403,7 @@ def _to_json(fqn: str, value: Any) -> str:
         raise error(
             "DTYPE_INVALID",
             f"{fqn}: {unknown}; only tensors and numbers, text, bytes, None, lists, tuples and "
-            f"dicts of them are stored: nothing is pickled",
+            f"dicts of them are stored: nothing is pickled. Put tensors in lists, not in tuples",
         ) from None
 
 

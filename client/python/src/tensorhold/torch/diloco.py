@@ -326,6 +326,7 @@ class DiLoCo:
         loss = None if overflow else self._optimizer.step(*arguments)
         take_tables(self._worker)
         self._worker.core._kept.accept()
+        self._parts.in_round = True
         self.inner_steps += 1
         self._unsent_steps += 1
         self._unsent_samples += counted
@@ -449,14 +450,16 @@ class DiLoCo:
 
     @contextmanager
     def _weighted(self) -> Iterator[None]:
-        """Gives the pending step its work; other steps of the worker keep theirs."""
+        """Gives the pending step its work and rows; other steps of the worker keep theirs."""
         core = self._worker.core
         former = core._work
         core.set_work(*(max(1, count) for count in self._sent_work))
+        # A program that only steps the inner optimizer itself has accepted none.
+        core._kept.accepted_only = self.inner_steps > 0
         try:
             yield
         finally:
-            core._work = former
+            core._work, core._kept.accepted_only = former, False
 
     def _arrays(self) -> tuple[dict[str, Any], dict[str, Any]]:
         """The pseudo-gradients by name, and memory for the values that are made of them."""
@@ -529,6 +532,8 @@ class _Parts:
         self.all: list[DiLoCo] = []
         self.refused: int | None = None
         """Number of the latest outer step, if it was refused, as for a NaN."""
+        self.in_round = False
+        """Whether inner steps were made since another optimizer last ended the round."""
 
     def add(self, new: DiLoCo) -> None:
         """Adds one whose tensors no other trains."""
@@ -551,6 +556,10 @@ class _Parts:
         """Takes the values of some tensors for the store's: they have just come from there."""
         for one in self.all:
             one._pulled(filled, through)
+        tensors = self.tensors().values()
+        if self.in_round and tensors and all(map(filled, tensors)):
+            pending = any(one._pending is not None for one in self.all)
+            self.all[0]._worker.core._kept.forget_accepted(tried=not pending)
 
     def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
         """Nothing: a round's changes are added to whatever the store has."""
@@ -558,3 +567,4 @@ class _Parts:
     async def __call__(self) -> None:
         for one in self.all:
             await one._sync_rest()
+        self.in_round = False
