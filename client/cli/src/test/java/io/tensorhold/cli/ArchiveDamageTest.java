@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.archive.Archive;
 import io.tensorhold.client.archive.ObjectStore;
@@ -80,6 +81,25 @@ class ArchiveDamageTest {
               "checkpoint", "--all", folder.toString(), "--except=m", "-s", server.address());
       assertThat(ran.err()).contains("--all finds no model");
       assertThat(archive.checkpoints()).containsExactly("a");
+    }
+  }
+
+  @Test
+  void pruneDeletesNoWholeCheckpointInFavourOfADamagedOne() throws IOException {
+    try (Archive archive = Archive.open(folder.toString())) {
+      client.create(new NewModel("unwritten").tensor("w", 1));
+      archive.save(client, "whole", List.of("unwritten"), 1, bytes -> {});
+      client.delete("unwritten", false);
+      saveAndVerify(archive, "damaged");
+      Path pack = pack();
+      Files.write(pack, new byte[1]);
+      assertThatThrownBy(() -> archive.prune(List.of("whole"), false, 1))
+          .hasMessageContaining("nothing is deleted: damaged;");
+      Files.delete(pack);
+      assertThatThrownBy(() -> archive.prune(List.of("whole"), false, 1))
+          .hasMessageContaining("nothing is deleted: damaged;");
+      archive.prune(List.of("damaged"), false, 1);
+      assertThat(archive.checkpoints()).containsExactly("whole");
     }
   }
 

@@ -28,8 +28,9 @@ final class S3Clients implements AutoCloseable {
   private static final long FIRST_PAUSE_MILLIS = 1000;
   private static final long LONGEST_PAUSE_MILLIS = 30_000;
 
-  /** Too many requests, and faults of the store that pass. */
-  private static final Set<Integer> BUSY = Set.of(408, 429, 500, 502, 503, 504);
+  /** Too many requests, and faults of the store that pass; those from 520 on are Cloudflare's. */
+  private static final Set<Integer> BUSY =
+      Set.of(408, 429, 500, 502, 503, 504, 520, 521, 522, 523, 524);
 
   /**
    * What stores say that want to see the bucket in the host's name: Alibaba's, Tencent's,

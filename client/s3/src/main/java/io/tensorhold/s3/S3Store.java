@@ -106,8 +106,15 @@ final class S3Store implements ObjectStore {
     for (int attempt = 1; ; attempt++) {
       PutObjectRequest next = request.build();
       try {
-        var _ = clients.send(this, client -> watchdog.run(() -> client.putObject(next, body)));
-        return true;
+        var answer = clients.send(this, client -> watchdog.run(() -> client.putObject(next, body)));
+        // A gateway may have answered with a page of its own.
+        if (answer.eTag() != null || mark.equals(mark(name))) {
+          return true;
+        }
+        if (attempt >= ATTEMPTS) {
+          throw SdkException.create("the answer is 200, but the object is not there", null);
+        }
+        pause(attempt);
       } catch (SdkException e) {
         int status = e instanceof S3Exception refused ? refused.statusCode() : 0;
         if (status == EXISTS) {

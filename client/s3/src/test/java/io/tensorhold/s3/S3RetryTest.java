@@ -79,8 +79,29 @@ class S3RetryTest {
   private static void answer(HttpExchange exchange, int status) throws IOException {
     try (exchange) {
       exchange.getRequestBody().transferTo(OutputStream.nullOutputStream());
+      exchange.getResponseHeaders().set("ETag", "\"stored\"");
       exchange.sendResponseHeaders(status, -1);
     }
+  }
+
+  @Test
+  void aGatewaysAnswerIsNoStoredObject() throws IOException {
+    AtomicInteger writes = new AtomicInteger();
+    HttpHandler gateway =
+        exchange -> {
+          if (exchange.getRequestMethod().equals("PUT") && writes.incrementAndGet() > 1) {
+            answer(exchange, writes.get() == 2 ? 524 : 200);
+            return;
+          }
+          try (exchange) {
+            exchange.getRequestBody().transferTo(OutputStream.nullOutputStream());
+            exchange.sendResponseHeaders(200, -1);
+          }
+        };
+    try (S3Store store = open(gateway)) {
+      assertThat(store.create("pack", ByteBuffer.allocate(1))).isTrue();
+    }
+    assertThat(writes).hasValue(3);
   }
 
   @Test
@@ -282,7 +303,7 @@ class S3RetryTest {
     }
     String answer =
         "HTTP/1.1 %d -\r\nx-amz-bucket-region: eu-west-1\r\nConnection: close\r\n".formatted(status)
-            + "Content-Length: %d\r\n\r\n%s".formatted(body.length(), body);
+            + "ETag: \"stored\"\r\nContent-Length: %d\r\n\r\n%s".formatted(body.length(), body);
     client.getOutputStream().write(answer.getBytes(StandardCharsets.ISO_8859_1));
     client.shutdownOutput();
     client.getInputStream().transferTo(OutputStream.nullOutputStream());

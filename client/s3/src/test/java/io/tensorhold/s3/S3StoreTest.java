@@ -282,6 +282,7 @@ class S3StoreTest {
         exchange -> {
           exchange.getRequestBody().readAllBytes();
           sums.add(exchange.getRequestHeaders().getFirst("Content-MD5"));
+          exchange.getResponseHeaders().set("ETag", "\"stored\"");
           exchange.sendResponseHeaders(200, -1);
           exchange.close();
         });

@@ -8,6 +8,7 @@ import io.tensorhold.proto.v1.ListModelsResponse;
 import io.tensorhold.proto.v1.Manifest;
 import io.tensorhold.proto.v1.ManifestLayer;
 import io.tensorhold.proto.v1.ManifestModel;
+import io.tensorhold.proto.v1.ManifestPack;
 import io.tensorhold.proto.v1.ManifestTensor;
 import java.io.Closeable;
 import java.io.EOFException;
@@ -23,6 +24,7 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashSet;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -311,7 +313,7 @@ public final class Archive implements Closeable {
    * @param dryRun deletes nothing
    * @param lanes packs are deleted side by side in so many
    * @throws ArchiveException if a checkpoint is unknown, or is being written now, or there is
-   *     nothing of any
+   *     nothing of any; or if one is to be deleted, and another that stays has lost a pack
    */
   public Pruned prune(List<String> names, boolean dryRun, int lanes) throws IOException {
     if (store.list(FOLDER).isEmpty() && Pack.list(store).isEmpty()) {
@@ -333,18 +335,32 @@ public final class Archive implements Closeable {
         }
       }
       Set<String> reached = new HashSet<>();
+      Map<String, Long> sizes = new LinkedHashMap<>();
+      Pack.list(store).forEach(pack -> sizes.put(pack.name(), pack.bytes()));
+      List<String> damaged = new ArrayList<>();
       for (String name : kept) { // one that can't be read ends this before anything is deleted
-        manifest(name).getPacksList().forEach(pack -> reached.add(Pack.name(pack.getId())));
+        List<ManifestPack> packs = manifest(name).getPacksList();
+        packs.forEach(pack -> reached.add(Pack.name(pack.getId())));
+        if (packs.stream()
+            .anyMatch(pack -> sizes.getOrDefault(Pack.name(pack.getId()), 0L) < pack.getBytes())) {
+          damaged.add(name);
+        }
+      }
+      if (!names.isEmpty() && !damaged.isEmpty()) {
+        throw new ArchiveException(
+            store.toString(),
+            "lacks packs of checkpoints that would stay, so nothing is deleted: %s; verify them, and prune them by name first"
+                .formatted(String.join(" ", damaged)));
       }
       List<String> unreached = new ArrayList<>();
       long freedBytes = 0;
       long keptBytes = 0;
-      for (ObjectStore.Entry pack : Pack.list(store)) {
-        if (reached.contains(pack.name())) {
-          keptBytes += pack.bytes();
+      for (Map.Entry<String, Long> pack : sizes.entrySet()) {
+        if (reached.contains(pack.getKey())) {
+          keptBytes += pack.getValue();
         } else {
-          freedBytes += pack.bytes();
-          unreached.add(pack.name());
+          freedBytes += pack.getValue();
+          unreached.add(pack.getKey());
         }
       }
       if (!dryRun) {
