@@ -66,7 +66,7 @@ final class CompletionCommand implements Callable<Integer> {
         fi
         while IFS= read -r line; do
           line=${line%%  *} # the first column
-          if [[ "$line" == "$word"* && "$line" != -* ]]; then # or it would be an option
+          if [[ "$line" == "$word"* && "$line" != [-@]* ]]; then # an option, or a file of them
             printf -v quoted %q "$line"
             # Quoting could end quotes that are open: the shell would expand the rest of the name.
             if [ -z "$open" ] || [ "$quoted" = "$line" ]; then COMPREPLY+=("$given$quoted"); fi

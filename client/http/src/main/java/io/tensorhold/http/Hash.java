@@ -11,7 +11,16 @@ import java.util.HexFormat;
 
 /** SHA-256 of several things in a row. */
 final class Hash {
-  private final MessageDigest digest = digest("SHA-256");
+  private final MessageDigest digest;
+
+  Hash() {
+    this("SHA-256");
+  }
+
+  /** With another algorithm. */
+  Hash(String algorithm) {
+    digest = digest(algorithm);
+  }
 
   /** A new digest of an algorithm that every JDK has. */
   static MessageDigest digest(String algorithm) {

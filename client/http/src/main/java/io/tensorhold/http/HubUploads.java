@@ -385,9 +385,10 @@ final class HubUploads {
     boolean deletes = exchange.is(HttpMethod.DELETE);
     String tag = deletes ? revision : json(exchange).path("tag").asText("");
     if (tag.equals(Revisions.MAIN)
-        || (!deletes && tag.matches("\\p{XDigit}{40}|refs/heads/main"))) {
+        || (!deletes && tag.matches("\\p{XDigit}{40}|refs/heads/main|refs/tags/.*"))) {
       throw new TensorholdException(
-          "NAME_INVALID", "%s is a branch or a commit, and no name of a tag".formatted(tag));
+          "NAME_INVALID",
+          "%s is a branch, a reference or a commit, and no name of a tag".formatted(tag));
     }
     if (deletes) {
       versions.deleteTag(tag);

@@ -12,11 +12,15 @@ import java.util.function.Supplier;
 final class PlatformThreads {
   private PlatformThreads() {}
 
+  /** Begins work on a new thread. */
+  static <T> CompletableFuture<T> start(String name, Supplier<T> work) {
+    return CompletableFuture.supplyAsync(work, Thread.ofPlatform().name(name).daemon()::start);
+  }
+
   /** Waits for work on a new thread, which has no scoped values; throws what the work throws. */
   static <T> T call(String name, Supplier<T> work) {
     try {
-      return CompletableFuture.supplyAsync(work, Thread.ofPlatform().name(name).daemon()::start)
-          .join();
+      return start(name, work).join();
     } catch (CompletionException e) {
       throw e.getCause() instanceof RuntimeException cause ? cause : e;
     }

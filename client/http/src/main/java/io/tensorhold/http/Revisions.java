@@ -18,6 +18,7 @@ import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.LinkedHashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.WeakHashMap;
 import java.util.function.Function;
@@ -27,7 +28,7 @@ import org.jspecify.annotations.Nullable;
  * The states of models as revisions of repositories. {@code main} is the present state, unless a
  * version is tagged so; a version has its name, and its tags. Each has 40 digits besides that stand
  * for nothing else, as a commit has: those of a version follow from its number and its sealing,
- * those of the present state from the ETags of its files.
+ * those of the present state from the fingerprints of its files.
  *
  * <p>Thread-safe. A call to the cluster may wait for its caller's rate, so none is made under a
  * lock that other callers need.
@@ -273,6 +274,9 @@ final class Revisions {
     if (name.equals("refs/heads/" + MAIN)) { // no tag can stand in for the branch
       return find(client, model, MAIN, arrived);
     }
+    if (!tag && name.matches("(?=.*[A-F])\\p{XDigit}{40}")) {
+      return find(client, model, name.toLowerCase(Locale.ROOT), arrived);
+    }
     Map<String, Version> all = versions(client, model);
     List.copyOf(all.values()).forEach(one -> all.put(formerCommit(client, one), one));
     Version named = all.get(name); // no name or tag can stand in for the digits of another
@@ -302,7 +306,7 @@ final class Revisions {
         return present;
       }
       Snapshot now = present.snapshot(); // programs have pinned the digits of earlier releases
-      if (name.equals(digits(client, now, file -> now.formerEtag(present.reader(), file)))) {
+      if (name.equals(digits(client, now, file -> now.formerFingerprint(present.reader(), file)))) {
         return new Revision(name, now, present.reader(), null);
       }
     }
@@ -360,7 +364,7 @@ final class Revisions {
   private Revision look(TensorholdClient client, ModelHandle model, Reader reader, State present) {
     long began = System.nanoTime();
     Snapshot now = unsealed(model, reader);
-    String commit = digits(client, now, file -> now.etag(reader, file));
+    String commit = digits(client, now, file -> now.fingerprint(reader, file));
     synchronized (present) {
       Snapshot known = present.snapshot.get();
       if (known == null || began - present.lookedAt > 0) {
@@ -377,9 +381,9 @@ final class Revisions {
   }
 
   private String digits(
-      TensorholdClient client, Snapshot present, Function<ModelFile, String> etag) {
+      TensorholdClient client, Snapshot present, Function<ModelFile, String> fingerprint) {
     Hash hash = new Hash().add(cluster(client)).add(present.model().id());
-    present.files().forEach((path, file) -> hash.add(path).add(etag.apply(file)));
+    present.files().forEach((path, file) -> hash.add(path).add(fingerprint.apply(file)));
     return hash.hex(40);
   }
 

@@ -31,6 +31,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -84,6 +85,10 @@ final class Snapshot {
    * present state of a checkpointed model, whose pushes get their log indexes later.
    */
   private final boolean withWrites;
+
+  /** Of files with many blocks, by path and whether they have last writes. */
+  private final Map<List<Object>, CompletableFuture<String>> fingerprints =
+      new ConcurrentHashMap<>();
 
   /** Tensors whose {@link #sums} are complete. */
   private final Set<Encoded> measured = ConcurrentHashMap.newKeySet();
@@ -206,21 +211,47 @@ final class Snapshot {
         : bySha256.get(sha256);
   }
 
-  /** A hash that changes with the file's content, from its {@link BlockStamps}. */
+  /**
+   * What clients cache a file under, for all revisions. Beside the {@link #fingerprint} it has what
+   * the numbers in that stand for. It is as long as the hash of a file of this size, and of another
+   * algorithm, so that no content has it as its hash.
+   */
   String etag(Reader reader, ModelFile file) {
-    return etag(reader, file, withWrites);
+    Hash hash = new Hash("SHA-512").add(fingerprint(reader, file));
+    hash.add(withWrites ? "writes" : version != 0 ? "version" : "checksums");
+    hash.add(file.bytes()).add(file.own().size());
+    file.own().forEach(own -> hash.add(own.begin()));
+    file.parts()
+        .forEach(
+            part ->
+                hash.add(part.begin()).add(part.codec().id()).add(part.tensor().blockElements()));
+    return hash.hex(file.bytes() > FileHashes.GIT_BYTES ? 64 : 40);
   }
 
-  private String etag(Reader reader, ModelFile file, boolean writes) {
+  /**
+   * A hash that changes with the file's content, from its {@link BlockStamps}. Pinned digits of a
+   * present state follow from it: do not change.
+   */
+  String fingerprint(Reader reader, ModelFile file) {
+    return fingerprint(reader, file, withWrites);
+  }
+
+  private String fingerprint(Reader reader, ModelFile file, boolean writes) {
     measure(reader, file.parts());
     return blocks(file) > QUICK_BLOCKS
-        ? PlatformThreads.call("http-etag", () -> hash(file, writes))
+        ? fingerprints
+            .computeIfAbsent(
+                List.of(file.name(), writes),
+                _ -> PlatformThreads.start("http-etag", () -> hash(file, writes)))
+            .join()
         : hash(file, writes);
   }
 
-  /** The ETag that earlier releases gave a file of the present state, from checksums alone. */
-  String formerEtag(Reader reader, ModelFile file) {
-    return etag(reader, file, false);
+  /**
+   * The fingerprint that earlier releases gave a file of the present state, from checksums alone.
+   */
+  String formerFingerprint(Reader reader, ModelFile file) {
+    return fingerprint(reader, file, false);
   }
 
   private String hash(ModelFile file, boolean writes) {
