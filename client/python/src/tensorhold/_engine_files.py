@@ -51,7 +51,7 @@ def _open_safetensors(path: Path, mode: str = "r") -> tuple[dict[str, Stored], d
     with path.open("rb") as file:
         size = int.from_bytes(file.read(8), "little")
         header = json.loads(file.read(size))
-    metadata = header.pop("__metadata__", {})
+    metadata = header.pop("__metadata__", None) or {}
     data = np.memmap(path, np.uint8, mode)  # type: ignore[call-overload]
     tensors = {}
     for name, entry in header.items():

@@ -151,6 +151,15 @@ class UploadTest extends Uploading {
   }
 
   @Test
+  void metadataMayBeNull() throws Exception {
+    var files = Map.of(WEIGHTS, safetensors("null", List.of(new Tensor("w", "I32", 3, 1))));
+    String name = created("team/no-metadata");
+    hub.commit(name, files).json();
+    assertSame("main", hub.download(name, "main"), files);
+    assertThat(client.model(name).parameter("w").elements()).isEqualTo(3);
+  }
+
+  @Test
   void noPushIsLostToACommit() throws Exception {
     String name = "team/pushed";
     ModelHandle model = client.create(new NewModel(name).tensor("w", 1));

@@ -126,6 +126,9 @@ record SafetensorsHeader(long dataStart, List<Located> tensors, Map<String, Stri
     }
 
     private void readMetadata(JsonParser json) throws IOException {
+      if (json.currentToken() == JsonToken.VALUE_NULL) { // as MLX writes it
+        return;
+      }
       if (json.currentToken() != JsonToken.START_OBJECT) {
         throw bad(METADATA + " is " + describe(json) + ", not an object of strings");
       }
