@@ -2,6 +2,7 @@ package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.client.BlockPayload;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
@@ -97,6 +98,21 @@ class HubHeapTest {
     assertThat(hub.get("/api/models/many-aliases/revision/one").said())
         .startsWith("400")
         .contains("aliases");
+  }
+
+  /** Thousands of views could stall a thread that all callers share. */
+  @Test
+  void aCardThatIsMadeOfTensorsIsNotRead() throws Exception {
+    ModelSpec.Builder spec = model("card-of-views", bytes("w", 256));
+    spec.addAliasesBuilder().setName("a").setOf("w").addDims(1);
+    spec.addAliasesBuilder().setName("b").setOf("w").addDims(1);
+    ByteString card = ByteString.copyFromUtf8("---\ntags: [read]\n---\n");
+    spec.addFilesBuilder().setName("README.md").setHead(card).addTensors("a").addTensors("b");
+    spec.addFilesBuilder().setName("model.safetensors").setHead(card).addTensors("w");
+    client.create(spec.build());
+    var info = hub.get("/api/models/card-of-views").json();
+    assertThat(info.get("siblings").toString()).contains("README.md");
+    assertThat(info.get("tags").toString()).doesNotContain("read");
   }
 
   @Test

@@ -78,7 +78,11 @@ final class GitIgnore {
     String path = line.substring(negated ? 1 : 0).replaceFirst("/$", "");
     String anchored = path.contains("/") ? path.replaceFirst("^/", "") : "**/" + path;
     List<List<String>> parts = new ArrayList<>();
-    for (String part : anchored.replaceFirst("/\\*\\*$", "/*/**").split("/", -1)) {
+    for (String part :
+        anchored
+            .replaceAll("(?<![^/])\\*{3,}+(?![^/])", "**")
+            .replaceFirst("/\\*\\*$", "/*/**")
+            .split("/", -1)) {
       parts.add(TOKEN.matcher(part).results().map(MatchResult::group).toList());
     }
     return new Rule(parts, negated, line.endsWith("/"));

@@ -379,6 +379,9 @@ final class Snapshot {
    * The first bytes of a file as they are now. It needs no checksums, however large the file is.
    */
   byte[] head(Reader reader, ModelFile file, int maxBytes) {
+    if (file.parts().size() > 1) { // no text is made of tensors, and each could take a whole block
+      return new byte[0];
+    }
     ByteBuffer head = ByteBuffer.allocate((int) Math.min(maxBytes, file.bytes()));
     read(reader, file, 0, head, false);
     return head.array();

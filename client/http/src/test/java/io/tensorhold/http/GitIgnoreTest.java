@@ -23,6 +23,7 @@ class GitIgnoreTest {
   @Test
   void wildcardsStayWithinANameUnlessTheyAreDoubled() {
     check("*.py[cod]|v?|[!a-c]x", "a/b.pyc v1 dx", "b.py v12 bx");
+    check("****/b", "b a/a/b", "a/bb");
     check("*[|\\[a", "[a", "b[");
     check("[a\\-c]|x[\\]y]", "a - c x] xy", "b ] \\ x\\");
     check("a/*.log|b/**/c|d/**", "a/1.log b/c b/1/2/c d/1/2", "a/1/2.log b/cc d");
