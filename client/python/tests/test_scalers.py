@@ -230,16 +230,22 @@ def test_an_overflow_on_one_rank_skips_the_step_and_lowers_the_scale_on_all(
         assert list(threads.map(work, range(ranks))) == [pytest.approx(right, abs=1e-5)] * ranks
 
 
-def test_an_overflow_of_rows_that_zero_grad_has_dropped_is_forgotten(client, name):
+@pytest.mark.parametrize("by", ["optimizer", "diloco", "modules"])
+def test_an_overflow_of_rows_that_zero_grad_has_dropped_is_forgotten(client, name, by):
     net, scaler = torch.nn.Linear(1, 1), torch.amp.GradScaler("cpu", init_scale=4.0)
     options = {"tables": {"rows": TableSpec(1, "zeros")}, "consistency": "bsp", "workers": 1}
     table = create_from_module(client, name, net, optimizer=PLAIN, **options).table("rows")
     with client.join(name, 0, 1) as worker:
         words = RemoteEmbedding(client, table, worker=worker, scaler=scaler)
-        optimizer = RemoteOptimizer(net, worker)
+        optimizer = (
+            DiLoCo(net, torch.optim.SGD(net.parameters()), worker, 1)
+            if by == "diloco"
+            else RemoteOptimizer(net, worker)
+        )
         for factors, scale in ([torch.nan, 1.0], 4), ([torch.nan, torch.inf], 2):
             for factor in factors:  # the first batch is left out
-                optimizer.zero_grad()
+                for one in (net, words) if by == "modules" else (optimizer,):
+                    one.zero_grad()
                 scaler.scale(words([1]).sum() * factor + net.bias.sum()).backward()
             scaler.step(optimizer)
             optimizer.zero_grad()

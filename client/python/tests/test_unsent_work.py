@@ -153,3 +153,12 @@ def test_a_next_optimizer_undoes_no_inner_step_of_rows(client, name, with_rows):
     DiLoCo(net, SGD(net.parameters(), lr=1), worker, 100)
     worker.close()
     assert stored(client, name) == (0, -1)
+
+
+def test_steps_of_the_inner_optimizer_itself_take_rows_along(client, name, with_rows):
+    _, _, outer, backward = with_rows
+    for gradient, optimizer in (1, outer), (10, outer._optimizer), (100, outer._optimizer):
+        backward(gradient)
+        optimizer.step()
+    outer.sync()
+    assert stored(client, name) == (-111, -111)

@@ -28,10 +28,10 @@ Divisors = dict[tuple[str, torch.amp.GradScaler | None], float]
 
 _DIVISORS: dict[tuple[str, int], Divisors] = {}
 """By cluster and model: those since the last step."""
-_WORKERS = "tensorhold_workers"
-"""Key in a scaler's state of an optimizer of rows: ids of the workers whose rows overflowed.
+_OVERFLOWS = "tensorhold_overflows"
+"""Key in a scaler's state of an optimizer of rows: worker's id and table of each overflow.
 
-None stands for rows that are pushed without a worker."""
+They map to the worker's last step then. None stands for rows that are pushed without a worker."""
 _OVERFLOWED: weakref.WeakSet[torch.amp.GradScaler] = weakref.WeakSet()
 """Scalers that were ever told of such an overflow."""
 _FORWARDING = ("__getattr__", "__getattribute__", "_step_supports_amp_scaling")
@@ -156,7 +156,11 @@ def _rows_optimizer(device: torch.device, finite: bool) -> Any:
 
 
 def report_rows(
-    scaler: torch.amp.GradScaler, device: torch.device, finite: bool, worker: Worker | None
+    scaler: torch.amp.GradScaler,
+    device: torch.device,
+    finite: bool,
+    worker: Worker | None,
+    table: Table,
 ) -> None:
     """Tells a scaler whether gradients of rows were finite; it knows until its next update."""
     optimizer = _rows_optimizer(device, finite)
@@ -165,26 +169,36 @@ def report_rows(
         scaler.unscale_(optimizer)
     if not finite:
         state = scaler._per_optimizer_states[id(optimizer)]
-        state.setdefault(_WORKERS, set()).add(None if worker is None else id(worker.core))
+        owner, step = (None, 0) if worker is None else (id(worker.core), worker.last_step)
+        state.setdefault(_OVERFLOWS, {}).setdefault((owner, table.name), step)
         _OVERFLOWED.add(scaler)
 
 
-def forget_overflow(worker: Worker) -> None:
-    """Has scalers forget an overflow of a worker's rows, whose gradients were dropped."""
+def drop_rows(worker: Worker, table: Table | None = None) -> None:
+    """`zero_grad` of a worker's rows, of a table or all: drops their gradients and overflows.
+
+    An overflow that a step has met still lowers the scale.
+    """
+    with worker._turn():
+        worker.core._kept.forget(table)
+    tables = worker.model.tables if table is None else [table.name]
     for scaler in list(_OVERFLOWED):
-        for state in list(scaler._per_optimizer_states.values()):
-            if id(worker.core) in (workers := state.get(_WORKERS, set())):
-                workers.remove(id(worker.core))
-                if not workers:
+        states = list(scaler._per_optimizer_states.values())
+        stepped = any(state["stage"] is OptState.STEPPED for state in states)
+        for state in states:
+            overflows = state.get(_OVERFLOWS, {})
+            for key in overflows.keys() & {(id(worker.core), name) for name in tables}:
+                if overflows.pop(key) == worker.last_step and not (stepped or overflows):
                     state["stage"] = OptState.READY
                     for found in state["found_inf_per_device"].values():
                         found.zero_()
 
 
-def _share_overflow_of_rows(scaler: torch.amp.GradScaler, optimizer: Any, worker: Worker) -> None:
+def share_overflow_of_rows(scaler: torch.amp.GradScaler, optimizer: Any, worker: Worker) -> None:
     """An overflow of a worker's rows is one of the optimizer whose step takes them along."""
     states = scaler._per_optimizer_states
-    if any(id(worker.core) in state.get(_WORKERS, ()) for state in states.values()):
+    owners = {owner for state in states.values() for owner, _ in state.get(_OVERFLOWS, ())}
+    if id(worker.core) in owners:
         if states[id(optimizer)]["stage"] is OptState.READY:
             scaler.unscale_(optimizer)
         ScaledStep(scaler, optimizer).report_overflow()
@@ -226,7 +240,7 @@ def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler, worker: Worker)
 
     Either way the scaler unscales before the step, as for torch.optim: hooks may clip.
     """
-    _share_overflow_of_rows(scaler, optimizer, worker)
+    share_overflow_of_rows(scaler, optimizer, worker)
     state = scaler._per_optimizer_states[id(optimizer)]
     if has_waiting_ranks(worker):
         if state["stage"] is OptState.READY:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import operator
 import sys
 import warnings
+import weakref
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
 from typing import Any
@@ -23,8 +24,10 @@ from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.torch._identity import FROZEN, groups_of, module_of, named, tensors_of, whole_module
 from tensorhold.torch._memory import require_own_memory
 from tensorhold.torch._scaling import (
+    drop_rows,
     drop_rows_on_overflow,
     has_waiting_ranks,
+    share_overflow_of_rows,
     stepping_scaler,
     take_tables,
 )
@@ -121,6 +124,7 @@ class DiLoCo:
         add_holder(worker, parts)
         worker.core.before_leaving = parts
         hand_over(self._module, worker)
+        _watch_inner_steps(self)
 
     def _take_turn(self) -> None:
         """Begins at the model's values, in place of other optimizers of its tensors."""
@@ -242,7 +246,7 @@ class DiLoCo:
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As the inner optimizer's; rows' gradients since the last inner step are dropped too."""
         if not self._accumulates():
-            self._worker.core.forget_rows()
+            drop_rows(self._worker)
         self._optimizer.zero_grad(set_to_none)
 
     def state_dict(self) -> dict[str, Any]:
@@ -281,6 +285,7 @@ class DiLoCo:
         inner = states.get(id(self._optimizer))
         if inner is not None and inner["stage"] is OptState.UNSCALED:
             states[id(self)].update(inner)
+        share_overflow_of_rows(scaler, self, self._worker)
         always = has_waiting_ranks(self._worker)
         if always and states[id(self)]["stage"] is OptState.READY:
             scaler.unscale_(given)
@@ -325,14 +330,18 @@ class DiLoCo:
         arguments = () if closure is None else (closure,)
         loss = None if overflow else self._optimizer.step(*arguments)
         take_tables(self._worker)
-        self._worker.core._kept.accept()
-        self._parts.in_round = True
+        self._accept_rows()
         self.inner_steps += 1
         self._unsent_steps += 1
         self._unsent_samples += counted
         if self.inner_steps % self._every == 0:
             self.sync()
         return loss
+
+    def _accept_rows(self) -> None:
+        """Has the next outer step send the rows' gradients of an inner one."""
+        self._worker.core._kept.accept()
+        self._parts.in_round = True
 
     @torch.no_grad()
     @not_compiled
@@ -454,7 +463,7 @@ class DiLoCo:
         core = self._worker.core
         former = core._work
         core.set_work(*(max(1, count) for count in self._sent_work))
-        # A program that only steps the inner optimizer itself has accepted none.
+        # A program that never calls `step` may train by means that accept none.
         core._kept.accepted_only = self.inner_steps > 0
         try:
             yield
@@ -507,6 +516,25 @@ class DiLoCo:
             stacklevel=3,
         )
         return self
+
+
+def _watch_inner_steps(outer: DiLoCo) -> None:
+    """Has steps take rows along that a program makes with the inner optimizer itself."""
+    inner: Any = outer._optimizer
+    while isinstance(vars(inner).get("optimizer"), torch.optim.Optimizer):  # a library's wrapper
+        inner = inner.optimizer
+    if not (outer._worker.model.tables and hasattr(inner, "_optimizer_step_post_hooks")):
+        return
+    alive = weakref.ref(outer)
+
+    @not_compiled
+    def stepped(optimizer: torch.optim.Optimizer, *_: object) -> None:
+        one = alive()
+        left_out = getattr(optimizer, "found_inf", None)  # a fused optimizer's step, by a scaler
+        if one is not None and one in one._parts.all and not left_out:
+            one._accept_rows()
+
+    weakref.finalize(outer, inner.register_step_post_hook(stepped).remove)
 
 
 def _warn_of_accumulation() -> None:

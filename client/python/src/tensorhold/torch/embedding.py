@@ -24,7 +24,7 @@ from tensorhold.errors import SessionExpiredError, error
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._row_gradients import Backward, Pending, failure_of, logger
-from tensorhold.torch._scaling import note_divisor, report_rows
+from tensorhold.torch._scaling import drop_rows, note_divisor, report_rows
 from tensorhold.torch._schedules import present
 from tensorhold.v1 import types_pb2
 from tensorhold.versions import Version
@@ -185,8 +185,7 @@ class _Rows(torch.nn.Module):
         module around it clears parameters alone."""
         super().zero_grad(set_to_none)
         if self._worker is not None:
-            with self._worker._turn():
-                self._worker.core._kept.forget(self.table)
+            drop_rows(self._worker, self.table)
 
     @not_compiled
     def prefetch(self, ids: torch.Tensor | Ids) -> None:
@@ -434,7 +433,7 @@ class _Rows(torch.nn.Module):
         else:
             gradients = gradients / np.float32(note_divisor(self.client, self.table, self.scaler))
             finite = bool(np.isfinite(gradients).all())
-            report_rows(self.scaler, self._like.device, finite, self._worker)
+            report_rows(self.scaler, self._like.device, finite, self._worker, self.table)
             if not finite:
                 return
         if self._worker is not None and self._worker.core.closed:

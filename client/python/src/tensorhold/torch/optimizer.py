@@ -53,7 +53,7 @@ from tensorhold.torch._row_rates import RowRates
 from tensorhold.torch._saved_groups import aligned
 from tensorhold.torch._scaling import (
     ScaledStep,
-    forget_overflow,
+    drop_rows,
     has_waiting_ranks,
     leaves_step_to,
     stepping_scaler,
@@ -522,9 +522,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """
         if self._overlap is not None:
             self._overlap.give_up()
-        with self.worker._turn():
-            self.worker.core.forget_rows()
-        forget_overflow(self.worker)
+        drop_rows(self.worker)
         self._attempts.clear()
         # Gradients of zeros make steps, also those of parameters that the next batch doesn't use.
         # No attribute is assigned: `self` may be Lightning's wrapper, which forwards only reads.
