@@ -40,7 +40,8 @@ import org.slf4j.LoggerFactory;
  * leader that is to go hands over before it leaves the group.
  *
  * <p>A change of members lasts as long as a new one needs for its copy of the database, so it goes
- * on in the background. There is one at a time: copies would compete for the disk.
+ * on in the background. Shards change one at a time: copies would compete for the disk. The catalog
+ * is small, and waits for none of them.
  */
 final class MembershipReconciler {
   private static final Logger log = LoggerFactory.getLogger(MembershipReconciler.class);
@@ -76,11 +77,13 @@ final class MembershipReconciler {
 
   private final Map<ShardReplica, Scan> scans = new ConcurrentHashMap<>();
 
-  /** The last change of members. */
-  private Future<?> changing = CompletableFuture.completedFuture(null);
+  /** The last change of the catalog's members, and of a shard's. */
+  private Future<?> catalogChange = CompletableFuture.completedFuture(null);
 
-  /** The group that is next. One whose changes fail slowly must not keep the others waiting. */
-  private int turn = CATALOG;
+  private Future<?> shardChange = catalogChange;
+
+  /** The shard that is next. One whose changes fail slowly must not keep the others waiting. */
+  private int turn;
 
   MembershipReconciler(
       RaftNode raft, Server me, CatalogReplica catalog, List<ShardReplica> shards) {
@@ -100,15 +103,13 @@ final class MembershipReconciler {
    * @return failures by group
    */
   Map<String, String> align(Predicate<Server> isReachable, Predicate<String> hasSpace) {
-    for (int i = 0; i <= shards.size() && changing.isDone(); i++) {
-      int group = turn;
-      turn = group + 1 < shards.size() ? group + 1 : CATALOG;
-      if (group == CATALOG) {
-        attempt("catalog", () -> alignCatalog(isReachable));
-      } else {
-        ShardReplica shard = shards.get(group);
-        attempt("shard " + shard.shard(), () -> align(shard, isReachable, hasSpace));
-      }
+    if (catalogChange.isDone()) {
+      catalogChange = attempt("catalog", () -> alignCatalog(isReachable));
+    }
+    for (int i = 0; i < shards.size() && shardChange.isDone(); i++) {
+      ShardReplica shard = shards.get(turn);
+      turn = (turn + 1) % shards.size();
+      shardChange = attempt("shard " + shard.shard(), () -> align(shard, isReachable, hasSpace));
     }
     return Map.copyOf(failures);
   }
@@ -206,7 +207,7 @@ final class MembershipReconciler {
   }
 
   /** Begins a change, and waits some seconds for it. */
-  private void attempt(String name, Change change) {
+  private Future<?> attempt(String name, Change change) {
     FutureTask<Void> task =
         new FutureTask<>(
             () -> {
@@ -218,7 +219,6 @@ final class MembershipReconciler {
               }
               return null;
             });
-    changing = task;
     Thread.ofVirtual().name("members").start(task);
     try {
       task.get(WAIT_SECONDS, TimeUnit.SECONDS);
@@ -231,6 +231,7 @@ final class MembershipReconciler {
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
     }
+    return task;
   }
 
   /** Some servers vote on the catalog, all others listen: each needs it to serve its shards. */
