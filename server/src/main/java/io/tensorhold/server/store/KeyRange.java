@@ -63,20 +63,30 @@ record KeyRange(byte[] from, byte[] end) {
     }
   }
 
-  /** Deletes ranges durably. */
+  /**
+   * Deletes ranges, which are in order, durably. A file of several deletions is compacted with all
+   * that lies between them, so only neighbours share one.
+   */
   static void delete(RocksDB rocks, List<KeyRange> ranges) throws RocksDBException {
     List<byte[]> bounds = new ArrayList<>();
     ranges.forEach(range -> bounds.addAll(List.of(range.from, range.end)));
     rocks.deleteFilesInRanges(rocks.getDefaultColumnFamily(), bounds, false);
     try (WriteOptions write = new WriteOptions().setDisableWAL(true);
         FlushOptions flush = new FlushOptions().setWaitForFlush(true)) {
-      for (KeyRange range : ranges) {
-        if (range.isStored(rocks)) {
-          rocks.deleteRange(write, range.from, range.end);
-          // Each on its own: a file of several would be compacted with all that lies between.
-          rocks.flush(flush);
-        }
+      List<KeyRange> left = ranges.stream().filter(range -> range.isStored(rocks)).toList();
+      for (int next = 0; next < left.size(); ) {
+        KeyRange first = left.get(next);
+        do {
+          rocks.deleteRange(write, left.get(next).from, left.get(next).end);
+        } while (++next < left.size() && first.isNear(left.get(next), rocks));
+        rocks.flush(flush);
       }
     }
+  }
+
+  private boolean isNear(KeyRange later, RocksDB rocks) {
+    return from[0] == later.from[0]
+        && new KeyRange(/* from= */ end, /* end= */ later.from).bytes(rocks)
+            < RocksDbResources.TARGET_FILE_BYTES;
   }
 }

@@ -78,13 +78,17 @@ class ShardStoreTest {
         .allMatch(line -> line.endsWith("(deleted)"));
   }
 
+  private MemorySegment block(float value) {
+    MemorySegment block = arena.allocate(BlockLayout.bytes(WEIGHT_BYTES, 0), 8);
+    BlockLayout.clear(block, 0, WEIGHT_BYTES / Float.BYTES, WEIGHT_BYTES, 0);
+    BlockLayout.weights(block).set(ValueLayout.JAVA_FLOAT_UNALIGNED, 0, value);
+    return block;
+  }
+
   private void flush(long parameter, int first, float value) {
     TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
     for (int number = first; number < first + BLOCKS; number++) {
-      MemorySegment block = arena.allocate(BlockLayout.bytes(WEIGHT_BYTES, 0), 8);
-      BlockLayout.clear(block, 0, WEIGHT_BYTES / Float.BYTES, WEIGHT_BYTES, 0);
-      BlockLayout.weights(block).set(ValueLayout.JAVA_FLOAT_UNALIGNED, 0, value);
-      blocks.put(new BlockKey(parameter, number), block);
+      blocks.put(new BlockKey(parameter, number), block(value));
     }
     MemorySegment state = arena.allocate(1).fill((byte) first);
     store.flush(new FlushBatch(blocks, state, new TreeMap<>(), null, new TreeMap<>()));
@@ -306,6 +310,27 @@ class ShardStoreTest {
     assertThat(store.blocks().live(8, 0, BLOCKS, 1)).isEmpty();
     assertThat(value(7, BLOCKS - 1)).isEqualTo(7);
     assertThat(value(9, 0)).isEqualTo(9);
+  }
+
+  /** Each file costs fsyncs, which pushes wait for. */
+  @Test
+  void deletionsOfManySmallModelsShareAFile() throws IOException {
+    TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
+    IdRanges odd = new IdRanges();
+    for (int parameter = 2; parameter < 40; parameter++) {
+      blocks.put(new BlockKey(parameter, 0), block(parameter));
+      odd.add(parameter | 1, parameter | 1);
+    }
+    store.flush(new FlushBatch(blocks, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
+    long before = lastTableFile();
+    store.free(odd);
+    assertThat(lastTableFile() - before).isLessThan(4);
+    store.close();
+    open();
+    for (int parameter = 2; parameter < 40; parameter += 2) {
+      assertThat(value(parameter, 0)).isEqualTo(parameter);
+      assertThat(store.blocks().live(parameter + 1, 0, BLOCKS, 1)).isEmpty();
+    }
   }
 
   /** They are in the files of flushes, which only further flushes would have compacted. */
