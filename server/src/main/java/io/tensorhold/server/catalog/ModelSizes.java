@@ -19,6 +19,9 @@ public final class ModelSizes {
 
   /** Elements of a parameter. */
   public static long elements(ParameterSpec spec) {
+    if (spec.getDimsList().contains(0L)) {
+      return 0; // the product of the others may overflow
+    }
     long elements = 1;
     for (long dim : spec.getDimsList()) {
       elements = Math.multiplyExact(elements, dim);

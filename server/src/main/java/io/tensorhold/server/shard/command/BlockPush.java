@@ -70,7 +70,7 @@ public record BlockPush(
 
   @Override
   public void retain() {
-    if (received.isEmpty()) {
+    if (isInBuffer()) {
       Objects.requireNonNull(memory).retain();
     } else {
       received.forEach(BlockBuffer::retain);
@@ -79,11 +79,16 @@ public record BlockPush(
 
   @Override
   public void release() {
-    if (received.isEmpty()) {
+    if (isInBuffer()) {
       Objects.requireNonNull(memory).release();
     } else {
       received.forEach(BlockBuffer::release);
     }
+  }
+
+  /** A push without content, as of a step that a fork repeats, has nothing to retain. */
+  private boolean isInBuffer() {
+    return received.isEmpty() && (memory != null || payload.byteSize() > 0);
   }
 
   /** Whether a part gives the step that it was computed at. */
