@@ -270,7 +270,7 @@ final class ReplicaRepair implements AutoCloseable {
             busy.add(shard);
             workers.execute(() -> replaceIfSmaller(shard));
           } else if (asks && followsLog(shard)) {
-            fetcher.discard(shard.shard(), shard.stateMachine().files(), UNUSED);
+            shard.stateMachine().discardCopies(UNUSED);
           }
         } catch (IOException | RuntimeException e) {
           warn(shard, "shard %d: %s".formatted(shard.shard(), e.getMessage()), e);

@@ -228,17 +228,22 @@ public final class SnapshotFetcher implements AutoCloseable {
 
   /**
    * Deletes the unfinished copy of a replica that goes on from its log, as under a new leader whose
-   * log is longer. A whole one stays: the state machine may still offer it to Ratis.
+   * log is longer.
    *
    * @param idle time since the last fetch, in which its copy would have been resumed
+   * @param whole whether a finished one goes too
    */
-  public void discard(int shard, DataFiles.Replica files, Duration idle) throws IOException {
+  public void discard(int shard, DataFiles.Replica files, Duration idle, boolean whole)
+      throws IOException {
     Lock turn = turns.computeIfAbsent(shard, _ -> new ReentrantLock());
     if (turn.tryLock()) {
       try {
         long last = ended.computeIfAbsent(shard, _ -> System.nanoTime());
         if (System.nanoTime() - last >= idle.toNanos()) {
           FileUtil.delete(files.receiving());
+          if (whole) {
+            FileUtil.delete(files.received());
+          }
         }
       } finally {
         turn.unlock();

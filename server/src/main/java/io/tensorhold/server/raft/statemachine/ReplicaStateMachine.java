@@ -13,6 +13,7 @@ import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
@@ -255,6 +256,20 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
               received = snapshot;
               throw new IllegalStateException("no failure: the snapshot is here, and is used next");
             });
+  }
+
+  /**
+   * Deletes copies that a replica which follows its log does not need: an unfinished one, and a
+   * whole one that its own database has overtaken. Should Ratis still ask for that, the database
+   * serves in its place.
+   *
+   * @param idle see {@link SnapshotFetcher#discard}
+   */
+  public void discardCopies(Duration idle) throws IOException {
+    TermIndex here = received;
+    TermIndex own = flushed();
+    boolean overtaken = here != null && own != null && own.getIndex() >= here.getIndex();
+    fetcher.discard(shard, files, idle, overtaken);
   }
 
   @Override

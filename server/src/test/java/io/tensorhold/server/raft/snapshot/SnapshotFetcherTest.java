@@ -492,15 +492,17 @@ class SnapshotFetcherTest {
     try (SnapshotFetcher fetcher = new SnapshotFetcher(line, id -> id, Duration.ofMinutes(1))) {
       line.breaksAfter = 2 << 20;
       assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90)).hasMessage("the line broke");
-      fetcher.discard(0, files(), Duration.ofHours(1));
+      fetcher.discard(0, files(), Duration.ofHours(1), true);
       assertThat(files().receiving()).exists();
-      fetcher.discard(0, files(), Duration.ZERO);
+      fetcher.discard(0, files(), Duration.ZERO, false);
       assertThat(files().receiving()).doesNotExist();
 
       line.breaksAfter = Long.MAX_VALUE;
       var _ = fetcher.fetch(0, files(), "s1", 90);
-      fetcher.discard(0, files(), Duration.ZERO);
+      fetcher.discard(0, files(), Duration.ZERO, false);
       assertThat(files().received()).exists();
+      fetcher.discard(0, files(), Duration.ZERO, true);
+      assertThat(files().received()).doesNotExist();
     }
   }
 }
