@@ -1,9 +1,10 @@
-"""Modules whose state dict has copies: of `get_extra_state`, of a hook, of a metric."""
+"""Modules with code of their own for saving or loading: extra state, hooks, metrics."""
 
 from __future__ import annotations
 
 import pytest
 import torch
+from test_habits import BSP, PLAIN
 from torch import nn
 
 from tensorhold.torch import (
@@ -107,3 +108,70 @@ def test_lazy_layers_take_the_shapes_of_the_model(client, name):
     lazy = torch.nn.Sequential(torch.nn.LazyLinear(2), torch.nn.LazyBatchNorm1d())
     pull_state_dict(client, name, lazy)
     assert lazy.eval()(inputs).equal(net.eval()(inputs))
+
+
+def with_loading_code(kind: str) -> nn.Linear:
+    """A layer whose load transposes or halves its weight."""
+
+    def transpose(_layer, state, *_):
+        state["weight"] = state["weight"].t()
+
+    def halve(layer, *_):
+        layer.weight.data /= 2
+
+    class Inner(nn.Linear):
+        def _load_from_state_dict(self, *arguments):
+            super()._load_from_state_dict(*arguments)
+            halve(self)
+
+    class Outer(nn.Linear):
+        def load_state_dict(self, state):
+            super().load_state_dict(state)
+            halve(self)
+
+    net = {"inner": Inner, "outer": Outer}.get(kind, nn.Linear)(2, 2)
+    if kind == "pre":
+        net.register_load_state_dict_pre_hook(transpose)
+    if kind == "post":
+        net.register_load_state_dict_post_hook(halve)
+    return net
+
+
+LOADING = pytest.mark.parametrize("kind", ["pre", "post", "inner", "outer"])
+
+
+@LOADING
+def test_training_goes_on_from_what_loading_code_has_made_of_a_pull(client, name, kind):
+    stored, net, plain = nn.Linear(2, 2), with_loading_code(kind), with_loading_code(kind)
+    create_from_module(client, name, stored, optimizer=PLAIN, **BSP)
+    plain.load_state_dict(stored.state_dict())
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        assert net.weight.equal(stored.weight)
+        pull_state_dict(client, name, net)
+        net.weight.sum().backward()
+        optimizer.step()
+    torch.testing.assert_close(net.weight, plain.weight - 1)
+
+
+@LOADING
+def test_a_follower_loads_each_version_as_it_is(client, name, kind):
+    stored, net, plain = nn.Linear(2, 2), with_loading_code(kind), with_loading_code(kind)
+    versions = follow(client, name, net)
+    for version in "abc":
+        stored.bias.data += 1
+        client.versions(push_state_dict(client, name, stored.state_dict())).seal(version)
+        next(versions)
+        plain.load_state_dict(stored.state_dict())
+        torch.testing.assert_close(net.state_dict(), plain.state_dict())
+
+
+@pytest.mark.parametrize("form", [torch.Tensor.half, torch.t, torch.tril])
+def test_a_trained_parameter_that_is_saved_in_another_form_is_told(client, name, form):
+    net = nn.Linear(2, 2)
+    net.register_state_dict_post_hook(
+        lambda _, state, *__: state.update(weight=form(state["weight"].detach()))
+    )
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="or changes weight"):
+        RemoteOptimizer(net, worker)

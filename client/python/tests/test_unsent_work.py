@@ -16,6 +16,7 @@ from tensorhold.torch import (
     RemoteOptimizer,
     create_from_module,
     pull_state_dict,
+    push_state_dict,
 )
 
 pytestmark = pytest.mark.long
@@ -162,3 +163,31 @@ def test_steps_of_the_inner_optimizer_itself_take_rows_along(client, name, with_
         optimizer.step()
     outer.sync()
     assert stored(client, name) == (-111, -111)
+
+
+@pytest.mark.parametrize("steps", [0, 1])
+@pytest.mark.parametrize("order", [("load", "push"), ("push", "load"), ("push",)], ids="-".join)
+def test_pushed_values_that_the_module_has_count_once(client, name, with_rows, order, steps):
+    net, worker, outer, backward = with_rows
+    best = {"weight": torch.full((1, 1), 50.0)}
+    backward(7)
+    outer.step()
+    for call in order:
+        if call == "load":
+            net.load_state_dict(best)
+        else:
+            push_state_dict(client, name, best)
+    for _ in range(steps):
+        backward(1)
+        outer.step()
+    worker.close()
+    assert stored(client, name) == ((50 if "load" in order else 43) - steps, -7 - steps)
+
+
+def test_inner_steps_that_a_rerun_cell_drops_are_told(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as first:
+        train(net, DiLoCo(net, SGD(net.parameters(), lr=0.1), first, 100))
+        with client.join(name, 0, 1) as second, pytest.warns(UserWarning, match="are not sent"):
+            DiLoCo(net, SGD(net.parameters(), lr=0.1), second, 100)

@@ -36,7 +36,7 @@ from tensorhold.errors import (
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled, writes
-from tensorhold.torch._loading import load_copies, state_of
+from tensorhold.torch._loading import has_loading_code, load_filled, state_of, warn_of_transformed
 from tensorhold.torch._marks import Mark, checksum
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._sources import source_of
@@ -112,6 +112,9 @@ class Buffers:
         own: list[Named] = [] if module is None else [(module, names)]
         state = {} if module is None else state_of(module)
         known = {names.get(key, key): one for key, one in state.items()}
+        stepped = {key for key in state if names.get(key, key) in trained}
+        if module is not None:
+            warn_of_transformed(module, state, stepped)
         earlier = edits.buffers if edits.diloco is None else None
         kept = earlier._set_by_hand(known) if isinstance(earlier, Buffers) else ()
         self.overwritten = self._take_over(
@@ -121,7 +124,9 @@ class Buffers:
         self._taken: Iterable[str] = self.overwritten
         if module is not None and self.overwritten:
             filled = {key for key in state if names.get(key, key) in worker.model}
-            tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))
+            tell_pulled(worker.core.cluster, worker.model, load_filled(module, state, filled))
+            if has_loading_code(module):  # steps begin at the model's values, whatever it has done
+                self._take_over({k: v for k, v in known.items() if k in trained and k not in kept})
         others = [one for one in edits.modules if not _state([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
         self._marks: dict[str, Mark | None] = {}

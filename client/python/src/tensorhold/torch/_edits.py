@@ -69,6 +69,8 @@ class Outer(Protocol):
 
     def end(self, names: Set[str]) -> None: ...
 
+    def abandon(self, names: Set[str]) -> None: ...
+
     def pulled(self, filled: Filled, through: Model) -> None: ...
 
 
@@ -183,7 +185,7 @@ class Edits:
                 other._peers.add(self)
                 if other.diloco is not None:
                     other.tensors.update(trained)  # they are no buffers of that worker
-                    other.diloco.end(shared)
+                    other.diloco.abandon(shared)
             elif any(other._counts or name in other.outer for name in shared):
                 warnings.warn(
                     f'an open worker of model "{other._core.model.name}" trains these tensors, '

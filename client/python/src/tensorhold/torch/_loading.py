@@ -1,20 +1,22 @@
-"""Entries of a module's state dict that are copies, so that writing to them changes nothing.
+"""Modules for which writing to the entries of their state dict is not the whole of a load.
 
-`get_extra_state`, hooks of `state_dict` and the metrics of torchmetrics give such entries. Only the
-module's `load_state_dict` knows where their values belong.
+`get_extra_state`, hooks of `state_dict` and the metrics of torchmetrics give entries that are
+copies: only `load_state_dict` knows where their values belong. And a load may run code of its own.
 """
 
 from __future__ import annotations
 
 import copy
+import inspect
 import itertools
 import warnings
 from collections.abc import Container, Iterator
 
 import torch
-from torch.nn.modules.module import _IncompatibleKeys
 
+from tensorhold.torch._bulk import same
 from tensorhold.torch._creation import parameters_of
+from tensorhold.torch._holders import place_of
 
 
 def state_of(module: torch.nn.Module) -> dict[str, torch.Tensor]:
@@ -49,12 +51,46 @@ def observer_buffers(module: torch.nn.Module) -> Iterator[str]:
             yield from (name for name, _ in layer.named_buffers(prefix, recurse=False))
 
 
-def load_copies(
+def warn_of_transformed(
+    module: torch.nn.Module, state: dict[str, torch.Tensor], trained: Container[str]
+) -> None:
+    """Warns of a trained parameter that the state dict has in another form."""
+    for name, one in parameters_of(module):
+        saved = state.get(name) if name in trained else None
+        if saved is None or place_of(saved) == place_of(one):
+            continue
+        is_view = one.numel() > 1 and _memory(saved) == _memory(one)
+        if is_view or saved.dtype != one.dtype or not same(saved.cpu(), one.cpu()):
+            warnings.warn(
+                f"the module's state_dict() converts or changes {name}. The store trains that "
+                f"form, and each step puts it in the place of the parameter: convert the state "
+                f"dict where it is saved instead",
+                stacklevel=1,
+            )
+            return
+
+
+def has_loading_code(module: torch.nn.Module) -> bool:
+    """Whether a load runs code of the program, which may change tensors or derive other values."""
+    return _is_programs(module.load_state_dict) or any(
+        layer._load_state_dict_post_hooks or _reads_entries(layer) for layer in module.modules()
+    )
+
+
+def _reads_entries(layer: torch.nn.Module) -> bool:
+    hooks = [getattr(one, "hook", one) for one in layer._load_state_dict_pre_hooks.values()]
+    return any(map(_is_programs, [layer._load_from_state_dict, *hooks]))
+
+
+def _is_programs(code: object) -> bool:
+    """PyTorch's own code only converts the entries of its earlier releases."""
+    return str(getattr(code, "__module__", "")).partition(".")[0] not in ("torch", "tensorhold")
+
+
+def load_filled(
     module: torch.nn.Module, state: dict[str, torch.Tensor], filled: Container[str]
 ) -> list[torch.Tensor]:
-    """Has a module load its state dict if an entry that has new values is a copy.
-
-    Otherwise only the hooks are called that follow a load: they may derive other values.
+    """Has a module load its state dict, if it has loading code, or a filled entry is a copy.
 
     Args:
         state: its `state_of`.
@@ -64,16 +100,18 @@ def load_copies(
         The parameters that have got new values through their copies.
     """
     copies = copies_in(module, state)
-    if not any(name in filled for name in copies):
-        for layer in reversed(list(module.modules())):  # inner ones first, as a load does
-            for hook in layer._load_state_dict_post_hooks.values():
-                hook(layer, _IncompatibleKeys([], []))
+    if not any(name in filled for name in copies) and not has_loading_code(module):
         return []
+    layers = module.named_modules(remove_duplicate=False)
+    read = tuple(path and f"{path}." for path, layer in layers if _reads_entries(layer))
     loaded = copy.copy(state)  # with its `_metadata`, the versions of the layers
-    for name in copies:
-        if name not in filled:  # it may have fewer digits than the module has
+    for name, one in state.items():
+        if name in filled and name not in copies:  # loading code expects memory of its own
+            loaded[name] = one.detach().clone() if name.startswith(read) else one.detach()
+        elif name in copies and name not in filled:  # it may have fewer digits than the module has
             del loaded[name]
-    module.load_state_dict(loaded, strict=False)
+    lenient = len(inspect.signature(module.load_state_dict).parameters) > 1  # not each override
+    module.load_state_dict(loaded, **({"strict": False} if lenient else {}))
     return [one for name, one in parameters_of(module) if name in copies and name in filled]
 
 

@@ -46,6 +46,12 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         """Tensors whose state was pulled. Its changes count, also if they leave the groups."""
         self._replaced: set[str] | None = None
         """Names that the optimizer has had since its whole state was replaced; None: it was not."""
+        self._popped: set[torch.Tensor] = set()
+        """Tensors whose state was removed while they were in no group."""
+
+    @property
+    def _had(self) -> set[torch.Tensor]:
+        return set(self._tensors.values())
 
     def note_replaced(self) -> None:
         """Has tensors that are added later begin without a state, whatever the store has."""
@@ -106,6 +112,10 @@ class StoredState(defaultdict[torch.Tensor, Any]):
             super().update(pulled | dict(super().items()))
             self._pulled.add(pulled)
             self._shown = self._shown | new
+        for one in self._popped & self._had:
+            self._popped.remove(one)
+            if one not in given:
+                self.pop(one, None)
         if self._replaced is not None:
             for name in self._tensors.keys() - self._replaced:
                 if self._tensors[name] not in given:
@@ -154,6 +164,8 @@ class StoredState(defaultdict[torch.Tensor, Any]):
             return dict.get(self._look(), key, default)
 
     def pop(self, *arguments: Any) -> Any:
+        if arguments and torch.is_tensor(arguments[0]) and arguments[0] not in self._had:
+            self._popped.add(arguments[0])
         return dict.pop(self._look(), *arguments)
 
     def popitem(self) -> tuple[Any, Any]:

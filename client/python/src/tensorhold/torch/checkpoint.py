@@ -60,6 +60,8 @@ logger = logging.getLogger("tensorhold")
 OBJECTS = ".objects"
 _DICTS: dict[str, type[Any]] = {"Counter": Counter, "OrderedDict": OrderedDict}
 """Kinds of dicts that come back as such; others come back plain."""
+_PLACEHOLDER = "no tensors"
+"""Name of the empty tensor of a checkpoint without others: a model needs one."""
 _TEXT = "json"
 _RANK = "tensorhold.checkpoint_rank"
 """Metadata of a checkpoint that was saved with `use_collectives=False`: whose part it is."""
@@ -176,7 +178,7 @@ class StoreWriter(StorageWriter):
                 self._warn_of_other_rank()
             delete_checkpoint(self._client, self._name)
         # A model has a parameter at least; a checkpoint may have objects only.
-        tensors = with_codecs(self._codec, tensors) or {"no tensors": Tensor((0,))}
+        tensors = with_codecs(self._codec, tensors) or {_PLACEHOLDER: Tensor((0,))}
         self._model = self._client.create_model(
             self._name,
             tensors,
@@ -308,6 +310,7 @@ class StoreReader(StorageReader):
                 ],
             )
             for one in model.values()
+            if (one.name, one.shape) != (_PLACEHOLDER, (0,))
         }
         tensors |= {alias: tensors[model[alias].name] for alias in model.aliases}
         paths = {key: (key,) for key in tensors}

@@ -6,7 +6,7 @@ import operator
 import sys
 import warnings
 import weakref
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -18,6 +18,7 @@ from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.model import Model
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._compiler import not_compiled
+from tensorhold.torch._dilocos import DiLoCos
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._exchange import require_shapes
 from tensorhold.torch._holders import Filled, add_holder
@@ -103,7 +104,7 @@ class DiLoCo:
             for name in self._tensors.keys() - trainable:
                 self._untrainable[name] = self._tensors.pop(name)
         known = worker.core.before_leaving
-        parts = known if isinstance(known, _Parts) else _Parts()
+        parts = known if isinstance(known, DiLoCos) else DiLoCos()
         self._parts = parts
         self._module, self._names = module, names
         self._optimizer = optimizer
@@ -141,6 +142,8 @@ class DiLoCo:
         self._pending: int | None = None
         """The outer step that was sent, until its values are taken over or it is refused."""
         self._unsent_steps = self._unsent_samples = 0
+        self._pushed: dict[str, torch.Tensor] = {}
+        """Values that the program has pushed since the last step, and that the tensors lack."""
         if self._worker.model.consistency == "quorum":
             self._pull_unseen()
         self._parts.add(self)
@@ -182,6 +185,24 @@ class DiLoCo:
                 self._received[name] = one.detach().to("cpu", torch.float32, copy=True).contiguous()
                 if name in self._sent:
                     self._sent[name] = self._received[name]
+
+    def _note_pushed(self, values: Mapping[str, torch.Tensor]) -> None:
+        """Has the inner steps begin anew at pushed values that the tensors have, now or later."""
+        pushed = self._pushed | {
+            name: values[name].detach().to("cpu", one.dtype, copy=True)
+            for name, one in self._tensors.items()
+            if name in values
+        }
+        held = {name for name, one in pushed.items() if self._tensors[name].cpu().equal(one)}
+        self._pushed = {name: one for name, one in pushed.items() if name not in held}
+        if tensors := {self._tensors[name] for name in held}:
+            self._pulled(tensors.__contains__, self._worker.model)
+
+    def _settle_pushed(self) -> None:
+        """Before a step: tensors that lack pushed values still have their changes added to them."""
+        if self._pushed:
+            self._note_pushed({})
+            self._pushed = {}
 
     def _add_thawed(self) -> None:
         """Has outer steps train the tensors that require gradients now."""
@@ -323,6 +344,7 @@ class DiLoCo:
         _warn_of_accumulation()
         if self not in self._parts.all:
             self._take_turn()
+        self._settle_pushed()
         self._add_thawed()
         self._warn_of_untrainable()
         self._warn_of_added()
@@ -356,6 +378,7 @@ class DiLoCo:
         """
         if self not in self._parts.all:
             self._take_turn()
+        self._settle_pushed()
         self._warn_of_bypassed()
         for other in self._parts.all:
             if other is not self:  # this step would take the number of its pending one
@@ -415,6 +438,7 @@ class DiLoCo:
             self._assign(self._assigning)
         elif not failed and self._made_unseen():
             await self._catch_up()
+        self._settle_pushed()
         received = self._received
         # Rows go with the worker's next step. If it leaves, its last DiLoCo has to make one.
         has_rows = core.closed and self is self._parts.all[-1] and core._kept.has_accepted()
@@ -546,53 +570,3 @@ def _warn_of_accumulation() -> None:
             "prepared inner optimizer, as in DiLoCo(net, accelerator.prepare(inner), worker, 50)",
             stacklevel=3,
         )
-
-
-class _Parts:
-    """The DiLoCos of a worker, such as those of a generator and a discriminator.
-
-    Called when the worker leaves, it sends what each has left.
-    """
-
-    def __init__(self) -> None:
-        self.trained: set[str] = set()
-        """Names that any of them trains, and that none may assign as a buffer."""
-        self.all: list[DiLoCo] = []
-        self.refused: int | None = None
-        """Number of the latest outer step, if it was refused, as for a NaN."""
-        self.in_round = False
-        """Whether inner steps were made since another optimizer last ended the round."""
-
-    def add(self, new: DiLoCo) -> None:
-        """Adds one whose tensors no other trains."""
-        self.all = [*self.all, new]
-        self.trained.update(new._tensors)
-
-    def __contains__(self, name: object) -> bool:
-        return name in self.trained
-
-    def tensors(self) -> dict[str, torch.Tensor]:
-        """Those that any of them trains, by their names in the model."""
-        return {name: tensor for one in self.all for name, tensor in [*one._tensors.items()]}
-
-    def end(self, names: Set[str]) -> None:
-        """Ends those that train any of these tensors."""
-        self.all = [one for one in self.all if names.isdisjoint(one._tensors)]
-        self.trained.intersection_update(name for one in self.all for name in one._tensors)
-
-    def pulled(self, filled: Filled, through: Model) -> None:
-        """Takes the values of some tensors for the store's: they have just come from there."""
-        for one in self.all:
-            one._pulled(filled, through)
-        tensors = self.tensors().values()
-        if self.in_round and tensors and all(map(filled, tensors)):
-            pending = any(one._pending is not None for one in self.all)
-            self.all[0]._worker.core._kept.forget_accepted(tried=not pending)
-
-    def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
-        """Nothing: a round's changes are added to whatever the store has."""
-
-    async def __call__(self) -> None:
-        for one in self.all:
-            await one._sync_rest()
-        self.in_round = False

@@ -37,7 +37,7 @@ from tensorhold.torch._holders import (
     tell_pulled,
     tell_pushed,
 )
-from tensorhold.torch._loading import load_copies, observer_buffers, state_of, warn_of_renamed
+from tensorhold.torch._loading import load_filled, observer_buffers, state_of, warn_of_renamed
 from tensorhold.torch._progress import in_portions
 from tensorhold.torch._sources import remember
 from tensorhold.versions import Version
@@ -438,8 +438,10 @@ def pull_state_dict(
     for some in in_portions(values.arrays, f"from {known.name}", progress):
         client.pull(known, some, codec=codec, out=values.arrays, version=version)
     values.fill(values.arrays)
-    if version is None:
-        tell_pulled(client.core.cluster, known, values.tensors())
+    for filled in values.tensors, values.load:  # what loading code changes is the program's edit
+        tensors = filled()
+        if version is None:
+            tell_pulled(client.core.cluster, known, tensors)
     return values.state_dict() | (_table_rows.pull(client, known, version) if rows else {})
 
 
@@ -451,6 +453,7 @@ class _Destination:
     Args:
         into: a module or state dict; None: new tensors.
         dtype: of new floating-point tensors.
+        apart: whether `arrays` never share memory with the tensors.
     """
 
     def __init__(
@@ -459,20 +462,19 @@ class _Destination:
         into: torch.nn.Module | Mapping[str, torch.Tensor] | None,
         strict: bool,
         dtype: torch.dtype | None,
+        apart: bool = False,
     ) -> None:
         self._names = {key: [key] for key in model}
         tied = _tied_of(model)
         for alias, first in tied.items():
             self._names[first].append(alias)
         self._load: Callable[[Container[str]], list[torch.Tensor]] | None = None
-        self._loaded: list[torch.Tensor] = []
-        """Parameters that were filled through copies in the state dict."""
         if isinstance(into, torch.nn.Module):
             module, into = into, state_of(into)
             for key in observer_buffers(module):  # a copy is loaded, which resizes the buffer
                 if key in into and key in model and into[key].shape != model[key].shape:
                     into[key] = into[key].new_empty(model[key].shape)
-            self._load = partial(load_copies, module, into)
+            self._load = partial(load_filled, module, into)
         self._given = into
         self._dtype = dtype
         if self._given is not None:
@@ -500,6 +502,8 @@ class _Destination:
                     one.materialize(model[key].shape)
             if targets or self._given is None:
                 first_of = next(iter(self._written(key)), None)
+                if apart and first_of is not None:
+                    first_of = torch.empty_like(first_of, device="cpu")
                 self._made[key], self.arrays[key] = _place(model[key], first_of, dtype)
 
     def _targets(self, key: str) -> list[torch.Tensor]:
@@ -528,12 +532,16 @@ class _Destination:
                     target.copy_(self._made[key])
                 elif not target.is_inference():  # or backward would use it for an earlier forward
                     torch.autograd.graph.increment_version(target)
-        if self._load is not None:
-            self._loaded = self._load({name for key in self._made for name in self._names[key]})
+
+    @torch.no_grad()
+    def load(self) -> list[torch.Tensor]:
+        """Ends the load of a module; returns the parameters that were filled through copies."""
+        filled = {name for key in self._made for name in self._names[key]}
+        return [] if self._load is None else self._load(filled)
 
     def tensors(self) -> list[torch.Tensor]:
         """Those that take the values, of a module or state dict that was given."""
-        return [one for key in self._made for one in self._targets(key)] + self._loaded
+        return [one for key in self._made for one in self._targets(key)]
 
     def state_dict(self) -> dict[str, torch.Tensor]:
         """The tensors by all their names."""

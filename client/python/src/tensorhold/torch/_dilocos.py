@@ -1,0 +1,73 @@
+"""All DiLoCos of one worker, as pulls, pushes and its other optimizers see them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Set
+from typing import TYPE_CHECKING
+
+import torch
+
+from tensorhold.model import Model
+from tensorhold.torch._holders import Filled
+
+if TYPE_CHECKING:
+    from tensorhold.torch.diloco import DiLoCo
+
+
+class DiLoCos:
+    """The DiLoCos of a worker, such as those of a generator and a discriminator.
+
+    Called when the worker leaves, it sends what each has left.
+    """
+
+    def __init__(self) -> None:
+        self.trained: set[str] = set()
+        """Names that any of them trains, and that none may assign as a buffer."""
+        self.all: list[DiLoCo] = []
+        self.refused: int | None = None
+        """Number of the latest outer step, if it was refused, as for a NaN."""
+        self.in_round = False
+        """Whether inner steps were made since another optimizer last ended the round."""
+
+    def add(self, new: DiLoCo) -> None:
+        """Adds one whose tensors no other trains."""
+        self.all = [*self.all, new]
+        self.trained.update(new._tensors)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self.trained
+
+    def tensors(self) -> dict[str, torch.Tensor]:
+        """Those that any of them trains, by their names in the model."""
+        return {name: tensor for one in self.all for name, tensor in [*one._tensors.items()]}
+
+    def end(self, names: Set[str]) -> None:
+        """Ends those that train any of these tensors."""
+        self.all = [one for one in self.all if names.isdisjoint(one._tensors)]
+        self.trained.intersection_update(name for one in self.all for name in one._tensors)
+
+    def pulled(self, filled: Filled, through: Model) -> None:
+        """Takes the values of some tensors for the store's: they have just come from there."""
+        for one in self.all:
+            one._pulled(filled, through)
+        tensors = self.tensors().values()
+        if self.in_round and tensors and all(map(filled, tensors)):
+            pending = any(one._pending is not None for one in self.all)
+            self.all[0]._worker.core._kept.forget_accepted(tried=not pending)
+
+    def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
+        """Keeps changes that a push has stored from being sent a second time."""
+        for one in self.all:
+            one._note_pushed(values)
+
+    def abandon(self, names: Set[str]) -> None:
+        """Ends those that train any of these tensors, for another worker."""
+        for one in self.all:
+            if one._unsent_steps and not names.isdisjoint(one._tensors):
+                one._warn_of_unsent("another worker takes over its tensors; call sync() before")
+        self.end(names)
+
+    async def __call__(self) -> None:
+        for one in self.all:
+            await one._sync_rest()
+        self.in_round = False
