@@ -5,8 +5,11 @@ import static org.assertj.core.api.Assertions.assertThat;
 import io.grpc.ManagedChannel;
 import io.grpc.Status;
 import io.tensorhold.client.ClientOptions;
+import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.examples.LocalCluster;
+import io.tensorhold.proto.v1.BlocksGrpc;
 import io.tensorhold.proto.v1.CatalogGrpc;
 import io.tensorhold.proto.v1.ClusterGrpc;
 import io.tensorhold.proto.v1.CreateModelRequest;
@@ -15,6 +18,7 @@ import io.tensorhold.proto.v1.MeasureModelRequest;
 import io.tensorhold.proto.v1.MeasureSharingRequest;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Permission;
+import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.RenameModelRequest;
 import io.tensorhold.proto.v1.VersionsGrpc;
 import io.tensorhold.wire.BearerToken;
@@ -25,7 +29,10 @@ import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
@@ -92,6 +99,40 @@ class LargeModelCallsTest {
     CreateModelRequest request = CreateModelRequest.newBuilder().setSpec(spec).build();
     assertThat(atOnce(4, () -> CatalogGrpc.newFutureStub(channel).createModel(request)))
         .contains(Status.Code.RESOURCE_EXHAUSTED);
+  }
+
+  @Test
+  void theServerOutlivesTheFirstCallsOfModelsWithMuchMetadata() throws Exception {
+    ModelSpec.Builder spec = ManyTensorsTest.experts("noted", 1).toBuilder();
+    for (int i = 0; i < 250_000; i++) {
+      spec.putMetadata(Integer.toString(i, 36), "");
+    }
+    ModelHandle model = client.create(spec.build());
+    PullRequest.Builder pull = PullRequest.newBuilder().setModelId(model.id());
+    pull.addBlocksBuilder().setParameterId(model.parameters().iterator().next().id()).setCount(1);
+    PullRequest request = pull.build();
+    try (ExecutorService threads = Executors.newVirtualThreadPerTaskExecutor()) {
+      Callable<Object> call = () -> BlocksGrpc.newBlockingStub(channel).pull(request).next();
+      assertThat(atOnce(32, () -> threads.submit(call))).containsOnly(Status.Code.OK);
+    }
+  }
+
+  @Test
+  void theServerOutlivesTheAccessChecksOfEditions() throws Exception {
+    ModelVersions base = client.versions(client.create(ManyTensorsTest.experts("base", 40_000)));
+    var _ = base.seal("v");
+    CreateModelRequest.Builder edition = CreateModelRequest.newBuilder().setEditionOf(1);
+    edition.getSpecBuilder().setName("edition");
+    edition.getBaseBuilder().setModelId(base.fork("v", "fork").id());
+    BearerToken admin = BearerToken.of(client.access().init(false));
+    try (TensorholdClient operator =
+        TensorholdClient.connect(new ClientOptions(List.of(server.address(0))).withToken(admin))) {
+      List<Grant> grants = List.of(AccessTest.grant(Permission.MANAGE, "*"));
+      BearerToken eve = BearerToken.of(operator.access().createToken("eve", null, grants));
+      var catalog = CatalogGrpc.newFutureStub(channel).withInterceptors(new TokenHeader(eve));
+      assertThat(atOnce(64, () -> catalog.createModel(edition.build())))
+          .doesNotContain(Status.Code.OK);
+    }
   }
 
   @Test

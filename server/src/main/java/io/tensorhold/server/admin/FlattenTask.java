@@ -45,16 +45,18 @@ final class FlattenTask implements CleanupTask {
   private final Map<Long, Long> placedAs = new HashMap<>();
 
   FlattenTask(PendingFlatten due, int shards) {
-    Model fork = due.fork().created();
+    this.shards = shards;
+    this.due = due;
+    this.heirs = due.fork().inspect(this::findHeirs);
+  }
+
+  private List<ParameterRecord> findHeirs(Model fork) {
     for (ParameterSpec one : fork.getSpec().getParametersList()) {
       placedAs.put(one.getId(), one.getPlacedAs() == 0 ? one.getId() : one.getPlacedAs());
     }
-    this.shards = shards;
-    this.due = due;
-    this.heirs =
-        ParameterRecords.of(fork).values().stream()
-            .filter(parameter -> parameter.parent(due.version()) != null)
-            .toList();
+    return ParameterRecords.of(fork).values().stream()
+        .filter(parameter -> parameter.parent(due.version()) != null)
+        .toList();
   }
 
   @Override

@@ -107,7 +107,8 @@ public final class RowEvictor implements AutoCloseable {
     long now = shard.state().rows().logTime(); // a reading that is far off does not count
     for (StoredModel model : models) {
       boolean hiding = node.catalog().state().hidesRows(model);
-      for (ParameterSpec table : evicting(model.decode().getSpec().getParametersList())) {
+      for (ParameterSpec table :
+          model.inspect(one -> evicting(one.getSpec().getParametersList()))) {
         if (!paused(model.id()) && shard.leadership().leads()) {
           EvictionPass pass = new EvictionPass(shard, table, node.shardCount(), now, hiding);
           String rows = "the rows of table " + table.getId();

@@ -83,13 +83,13 @@ public final class SharingReport {
             states.add(new State(stored.id(), version.getId()));
           }
         }
-        stored.inspect(model -> report.addReaders(model, states));
+        var _ = stored.inspect(model -> report.addReaders(model, states));
       }
     }
     return report.sum();
   }
 
-  private void addReaders(Model model, List<State> states) {
+  private SharingReport addReaders(Model model, List<State> states) {
     for (State state : states) {
       rows.reach(model, state.version);
       ofStates.put(state, new long[2]);
@@ -101,6 +101,7 @@ public final class SharingReport {
         families.computeIfAbsent(placed, _ -> new ArrayList<>()).add(reader);
       }
     }
+    return this;
   }
 
   /** Counts the blocks of some parameters side by side, one index after another. */

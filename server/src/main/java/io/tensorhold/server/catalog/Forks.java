@@ -15,8 +15,6 @@ import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
-import java.util.stream.Collectors;
 
 /**
  * Copy-on-write forks: models that start as a version of another one.
@@ -125,17 +123,8 @@ final class Forks {
     }
   }
 
-  /** The versions that an edition may begin with in place of its base; see {@link #inherit}. */
-  static Set<Long> shortcuts(ModelSpec edition, ModelSpec base) {
-    return base.getParametersList().stream()
-        .filter(parameter -> parameter.getParentsCount() >= editionDepth(edition))
-        .flatMap(
-            parameter -> parameter.getParentsList().stream()) // a flatten can make any the last
-        .map(Parent::getVersion)
-        .collect(Collectors.toSet());
-  }
-
-  private static int editionDepth(ModelSpec edition) {
+  /** Parents of a base's parameter from which on an edition begins with the last of them. */
+  static int editionDepth(ModelSpec edition) {
     return Math.clamp(
         Limits.EDITION_PARENTS / Math.max(1, edition.getParametersCount()),
         2,

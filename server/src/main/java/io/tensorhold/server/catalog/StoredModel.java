@@ -23,7 +23,9 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.stream.Collectors;
+import java.util.stream.IntStream;
 
 /**
  * A model in the catalog, with its specification as encoded bytes, which take a fifth of the memory
@@ -42,13 +44,20 @@ public final class StoredModel {
   /** More than an encoded optimizer has with all its options, and those of its schedule. */
   private static final int MAX_OPTIMIZER_BYTES = 1024;
 
+  /** Of a specification that any number of calls may decode at once: up to a MiB as objects. */
+  private static final int SMALL_BYTES = 32 << 10;
+
   /** Held to decode a specification for a call, so that many calls take the heap of one. */
   private static final Object DESCRIBING = new Object();
 
   private final CatalogModel model;
   private final Summary summary;
 
-  /** Properties that need no decoding. */
+  /**
+   * Properties that need no decoding.
+   *
+   * @param depths for each of the parents, the most parents of a parameter that reads its version
+   */
   private record Summary(
       String name,
       ParameterIds ids,
@@ -61,7 +70,8 @@ public final class StoredModel {
       long storedBytes,
       boolean checkpointed,
       boolean evicting,
-      List<Parent> parents) {
+      List<Parent> parents,
+      List<Integer> depths) {
     Summary named(String other) {
       return new Summary(
           other,
@@ -75,7 +85,8 @@ public final class StoredModel {
           storedBytes,
           checkpointed,
           evicting,
-          parents);
+          parents,
+          depths);
     }
 
     static Summary of(ModelSpec spec) {
@@ -86,6 +97,7 @@ public final class StoredModel {
       boolean tables = false;
       boolean evicting = false;
       Map<Long, Parent> parents = new LinkedHashMap<>();
+      Map<Long, Integer> depths = new LinkedHashMap<>();
       for (ParameterSpec parameter : spec.getParametersList()) {
         elements += parameter.getAttachment() ? 0 : ModelSizes.elements(parameter);
         attachments.set(place++, parameter.getAttachment());
@@ -94,6 +106,7 @@ public final class StoredModel {
         evicting |= parameter.hasTable() && parameter.getTable().hasEviction();
         for (Parent parent : parameter.getParentsList()) {
           parents.putIfAbsent(parent.getVersion(), parent);
+          depths.merge(parent.getVersion(), parameter.getParentsCount(), Math::max);
         }
       }
       return new Summary(
@@ -108,7 +121,8 @@ public final class StoredModel {
           bytes,
           spec.getDurability() == Durability.CHECKPOINTED,
           evicting,
-          List.copyOf(parents.values()));
+          List.copyOf(parents.values()),
+          List.copyOf(depths.values()));
     }
   }
 
@@ -169,7 +183,7 @@ public final class StoredModel {
   }
 
   /** The whole model, as clients see it. */
-  public Model decode() {
+  Model decode() {
     return decode(model);
   }
 
@@ -197,15 +211,28 @@ public final class StoredModel {
         .build();
   }
 
-  /** Has something look at the model as {@link #created}, and keep little of it: one at a time. */
-  public void inspect(Consumer<Model> look) {
+  /**
+   * Derives something from the model as {@link #created}; of large models, one at a time. Other
+   * packages have no other way to its specification, so that no burst of calls ends the heap.
+   *
+   * @param derive takes no lock, and keeps little of the model
+   */
+  public <T> T inspect(Function<Model, T> derive) {
+    if (!isLarge()) {
+      return derive.apply(created());
+    }
     synchronized (DESCRIBING) {
-      look.accept(created());
+      return derive.apply(created());
     }
   }
 
+  /** Whether decoding it takes much time and heap, for its parameters or for anything else. */
+  public boolean isLarge() {
+    return model.getSpec().size() > SMALL_BYTES;
+  }
+
   /** The whole model with the hyper-parameters that it was created with, which its shards know. */
-  public Model created() {
+  Model created() {
     return decode(model.toBuilder().clearHyper().build());
   }
 
@@ -303,7 +330,11 @@ public final class StoredModel {
 
   /** Versions of its ancestors whose values an edition that is based on it may begin with. */
   public Set<Long> shortcuts(ModelSpec edition) {
-    return parents().isEmpty() ? Set.of() : Forks.shortcuts(edition, spec());
+    // Not only the last parent, which Forks.inherit takes: a flatten can make any the last.
+    return IntStream.range(0, summary.parents.size())
+        .filter(i -> summary.depths.get(i) >= Forks.editionDepth(edition))
+        .mapToObj(i -> summary.parents.get(i).getVersion())
+        .collect(Collectors.toSet());
   }
 
   /** Unique in the cluster, and never reused. */

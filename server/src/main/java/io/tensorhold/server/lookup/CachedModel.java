@@ -38,7 +38,16 @@ public record CachedModel(
   }
 
   static CachedModel of(StoredModel stored) {
-    Model.Builder slim = stored.created().toBuilder();
+    Model model = stored.inspect(CachedModel::slim);
+    return new CachedModel(
+        model,
+        ParameterRecords.of(model),
+        StepNeeds.of(model.getSpec()),
+        ModelHyper.of(model.getSpec(), stored.hyper()));
+  }
+
+  private static Model slim(Model created) {
+    Model.Builder slim = created.toBuilder();
     slim.getSpecBuilder().clearMetadata().clearAliases().clearFiles();
     ModelSpec.Builder spec = slim.getSpecBuilder();
     if (hasIdleSchedule(spec.getOptimizer())) {
@@ -49,12 +58,7 @@ public record CachedModel(
         spec.getParametersBuilder(i).getOptimizerBuilder().clearSchedule();
       }
     }
-    Model model = slim.build();
-    return new CachedModel(
-        model,
-        ParameterRecords.of(model),
-        StepNeeds.of(model.getSpec()),
-        ModelHyper.of(model.getSpec(), stored.hyper()));
+    return slim.build();
   }
 
   /** A schedule without an optimizer is not checked, so it can have any size. */

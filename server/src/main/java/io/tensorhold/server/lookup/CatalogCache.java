@@ -171,7 +171,7 @@ public final class CatalogCache {
     }
     long size = MODEL + (long) model.parameters() * (PARENTS + model.parents().size()) / PARENTS;
     size += model.hyper().size(); // a group takes about as much as a parameter
-    if (size <= SMALL) {
+    if (size <= SMALL && !model.isLarge()) {
       return add(model.id(), new Entry(CachedModel.of(model), size, -1));
     }
     synchronized (decoding) {
@@ -228,9 +228,15 @@ public final class CatalogCache {
     }
   }
 
-  /** Whether a model is cached, so that finding it takes no time. */
+  /** Whether a model is cached as it is now, so that finding it takes no time. */
   public boolean isCached(long model) {
-    return models.containsKey(model);
+    Entry entry = models.get(model);
+    return entry != null && (entry.validAt == state.appliedIndex() || isCurrent(entry, model));
+  }
+
+  private boolean isCurrent(Entry entry, long id) {
+    StoredModel stored = state.byId(id);
+    return stored != null && entry.isCurrent(stored);
   }
 
   private static int slot(long session) {

@@ -27,15 +27,25 @@ final class ForkedSteps {
 
   /** The last step of a rank in the version that a model forks; 0 if that is not known. */
   static long last(Model model, int rank, CatalogState catalog, ShardState shard) {
-    Base base = model.getBase();
-    StoredModel parent = resumes(model, rank) ? catalog.byId(base.getModelId()) : null;
+    return lastIn(resumed(model, rank), rank, catalog, shard);
+  }
+
+  /** The version whose steps a rank resumes; without one, the base of no model. */
+  private static Base resumed(Model model, int rank) {
+    return resumes(model, rank) ? model.getBase() : Base.getDefaultInstance();
+  }
+
+  private static long lastIn(Base base, int rank, CatalogState catalog, ShardState shard) {
+    StoredModel parent = catalog.byId(base.getModelId());
     if (parent == null || !shard.seals(parent.ids().first()).containsKey(base.getVersion())) {
       return 0;
     }
     byte[] steps = shard.seal(parent.ids().first(), base.getVersion()).steps();
     RankProgress sealed = steps.length == 0 ? null : ModelSteps.of(steps).rank(rank);
     // A parent that the rank has never joined may be a fork itself.
-    return sealed != null ? sealed.clock() : last(parent.created(), rank, catalog, shard);
+    return sealed != null
+        ? sealed.clock()
+        : lastIn(parent.inspect(one -> resumed(one, rank)), rank, catalog, shard);
   }
 
   /** Whether a push belongs to such a step. */

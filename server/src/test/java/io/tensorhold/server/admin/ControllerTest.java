@@ -142,7 +142,7 @@ class ControllerTest {
       var spec = create.getCreateBuilder().getSpecBuilder().setName("base");
       spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(1);
       long id = node.catalog().append(create.build()).join().getModel().getId();
-      Model base = Objects.requireNonNull(node.catalog().state().byId(id)).created();
+      Model base = Objects.requireNonNull(node.catalog().state().byId(id)).inspect(model -> model);
       spec.setName("fork");
       create
           .getCreateBuilder()

@@ -117,6 +117,7 @@ class CatalogCacheTest {
     CatalogCommand.Builder publish = CatalogCommand.newBuilder();
     publish.getPublishBuilder().setModelId(id);
     apply(publish);
+    assertThat(cache.isCached(id)).as("it is to be decoded again").isFalse();
     assertThat(cache.model(id, false)).isSameAs(cache.model(id, true));
 
     CatalogCommand.Builder delete = CatalogCommand.newBuilder();
