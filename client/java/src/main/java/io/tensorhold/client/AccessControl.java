@@ -211,10 +211,12 @@ public final class AccessControl {
     }
   }
 
-  /** With fewer servers than replicas of a shard, only voters have it; the others serve nothing. */
+  /** With fewer servers than replicas of a shard, those that hold nothing may lack it. */
   private static boolean hasCatalog(ClusterMap map, Server server) {
     return map.getServersCount() >= map.getReplication()
-        || map.getCatalogReplicasList().contains(server.getId());
+        || map.getCatalogReplicasList().contains(server.getId())
+        || map.getShardsList().stream()
+            .anyMatch(shard -> shard.getReplicasList().contains(server.getId()));
   }
 
   private Answer ask(Server server, AccessRules changed, BearerToken token) {

@@ -11,8 +11,10 @@ import io.tensorhold.server.raft.ratis.FirstCopy;
 import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
@@ -244,12 +246,14 @@ final class MembershipReconciler {
     }
     List<Server> voters = withMe(servers(map, map.getCatalogReplicasList()));
     requireShardsLeft(groups.members(group), ids(voters));
-    List<Server> listeners = new ArrayList<>();
-    if (map.getServersCount() >= map.getReplication()) { // before that the others hold no shards
-      listeners.addAll(map.getServersList());
-      listeners.removeAll(voters);
-    }
+    List<Server> listeners = new ArrayList<>(map.getServersList());
+    listeners.removeAll(voters);
     List<String> listening = groups.listeners(group);
+    if (map.getServersCount() < map.getReplication()) { // so servers that join get no shards
+      Set<String> serving = new HashSet<>(listening);
+      map.getShardsList().forEach(shard -> serving.addAll(shard.getReplicasList()));
+      listeners.removeIf(server -> !serving.contains(server.getId()));
+    }
     listeners.removeIf(
         server ->
             !listening.contains(server.getId())

@@ -27,6 +27,24 @@ class LeavingVoterTest {
         && node.shard(0).members().equals(List.of(voters));
   }
 
+  @Test
+  void listenerStaysWhenFewerServersAreLeftThanReplicas(@TempDir Path directory)
+      throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode a = nodes.node("a");
+      nodes.join("d");
+      until("a listener", () -> aligns(a, "a", "b", "c") && nodes.node("d").isCatalogMember());
+      remove(a, "c");
+      until("two voters", () -> aligns(a, "a", "b"));
+      remove(a, "b");
+      until("one voter", () -> aligns(a, "a"));
+      CatalogCommand.Builder create = CatalogCommand.newBuilder();
+      create.getCreateBuilder().getSpecBuilder().setName("m");
+      long id = a.catalog().append(create.build()).join().getModel().getId();
+      until("the listener has the model", () -> nodes.node("d").catalog().state().byId(id) != null);
+    }
+  }
+
   /**
    * A server ends when it has left the catalog, and a shard of two voters can't go on without it.
    */
