@@ -11,6 +11,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -45,6 +46,9 @@ final class PayloadLog implements AutoCloseable {
    * where the file grows.
    */
   private static final int MAX_SPARES = 64;
+
+  /** Time without a write after which they are deleted. */
+  private static final Duration IDLE = Duration.ofMinutes(5);
 
   /** Fsyncs a file. */
   interface Forcer {
@@ -83,6 +87,7 @@ final class PayloadLog implements AutoCloseable {
   private final GroupLog files;
   private final FsyncPolicy fsync;
   private final Duration interval;
+  private final Duration idle;
   private final LongSupplier logStart;
   private final PayloadIndex index;
   private final LinkedBlockingQueue<Write> queue = new LinkedBlockingQueue<>();
@@ -113,12 +118,14 @@ final class PayloadLog implements AutoCloseable {
       GroupLog files,
       FsyncPolicy fsync,
       Duration interval,
+      Duration idle,
       Forcer forcer,
       LongSupplier logStart,
       PayloadIndex index) {
     this.files = files;
     this.fsync = fsync;
     this.interval = interval;
+    this.idle = idle;
     this.logStart = logStart;
     this.index = index;
     this.last = index.last();
@@ -138,9 +145,20 @@ final class PayloadLog implements AutoCloseable {
   static PayloadLog open(
       GroupLog files, FsyncPolicy fsync, Duration interval, Forcer forcer, LongSupplier logStart)
       throws IOException {
+    return open(files, fsync, interval, IDLE, forcer, logStart);
+  }
+
+  static PayloadLog open(
+      GroupLog files,
+      FsyncPolicy fsync,
+      Duration interval,
+      Duration idle,
+      Forcer forcer,
+      LongSupplier logStart)
+      throws IOException {
     FileUtil.createDirectories(files.payloads());
     PayloadLog opened =
-        new PayloadLog(files, fsync, interval, forcer, logStart, PayloadIndex.scan(files));
+        new PayloadLog(files, fsync, interval, idle, forcer, logStart, PayloadIndex.scan(files));
     opened.thread.start();
     return opened;
   }
@@ -249,7 +267,9 @@ final class PayloadLog implements AutoCloseable {
         long due = segment.dirtySince() + interval.toNanos() - System.nanoTime();
         first = queue.poll(Math.max(due, 0), TimeUnit.NANOSECONDS);
       } else {
-        first = queue.take();
+        first =
+            Objects.requireNonNullElse(
+                queue.poll(idle.toNanos(), TimeUnit.NANOSECONDS), Write.CLEAN);
       }
       if (first != null) {
         batch.add(first);

@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.server.base.DataFiles.GroupLog;
+import io.tensorhold.server.raft.SingleServerNode;
 import io.tensorhold.server.raft.log.PayloadLog.Forcer;
 import java.io.IOException;
 import java.nio.ByteBuffer;
@@ -250,6 +251,17 @@ class PayloadLogTest {
       assertThat(files("payload-")).isEqualTo(1);
       assertThat(files("spare-")).isZero();
       assertThat(read(log, 1, 69, payload(69, 1 << 20))).isEqualTo(payload(69, 1 << 20));
+    }
+  }
+
+  @Test
+  void idleLogKeepsNoSpareFiles() throws Exception {
+    GroupLog files = new GroupLog(folder);
+    Duration idle = Duration.ofMillis(10);
+    try (PayloadLog _ =
+        PayloadLog.open(files, FsyncPolicy.ALWAYS, LONG, idle, Forcer.DISK, () -> 0)) {
+      Path spare = Files.createFile(files.spare(9));
+      SingleServerNode.until("its deletion", () -> Files.notExists(spare));
     }
   }
 
