@@ -62,6 +62,9 @@ final class RowCachePool {
   /** Flushes that have ended: until the next one does, rows that are not cached are as on disk. */
   private volatile int flushes;
 
+  /** {@link #flushes} when the largest table had no clean page: only a flush gives it one. */
+  private int searchedInVain = -1;
+
   private long misses;
 
   RowCachePool(
@@ -301,7 +304,8 @@ final class RowCachePool {
       cache.addPage();
       return;
     }
-    if (cache.bytes() + cache.growthBytes() < allowed / caches.size() / 2) {
+    if (searchedInVain != flushes
+        && cache.bytes() + cache.growthBytes() < allowed / caches.size() / 2) {
       RowCache largest = cache;
       for (RowCache other : caches.values()) {
         largest = other.bytes() > largest.bytes() ? other : largest;
@@ -313,6 +317,7 @@ final class RowCachePool {
         cache.addPage();
         return;
       }
+      searchedInVain = largest.pages() > 0 ? flushes : searchedInVain;
     }
     if (!cache.evict()) {
       cache.addPage();
