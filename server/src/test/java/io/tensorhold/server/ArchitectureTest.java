@@ -117,7 +117,7 @@ class ArchitectureTest {
         .that()
         .haveSimpleNameNotStartingWith("SealCoordinator")
         .and()
-        .haveSimpleNameNotStartingWith("TensorholdServer") // passes it to the RowEvictor
+        .haveSimpleNameNotStartingWith("LeaderClock") // passes it to the RowEvictor
         .and()
         .haveSimpleNameNotStartingWith("AccessService") // tokens expire
         .and()

@@ -30,10 +30,14 @@ import org.slf4j.LoggerFactory;
 public final class RowEvictor implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(RowEvictor.class);
 
+  /** Time for which a pass relies on this server's replica of the catalog. */
+  private static final long CURRENT_NANOS = TimeUnit.MILLISECONDS.toNanos(100);
+
   private final ClusterLogs node;
-  private final LongSupplier unixMillis;
+  private final LeaderClock clock;
   private final BooleanSupplier diskFull;
   private volatile boolean closed;
+  private long currentUntil = System.nanoTime();
   private final ScheduledExecutorService loop =
       Executors.newSingleThreadScheduledExecutor(
           task -> {
@@ -49,10 +53,13 @@ public final class RowEvictor implements AutoCloseable {
    * @param diskFull whether writes are refused. Eviction is one: it copies rows for versions
    */
   public RowEvictor(
-      ClusterLogs node, int intervalMillis, LongSupplier unixMillis, BooleanSupplier diskFull) {
+      ClusterLogs node,
+      int intervalMillis,
+      LongSupplier monotonicMillis,
+      BooleanSupplier diskFull) {
     this.diskFull = diskFull;
     this.node = node;
-    this.unixMillis = unixMillis;
+    this.clock = new LeaderClock(monotonicMillis);
     var _ =
         loop.scheduleWithFixedDelay(
             this::run, intervalMillis, intervalMillis, TimeUnit.MILLISECONDS);
@@ -103,9 +110,10 @@ public final class RowEvictor implements AutoCloseable {
     if (!shard.leadership().leads()) {
       return;
     }
-    shard.append(LogEntry.of(EntryFormat.time(unixMillis.getAsLong()))).join();
+    shard.append(LogEntry.of(EntryFormat.time(clock.read(shard)))).join();
     long now = shard.state().rows().logTime(); // a reading that is far off does not count
     for (StoredModel model : models) {
+      requireCurrentCatalog();
       boolean hiding = node.catalog().state().hidesRows(model);
       for (ParameterSpec table :
           model.inspect(one -> evicting(one.getSpec().getParametersList()))) {
@@ -120,8 +128,17 @@ public final class RowEvictor implements AutoCloseable {
 
   /** Whether a model's rows are no longer to be evicted; polled during a pass. */
   private boolean paused(long id) {
+    requireCurrentCatalog();
     StoredModel now = node.catalog().state().byId(id);
     return now == null || now.evictionPaused() || diskFull.getAsBoolean();
+  }
+
+  /** A server that was restarted or cut off may not know of a pause, or of a fork. */
+  private void requireCurrentCatalog() {
+    if (System.nanoTime() - currentUntil >= 0) {
+      node.catalog().fence().join();
+      currentUntil = System.nanoTime() + CURRENT_NANOS;
+    }
   }
 
   @Override

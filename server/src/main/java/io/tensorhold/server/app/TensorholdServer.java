@@ -219,7 +219,7 @@ public final class TensorholdServer implements AutoCloseable {
             new RowEvictor(
                 node,
                 config.training().evictInterval(),
-                System::currentTimeMillis,
+                () -> System.nanoTime() / 1_000_000,
                 fullDisk::refusesWrites));
       }
       ServerMetrics figures =

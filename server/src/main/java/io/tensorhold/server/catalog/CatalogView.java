@@ -21,4 +21,12 @@ public interface CatalogView {
    * java.util.concurrent.TimeoutException} after some seconds.
    */
   CompletableFuture<Void> until(BooleanSupplier condition);
+
+  /**
+   * Whether this replica has been current since the server's start. Until then it may have only its
+   * last snapshot, which is older than what the server has answered before.
+   */
+  default boolean hasCaughtUp() {
+    return true;
+  }
 }

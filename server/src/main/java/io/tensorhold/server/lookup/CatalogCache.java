@@ -239,6 +239,29 @@ public final class CatalogCache {
     return stored != null && entry.isCurrent(stored);
   }
 
+  /**
+   * The model that a push goes by. A catalog that has only its last snapshot may lack a new
+   * learning rate, or that the model takes no more pushes, whatever index the client knows.
+   *
+   * @throws Refusal UNAVAILABLE until the catalog has caught up once since the start
+   */
+  public CachedModel modelToWrite(long id, long catalogIndex, boolean loading) {
+    if (!catalog.hasCaughtUp()) {
+      fence("has had no leader since its start");
+    }
+    return model(id, catalogIndex, loading);
+  }
+
+  private void fence(String why) {
+    try {
+      var _ = catalog.fence().orTimeout(FENCE_SECONDS, TimeUnit.SECONDS).join();
+    } catch (RuntimeException e) {
+      throw new Refusal(
+          Reason.UNAVAILABLE,
+          "this server's catalog %s, and may be behind: try again".formatted(why));
+    }
+  }
+
   private static int slot(long session) {
     return (int) ((session * 0x9E3779B97F4A7C15L) >>> (Long.SIZE - SESSION_BITS));
   }
@@ -256,14 +279,7 @@ public final class CatalogCache {
     }
     String number = Long.toUnsignedString(session);
     if (!state.hasSession(session) && !state.impossibleSession(session)) {
-      try {
-        var _ = catalog.fence().orTimeout(FENCE_SECONDS, TimeUnit.SECONDS).join();
-      } catch (RuntimeException e) {
-        throw new Refusal(
-            Reason.UNAVAILABLE,
-            "this server's catalog does not know session %s, and may be behind: try again"
-                .formatted(number));
-      }
+      fence("does not know session " + number);
     }
     if (!state.hasSession(session)) {
       throw new Refusal(

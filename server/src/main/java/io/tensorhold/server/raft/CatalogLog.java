@@ -43,12 +43,4 @@ public interface CatalogLog extends CatalogView {
   default long memoryLimit() {
     return Long.MAX_VALUE;
   }
-
-  /**
-   * Whether this replica has been current since the server's start. Until then it may have only its
-   * last snapshot, which is older than what the server has answered before.
-   */
-  default boolean hasCaughtUp() {
-    return true;
-  }
 }

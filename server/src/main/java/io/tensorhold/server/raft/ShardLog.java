@@ -72,6 +72,11 @@ public interface ShardLog {
   /** The leader, as far as this server knows. */
   Leadership leadership();
 
+  /** For how many milliseconds this server has led without a break, at least. */
+  default long millisLed() {
+    return 0;
+  }
+
   /**
    * This server's replica.
    *

@@ -218,6 +218,11 @@ final class ShardReplica implements ShardLog {
   }
 
   @Override
+  public long millisLed() {
+    return raft.millisLed(group);
+  }
+
+  @Override
   public List<String> members() {
     return raft.groups().membersIfHeld(group);
   }

@@ -10,6 +10,7 @@ import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
+import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.ShardLog;
@@ -30,6 +31,7 @@ import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.LongSupplier;
@@ -254,6 +256,40 @@ class RowEvictorTest {
           return result == null ? method.invoke(real, arguments) : result;
         };
     return type.cast(Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, calls));
+  }
+
+  /** The catalog's leader may know of a pause. */
+  @Test
+  void nothingIsEvictedWithoutTheCatalogsLeader(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model model = create(node, "small", 0, 0);
+      push(node, model, Operation.ASSIGN, 0.01f);
+      AtomicLong passes = new AtomicLong();
+      Supplier<Future<?>> away = () -> failedFuture(new IOException("no leader"));
+      CatalogLog catalog = intercepted(CatalogLog.class, node.catalog(), "fence", away);
+      ClusterLogs logs = intercepted(ClusterLogs.class, node, "catalog", () -> catalog);
+      try (RowEvictor _ = new RowEvictor(logs, 1, passes::incrementAndGet, () -> false)) {
+        SingleServerNode.until("some passes", () -> passes.get() > 3);
+      }
+      assertThat(rows(node.shard(0), model)).isOne();
+    }
+  }
+
+  @Test
+  void leaderGoesOnFromTheLogsTimeWhateverItsClocksSay(@TempDir Path folder) throws IOException {
+    long hour = 3_600_000;
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      var _ = create(node, "small", 0, 0);
+      append(node, EntryFormat.time(hour)); // by a host that had woken up in 1970
+      AtomicLong passes = new AtomicLong();
+      LongSupplier clock = () -> 1000 * hour + passes.incrementAndGet();
+      try (RowEvictor _ = new RowEvictor(node, 1, clock, () -> false)) {
+        SingleServerNode.until("some passes", () -> passes.get() > 3);
+      }
+      assertThat(node.shard(0).state().rows().logTime()).isStrictlyBetween(hour, 2 * hour);
+    }
   }
 
   /** Rows of versions are copied as they are evicted, and no push could renew any. */

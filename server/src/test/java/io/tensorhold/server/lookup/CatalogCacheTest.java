@@ -30,6 +30,11 @@ class CatalogCacheTest {
     private final CatalogState state = new CatalogState();
     private Supplier<CompletableFuture<Void>> fence = () -> CompletableFuture.completedFuture(null);
 
+    @Override
+    public boolean hasCaughtUp() {
+      return false;
+    }
+
     void applyOpenSession() {
       CatalogCommand.Builder open = CatalogCommand.newBuilder();
       state.apply(1, 0, open.setOpenSession(OpenSessionRequest.getDefaultInstance()).build());
@@ -104,6 +109,17 @@ class CatalogCacheTest {
     assertThat(cache.model(id, false).model().toString())
         .contains("none")
         .doesNotContain("unchecked");
+  }
+
+  @Test
+  void restartedServerServesReadsAndNoPushesWithoutTheCatalogsLeader() {
+    CatalogCommand.Builder create = CatalogCommand.newBuilder();
+    create.getCreateBuilder().getSpecBuilder().setName("m");
+    long id = apply(create).getModel().getId();
+    CachedModel model = cache.modelToWrite(id, 0, false);
+    catalog.fence = () -> CompletableFuture.failedFuture(new Refusal(Reason.NOT_LEADER, "nobody"));
+    assertThat(refusalOf(() -> cache.modelToWrite(id, 0, false))).isEqualTo(Reason.UNAVAILABLE);
+    assertThat(cache.model(id, 0, false)).isSameAs(model);
   }
 
   @Test

@@ -53,7 +53,7 @@ public abstract class RequestChecks<H extends Message> {
         server
             .node()
             .catalogCache()
-            .model(push.getModelId(), push.getCatalogIndex(), push.getLoading());
+            .modelToWrite(push.getModelId(), push.getCatalogIndex(), push.getLoading());
     if (cached.model().getReadOnly()) {
       throw StoredModel.readOnlyRefusal(cached.model().getSpec().getName());
     }

@@ -50,7 +50,7 @@ public sealed interface Command {
   /** Expires sessions that have ended, or that the leader's overlay has expired. */
   record Forget(List<SessionRange> sessions) implements Command {}
 
-  /** Records the wall-clock time at which the leader made the entry. */
+  /** Records the time at which the leader made the entry. */
   record Time(long millis) implements Command {}
 
   /**
