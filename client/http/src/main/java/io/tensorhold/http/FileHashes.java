@@ -204,7 +204,7 @@ final class FileHashes implements AutoCloseable {
 
   /** Counts a revision's heap while it is hashed; null if the client's share is used up. */
   Exchange.@Nullable Taken hold(Object client, Revision revision) {
-    return descriptions.hold(client, revision.snapshot(), revision.snapshot().heapBytes());
+    return descriptions.hold(client, revision.snapshot());
   }
 
   private synchronized void readLater(Revision revision, ModelFile file) {

@@ -1,5 +1,6 @@
 package io.tensorhold.http;
 
+import io.tensorhold.client.TensorholdException;
 import java.util.IdentityHashMap;
 import org.jspecify.annotations.Nullable;
 
@@ -12,9 +13,11 @@ final class HeldDescriptions {
   private static final class Held {
     private final Object client;
     private final long bytes;
+    private final long model;
     private int holders;
 
-    Held(Object client, long bytes) {
+    Held(Object client, long model, long bytes) {
+      this.model = model;
       this.client = client;
       this.bytes = bytes;
     }
@@ -30,15 +33,45 @@ final class HeldDescriptions {
     this.shares = new Shares(budget);
   }
 
-  /** Counts a description until the result is closed; null if the client's share is used up. */
-  synchronized Exchange.@Nullable Taken hold(Object client, Object description, long bytes) {
+  /** The answer to a request for which there is no space. */
+  static TensorholdException busy() {
+    return new TensorholdException(
+        "UNAVAILABLE",
+        "too many revisions with many tensors are being sent: try again later, or raise"
+            + " TENSORHOLD_HEAP of the server");
+  }
+
+  /** What a description takes of a client's share: the largest can be held, too. */
+  private long counted(long bytes) {
+    return Math.min(bytes, budget / 3);
+  }
+
+  /**
+   * Whether a description may be made. Those that are larger than they count must fit the budget
+   * together, unless they are of one model, and so share most of their objects.
+   */
+  synchronized boolean admits(long model, long bytes) {
+    long others =
+        held.values().stream()
+            .filter(one -> one.model != model && one.bytes > counted(one.bytes))
+            .mapToLong(one -> one.bytes)
+            .sum();
+    return bytes == counted(bytes) || others == 0 || others + bytes <= budget;
+  }
+
+  /** Counts a snapshot until the result is closed; null if the client's share is used up. */
+  Exchange.@Nullable Taken hold(Object client, Snapshot snapshot) {
+    return hold(client, snapshot, snapshot.model().id(), snapshot.heapBytes());
+  }
+
+  synchronized Exchange.@Nullable Taken hold(
+      Object client, Object description, long model, long bytes) {
     Held one = held.get(description);
     if (one == null) {
-      long counted = Math.min(bytes, budget / 3); // the largest can be held, too
-      if (!shares.take(client, counted)) {
+      if (!admits(model, bytes) || !shares.take(client, counted(bytes))) {
         return null;
       }
-      one = new Held(client, counted);
+      one = new Held(client, model, bytes);
       held.put(description, one);
     }
     one.holders++;
@@ -49,7 +82,7 @@ final class HeldDescriptions {
     Held one = held.get(description);
     if (--one.holders == 0) {
       held.remove(description);
-      shares.free(one.client, one.bytes);
+      shares.free(one.client, counted(one.bytes));
     }
   }
 }

@@ -122,7 +122,7 @@ public final class HttpEndpoint implements HttpListener {
       this.pages = pages;
       this.names = names;
       ModelHandleCache handles = new ModelHandleCache();
-      Revisions revisions = new Revisions(handles);
+      Revisions revisions = new Revisions(handles, limits.descriptions);
       this.console = new Console(handles, revisions);
       this.hub = new HubApi(revisions, hashes, blocks, limits);
       this.callers = new Callers(cluster);

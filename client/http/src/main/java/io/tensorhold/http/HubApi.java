@@ -275,12 +275,9 @@ final class HubApi {
   }
 
   private Exchange.Taken hold(Object holder, Snapshot snapshot) {
-    Exchange.Taken held = limits.descriptions.hold(holder, snapshot, snapshot.heapBytes());
+    Exchange.Taken held = limits.descriptions.hold(holder, snapshot);
     if (held == null) {
-      throw new TensorholdException(
-          "UNAVAILABLE",
-          "too many revisions with many tensors are being sent: try again later, or raise"
-              + " TENSORHOLD_HEAP of the server");
+      throw HeldDescriptions.busy();
     }
     return held;
   }

@@ -99,6 +99,7 @@ final class Revisions {
 
   private final Recent recent = new Recent();
   private final ModelHandleCache handles;
+  private final HeldDescriptions held;
   private @Nullable String cluster;
 
   /** A cached snapshot; guarded by itself. */
@@ -123,7 +124,8 @@ final class Revisions {
     }
   }
 
-  Revisions(ModelHandleCache handles) {
+  Revisions(ModelHandleCache handles, HeldDescriptions held) {
+    this.held = held;
     this.handles = handles;
   }
 
@@ -191,6 +193,7 @@ final class Revisions {
       Lookup.count(known.model());
     }
     ModelHandle edition = known == null ? client.versions(model).model(version) : known.model();
+    requireSpace(edition);
     Reader reader = reader(client.versions(edition), version);
     if (known == null) {
       known = sealed(state, edition, version, Snapshot.ggufEntries(edition, reader));
@@ -199,6 +202,15 @@ final class Revisions {
       recent.keep(state.snapshot, known.heapBytes());
     }
     return new Revision(commit(client, version), known, reader, version);
+  }
+
+  /**
+   * Before a snapshot is made: that, and the server's own copy of the model, could end the heap.
+   */
+  private void requireSpace(ModelHandle model) {
+    if (!held.admits(model.id(), Snapshot.tensorBytes(model.model().getSpec()))) {
+      throw HeldDescriptions.busy();
+    }
   }
 
   /** Readers are opened by name, which another version may have taken since this one was listed. */
@@ -234,6 +246,7 @@ final class Revisions {
   }
 
   private Snapshot unsealed(ModelHandle model, Reader reader) {
+    requireSpace(model);
     ByteBuffer entries = Snapshot.ggufEntries(model, reader);
     if (!ModelHandleCache.isLarge(model)) {
       return new Snapshot(model, 0, entries);

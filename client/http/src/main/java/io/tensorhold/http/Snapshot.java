@@ -33,6 +33,7 @@ import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
@@ -113,6 +114,7 @@ final class Snapshot {
     this.model = model;
     this.version = version;
     this.describedBytes = heapBytes(model.model().getSpec());
+    reserve(highRankBytes(model.model().getSpec()));
     List<UploadedFile> listed = model.model().getSpec().getFilesList();
     reserve(
         listed.stream().mapToLong(file -> FILE_HEAP + PART_HEAP * file.getTensorsCount()).sum());
@@ -191,8 +193,23 @@ final class Snapshot {
 
   /** The part of it that follows from a specification; few bytes of one can become many objects. */
   static long heapBytes(ModelSpec spec) {
-    long tensors = 1024L * (1 + ModelHandleCache.tensors(spec)) + 2L * spec.getSerializedSize();
-    return Math.max(tensors, PARSED.of(spec.toByteArray()));
+    return Math.max(tensorBytes(spec), PARSED.of(spec.toByteArray()));
+  }
+
+  /** The least that this is, which takes no time to find. */
+  static long tensorBytes(ModelSpec spec) {
+    return 1024L * (1 + ModelHandleCache.tensors(spec)) + 2L * spec.getSerializedSize();
+  }
+
+  /**
+   * Heap of the dimensions that this leaves out: each is in four arrays, here and in the server.
+   */
+  private static long highRankBytes(ModelSpec spec) {
+    IntStream ranks =
+        IntStream.concat(
+            spec.getParametersList().stream().mapToInt(one -> one.getDimsCount()),
+            spec.getAliasesList().stream().mapToInt(one -> one.getDimsCount()));
+    return 4L * Long.BYTES * ranks.map(rank -> Math.max(0, rank - 4)).sum();
   }
 
   Map<String, ModelFile> files() {

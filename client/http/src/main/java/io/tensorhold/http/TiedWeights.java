@@ -68,7 +68,7 @@ final class TiedWeights {
       }
     }
     for (UploadedFile file : spec.getFilesList()) {
-      if (!file.getHead().isEmpty()) {
+      if (file.getHead().size() > Long.BYTES) {
         read(file.getHead().substring(Long.BYTES).toByteArray(), "__metadata__", metadata);
       }
     }

@@ -44,7 +44,8 @@ class ConcurrentChangesTest {
   private static TensorholdClient client;
   private static TensorholdClient other;
 
-  private final Revisions revisions = new Revisions(new ModelHandleCache());
+  private final Revisions revisions =
+      new Revisions(new ModelHandleCache(), new HeldDescriptions(1 << 30));
 
   @BeforeAll
   static void start(@TempDir Path data) throws IOException {
