@@ -44,7 +44,7 @@ import software.amazon.awssdk.services.s3.S3ClientBuilder;
  */
 public final class S3Provider implements ObjectStoreProvider {
   private static final Logger log = LoggerFactory.getLogger(S3Provider.class);
-  private static final Pattern STYLE = Pattern.compile("addressing_style\\s*=\\s*(\\w+)");
+  private static final Pattern STYLE = Pattern.compile("(?m)^\\s*addressing_style\\s*=\\s*(\\w+)");
 
   /** {@code USER@}, or {@code KEY:SECRET@} with a secret that may have slashes. */
   private static final Pattern CREDENTIALS = Pattern.compile("//([^/]*|[^/:]+:.*)@");
