@@ -103,7 +103,7 @@ final class ServingWatch implements AutoCloseable {
       return;
     }
     node.listenToCatalog();
-    node.checkMajorities();
+    node.checkLeaderships();
     data.raiseFormat(node.catalog().state().formatLevel());
   }
 

@@ -59,6 +59,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   private final CatalogReplica catalog;
   private final CatalogCache catalogCache;
   private final LostMajorities majorities;
+  private final HangingLogs hangingLogs;
   private final CatalogReopener reopener;
   private final List<ShardReplica> shards = new ArrayList<>();
   private final Map<RaftGroupId, ShardReplica> shardsByGroup = new HashMap<>();
@@ -110,6 +111,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
         new CatalogReplica(raft, RaftGroups.catalogId(clusterId), me.getId(), catalogMemory);
     this.catalogCache = new CatalogCache(catalog);
     this.majorities = new LostMajorities(raft);
+    this.hangingLogs = new HangingLogs(raft);
     this.fetcher =
         new SnapshotFetcher(peers, catalog::addressOf, diskSpace, SnapshotFetcher.STALL_TIMEOUT);
     this.logs = new GroupLogs(files);
@@ -286,10 +288,18 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     return raft.groups().isClosed(catalog.group());
   }
 
-  /** Steps down where no majority answers this server. Called every second, by one thread. */
-  public void checkMajorities() {
-    majorities.check(catalog.group(), "catalog");
-    shards.forEach(shard -> majorities.check(shard.group(), "shard " + shard.shard()));
+  /**
+   * Steps down where no majority answers this server, or its disk hangs. Called every second, by
+   * one thread.
+   */
+  public void checkLeaderships() {
+    checkLeadership(catalog.group(), "catalog");
+    shards.forEach(shard -> checkLeadership(shard.group(), "shard " + shard.shard()));
+  }
+
+  private void checkLeadership(RaftGroupId group, String name) {
+    majorities.check(group, name);
+    hangingLogs.check(group, name);
   }
 
   /** Notes whether the catalog has a leader; see {@link CatalogLog#age}. Called every second. */
