@@ -207,13 +207,13 @@ public final class Controller implements AutoCloseable {
   }
 
   /**
-   * Removes tasks that all shards have done from the catalog. The replicas of a shard have one log,
-   * so one report is enough for each.
+   * Removes tasks that all shards have done from the catalog. A shard's leader reports that: only
+   * then has a majority fsynced the entries, whatever the policy.
    */
   private void completeTasks(List<CleanupTask> tasks) {
     Map<String, Set<Integer>> done = new HashMap<>();
     note(survey.ownShards(), done);
-    if (node.held().size() < node.shardCount()) {
+    if (node.held().stream().filter(ShardStatus::leads).count() < node.shardCount()) {
       survey.reports().values().forEach(answer -> note(answer.shards(), done));
     }
     for (CleanupTask task : tasks) {
@@ -226,7 +226,7 @@ public final class Controller implements AutoCloseable {
 
   private static void note(List<ShardStatus> answer, Map<String, Set<Integer>> done) {
     for (ShardStatus held : answer) {
-      for (String name : held.done()) {
+      for (String name : held.leads() ? held.done() : List.<String>of()) {
         done.computeIfAbsent(name, _ -> new HashSet<>()).add(held.shard());
       }
     }

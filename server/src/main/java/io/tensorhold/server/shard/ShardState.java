@@ -509,6 +509,11 @@ public final class ShardState implements ShardLock, AutoCloseable {
     return dirtyBytes;
   }
 
+  /** The same with the admission counts, which each flush writes whole. */
+  public long nextFlushBytes() {
+    return dirtyBytes + metadata.expiry.bytes();
+  }
+
   /** Number of the shard. */
   public int shard() {
     return shard;

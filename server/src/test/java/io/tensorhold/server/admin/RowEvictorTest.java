@@ -16,6 +16,7 @@ import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.SingleServerNode;
 import io.tensorhold.server.shard.ParameterRecords;
+import io.tensorhold.server.shard.command.Command.TakeRows;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.Command.VersionChange.Kind;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -151,6 +152,23 @@ class RowEvictorTest {
       try (RowScan own = shard.state().rows().scanOwn(table(second), 0)) {
         assertThat(own.next()).isOne();
         assertThat(own.key(0)).isEqualTo(2);
+      }
+    }
+  }
+
+  /** Or a flatten that waits for disk space would use up all that it is given. */
+  @Test
+  void rowsThatAForkHasTakenOverAreNotWrittenAgain(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model first = create(node, "first", 0, 0);
+      push(node, first, Operation.ASSIGN, 1);
+      ParameterRecord fork = table(create(node, "fork", first.getId(), seal(node, first)));
+      append(node, EntryFormat.register(fork));
+      for (boolean written : List.of(true, false)) {
+        append(node, EntryFormat.compare()); // which flushes
+        append(node, EntryFormat.takeRows(new TakeRows(fork.id(), new long[] {ROW})));
+        assertThat(node.shard(0).state().dirtyBytes() > 0).isEqualTo(written);
       }
     }
   }

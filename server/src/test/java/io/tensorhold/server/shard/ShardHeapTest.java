@@ -63,6 +63,7 @@ class ShardHeapTest {
       shard.replay(log, 1);
       shard.flush();
       shard.reopen();
+      assertThat(shard.state.nextFlushBytes()).isGreaterThanOrEqualTo(4L * Limits.ADMISSION_WINDOW);
       try (StoreScan scan = shard.store.scan()) {
         while (scan.step(checksum) >= 0) {}
       }

@@ -8,7 +8,10 @@ import java.nio.ByteBuffer;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
+import java.util.NavigableSet;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentSkipListSet;
+import java.util.function.Predicate;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.proto.RaftProtos.StateMachineLogEntryProto;
 import org.apache.ratis.protocol.RaftClientRequest;
@@ -38,6 +41,10 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
   private final PayloadLog.Forcer forcer;
   private final boolean enabled;
   private final ReceivedPayloads received;
+
+  /** Indexes that are not acknowledged before an fsync, under a policy that would allow it. */
+  private final NavigableSet<Long> toSync = new ConcurrentSkipListSet<>();
+
   private volatile @Nullable PayloadLog log;
   private volatile @Nullable GroupLog written;
   private volatile StateMachine.DataApi segments = StateMachine.DataApi.DEFAULT;
@@ -104,6 +111,9 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
 
   /** The transaction of a request, with a large entry as external payload. */
   public TransactionContext start(StateMachine machine, RaftClientRequest request) {
+    if (fsync != FsyncPolicy.ALWAYS) {
+      toSync.add(0L); // a successor may commit it with this server's acknowledgement
+    }
     ByteString entry = request.getMessage().getContent();
     TransactionContext.Builder transaction =
         TransactionContext.newBuilder().setStateMachine(machine).setClientRequest(request);
@@ -208,6 +218,31 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
   public CompletableFuture<Void> flush(long index) {
     CompletableFuture<Void> named = segments.flush(index);
     return named.isCompletedExceptionally() ? named : log().flush(index);
+  }
+
+  /**
+   * Notes an entry that a follower logs.
+   *
+   * @param mustLast whether an entry has to outlast a loss of power, whatever the policy says
+   */
+  public void follow(LogEntryProto entry, Predicate<List<ByteBuffer>> mustLast) {
+    if (fsync != FsyncPolicy.ALWAYS) {
+      ByteString inside = entry.getStateMachineLogEntry().getLogData();
+      ByteString bytes = PayloadReference.of(inside) == null ? inside : payload(entry);
+      if (!bytes.isEmpty() && mustLast.test(List.of(bytes.asReadOnlyByteBuffer()))) {
+        toSync.add(entry.getIndex());
+      }
+    }
+  }
+
+  /** Makes the log durable if it has such an entry up to an index that is written. */
+  public void beforeAcknowledging(long index) throws IOException {
+    GroupLog later = written;
+    if (later != null && toSync.floor(index) != null) {
+      List<Long> due = List.copyOf(toSync.headSet(index, true));
+      GroupLogs.sync(later);
+      due.forEach(toSync::remove);
+    }
   }
 
   /** Makes all entries durable that were applied so far, whatever the policy says. */

@@ -2,6 +2,7 @@ package io.tensorhold.server.raft.ratis;
 
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.raft.statemachine.ReplicaStateMachine;
+import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import java.io.IOException;
 import java.util.EnumSet;
 import java.util.Map;
@@ -76,7 +77,11 @@ public final class VoteSync implements GrpcServices.Customizer, ServerIntercepto
           && machine.hasFailedLog()) {
         throw new IOException("the log could not be written");
       }
-      return member.getRaftLog().getFlushIndex();
+      long written = member.getRaftLog().getFlushIndex();
+      if (member.getStateMachine() instanceof ShardStateMachine shard) {
+        shard.beforeAcknowledging(written);
+      }
+      return written;
     }
   }
 

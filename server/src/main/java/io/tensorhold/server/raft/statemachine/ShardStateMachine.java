@@ -266,7 +266,24 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   @Override
   public TransactionContext startTransaction(LogEntryProto entry, RaftPeerRole role) {
     Objects.requireNonNull(transactions).remove(entry);
+    payloads.follow(entry, ShardStateMachine::isRecordedInCatalog);
     return super.startTransaction(entry, role);
+  }
+
+  private static boolean isRecordedInCatalog(List<ByteBuffer> entry) {
+    try {
+      return EntryFormat.isRecordedInCatalog(entry);
+    } catch (IllegalArgumentException reportedWhenApplied) {
+      return false;
+    }
+  }
+
+  /**
+   * Fsyncs a follower's log if the catalog is to record an entry up to an index. The leader does so
+   * before it applies one, so a majority has it: see {@link FlushScheduler#apply}.
+   */
+  public void beforeAcknowledging(long index) throws IOException {
+    payloads.beforeAcknowledging(index);
   }
 
   @Override
@@ -488,10 +505,10 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     }
   }
 
-  /** Disk space that dirty blocks and rows will take, less what a running flush has written. */
+  /** Disk space that the next flush will take, less what a running flush has written. */
   public long unwrittenBytes() {
     ShardState own = state;
-    long bytes = own == null ? 0 : own.dirtyBytes();
+    long bytes = own == null ? 0 : own.nextFlushBytes();
     if (bytes > 0 && flushes.lock.isLocked()) {
       try {
         for (Path file : FileUtil.list(files().staging())) {

@@ -11,6 +11,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicLong;
 
 /**
  * Replicated state for the admission and expiry of rows: how often keys were pushed lately, when
@@ -25,6 +26,7 @@ public final class RowExpiry {
   private final Map<Long, Long> reserved = new ConcurrentHashMap<>();
 
   private long reservedBytes;
+  private final AtomicLong sketchBytes = new AtomicLong();
 
   /** Tombstones of a table up to this log index may have been removed; 0 if none has. */
   public long removedTombstones(long table) {
@@ -69,6 +71,7 @@ public final class RowExpiry {
 
   private FrequencySketch counted(long table, FrequencySketch sketch) {
     count(table, sketch.bytes());
+    sketchBytes.addAndGet(sketch.bytes());
     return sketch;
   }
 
@@ -84,13 +87,16 @@ public final class RowExpiry {
     reservedBytes = reserved.values().stream().mapToLong(Long::longValue).sum();
     for (long table : List.copyOf(frequencies.keySet())) {
       if (IdRanges.between(first, table, last)) {
-        frequencies.remove(table).close();
+        FrequencySketch dropped = frequencies.remove(table);
+        sketchBytes.addAndGet(-dropped.bytes());
+        dropped.close();
       }
     }
   }
 
+  /** Size of all sketches; needs no lock. */
   public long bytes() {
-    return frequencies.values().stream().mapToLong(FrequencySketch::bytes).sum();
+    return sketchBytes.get();
   }
 
   /**

@@ -203,7 +203,16 @@ public final class RowCommands {
     if (table == null || !table.isTable() || !RowPushValidator.ascending(take.keys())) {
       return Outcome.INVALID;
     }
-    caches.update(table, take.keys(), false, (cache, slot, i, inherited) -> cache.markDirty(slot));
+    caches.update(
+        table,
+        take.keys(),
+        false,
+        (cache, slot, i, inherited) -> {
+          // A flatten that was interrupted names the same rows again.
+          if (inherited || RowLayout.lost(cache.page(slot), cache.offset(slot))) {
+            cache.markDirty(slot);
+          }
+        });
     return Outcome.APPLIED;
   }
 

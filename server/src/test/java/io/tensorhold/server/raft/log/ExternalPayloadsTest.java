@@ -11,6 +11,7 @@ import java.lang.reflect.Proxy;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
@@ -96,6 +97,24 @@ class ExternalPayloadsTest {
     received.close();
     received.add(3, 5, PAYLOAD);
     assertThat(heap.tryReserve(2 * PAYLOAD.size())).isTrue();
+  }
+
+  @Test
+  void aFollowerFsyncsWhatMustLastBeforeItAcknowledgesIt() throws Exception {
+    try (ExternalPayloads payloads =
+        new ExternalPayloads(FsyncPolicy.NEVER, Duration.ofHours(1), true, heap)) {
+      payloads.open(starting(), RaftGroupId.randomId(), group); // without segments, fsyncs fail
+      payloads.follow(entry(1), _ -> false);
+      payloads.follow(entry(2), List.of(PAYLOAD.asReadOnlyByteBuffer())::equals);
+      payloads.beforeAcknowledging(1);
+      assertThatThrownBy(() -> payloads.beforeAcknowledging(2)).isInstanceOf(IOException.class);
+      assertThatThrownBy(() -> payloads.beforeAcknowledging(3)).isInstanceOf(IOException.class);
+
+      Path segments = Files.createDirectories(new GroupLog(group).segments());
+      payloads.beforeAcknowledging(3);
+      Files.delete(segments);
+      payloads.beforeAcknowledging(4);
+    }
   }
 
   /** A flush that waits for the log must not wait for ever. */
