@@ -349,5 +349,5 @@ def test_diloco_warns_of_a_group_that_only_its_inner_optimizer_gets(client, name
         diloco = DiLoCo([net.bias], inner, worker, 1)
         inner.add_param_group({"params": [net.weight]})
         net(torch.ones(1)).sum().backward()
-        with pytest.warns(UserWarning, match="leave out 1 tensors that were added"):
+        with pytest.warns(UserWarning, match="leave out 1 tensors of the inner"):
             diloco.step()

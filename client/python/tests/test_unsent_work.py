@@ -191,3 +191,34 @@ def test_inner_steps_that_a_rerun_cell_drops_are_told(client, name):
         train(net, DiLoCo(net, SGD(net.parameters(), lr=0.1), first, 100))
         with client.join(name, 0, 1) as second, pytest.warns(UserWarning, match="are not sent"):
             DiLoCo(net, SGD(net.parameters(), lr=0.1), second, 100)
+
+
+def test_tensors_of_the_inner_optimizer_alone_are_told(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        once = net.parameters()
+        with pytest.warns(UserWarning, match="empty after its first use"):
+            train(net, DiLoCo(once, SGD(once, lr=0.1), worker, 100))
+
+
+def test_inner_steps_after_the_workers_end_are_told(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, SGD(net.parameters(), lr=0.1), worker, 100)
+    with pytest.warns(UserWarning, match="its worker is closed"):
+        train(net, outer)
+
+
+@pytest.mark.parametrize("has_more", [False, True])
+def test_a_module_that_is_frozen_at_first_takes_the_models_values(client, name, has_more):
+    first, net = (torch.nn.Sequential(torch.nn.Linear(2, 2)) for _ in range(2))
+    create_from_module(client, name, first, optimizer=PLAIN, **BSP)
+    net.requires_grad_(False)
+    if has_more:
+        net[0].bias.requires_grad_()
+        net.append(torch.nn.Linear(2, 3))
+    with client.join(name, 0, 1) as worker:
+        DiLoCo(net, SGD(net.parameters(), lr=0.1), worker, 100)
+    assert net[0].weight.equal(first[0].weight)

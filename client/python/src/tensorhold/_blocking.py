@@ -72,6 +72,8 @@ class Session(Closing):
         """Ends the session at once: pushes that are under way are given up."""
         self._loop.run(self.core.aclose())
         with self._lock:
+            for push in (*self._failed, *self._pushes):
+                self._loop.failed.pop(push, None)
             self._pushes.clear()
             self._failed.clear()
 

@@ -11,6 +11,8 @@ import operator
 import os
 import sys
 import threading
+import warnings
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import thread as pools
 from multiprocessing import util
@@ -93,14 +95,14 @@ class Started(concurrent.futures.Future[T]):
         return self.cancelled()
 
     def result(self, timeout: float | None = None) -> T:
-        self.asked = True
-        self._require_process()
-        return super().result(timeout)
+        self.exception(timeout)
+        return super().result()
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        self.asked = True
         self._require_process()
-        return super().exception(timeout)
+        failure = super().exception(timeout)
+        self.asked = True  # not by a wait that has timed out, or was interrupted
+        return failure
 
     def _require_process(self) -> None:
         if not self.done():  # which it never is in a forked child
@@ -129,6 +131,8 @@ class LoopThread:
     """Those of this process, by name."""
     _to_finish: ClassVar[set[Started[Any]]] = set()
     """What the process waits for before it exits."""
+    failed: ClassVar[weakref.WeakKeyDictionary[Started[Any], None]] = weakref.WeakKeyDictionary()
+    """Pushes of open sessions that have failed."""
     to_close: ClassVar[dict[Leaving, LoopThread]] = {}
     """Open workers, which leave their models before the process exits, and their loops."""
     after_exit: ClassVar[list[Callable[[], None]]] = []
@@ -162,6 +166,7 @@ class LoopThread:
         cls._lock = threading.Lock()
         cls._shared = {}
         cls._to_finish = set()
+        cls.failed = weakref.WeakKeyDictionary()
         cls.to_close = {}
         cls.after_exit = []
         cls._child = None
@@ -189,11 +194,11 @@ class LoopThread:
         for failure in [one.failure() for one in closing]:
             if failure is not None:
                 print(f"tensorhold: closing a worker at exit failed: {failure}", file=sys.stderr)
+        pending.update(push for one in cls.failed.keyrefs() if (push := one()) is not None)
         failures = [one for push in pending if (one := push.failure()) is not None]
         if failures:
             print(
-                f"tensorhold: {len(failures)} pushes were under way at exit, and were not made: "
-                f"{failures[0]}",
+                f"tensorhold: {len(failures)} pushes of open sessions were not made: {failures[0]}",
                 file=sys.stderr,
             )
         for shared in list(cls._shared.values()):
@@ -246,9 +251,15 @@ class LoopThread:
     def start_push(self, work: Coroutine[Any, Any, T]) -> Started[T]:
         """Runs a coroutine in the loop, which ends before the process exits."""
         push = self.start(work)
-        known = self._to_finish
+        known, failed = self._to_finish, self.failed
+
+        def end(ended: Any) -> None:
+            if ended.failure() is not None:
+                failed[ended] = None
+            known.discard(ended)
+
         known.add(push)
-        push.add_done_callback(known.discard)
+        push.add_done_callback(end)
         return push
 
     def run(self, work: Coroutine[Any, Any, T], interrupted: threading.Event | None = None) -> T:
@@ -325,6 +336,21 @@ def is_crash(raised: object = None) -> bool:
     if isinstance(raised, SystemExit):
         return bool(raised.code)
     return raised is not None and not isinstance(raised, GeneratorExit)
+
+
+@contextlib.contextmanager
+def closing_after(raised: object) -> Iterator[None]:
+    """Keeps a failure to close from replacing the exception that has ended a `with` block.
+
+    After `sys.exit(0)` nothing else says that something is wrong, so it is warned of.
+    """
+    try:
+        yield
+    except Exception as failure:
+        if raised is None:
+            raise
+        if not is_crash(raised):
+            warnings.warn(f"closing at the end of a with block failed: {failure}", stacklevel=1)
 
 
 def _exit_child(_: object = None) -> None:

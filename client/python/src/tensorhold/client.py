@@ -13,7 +13,7 @@ from tensorhold import aio
 from tensorhold._arrays import Array
 from tensorhold._blocking import Session, close_all
 from tensorhold._hyper import Hyper
-from tensorhold._loop import LoopThread, is_crash
+from tensorhold._loop import LoopThread, closing_after, is_crash
 from tensorhold.gradients import GradientCodec
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor
 from tensorhold.serving import ModelSnapshot, ServingCopy
@@ -114,11 +114,15 @@ class Client(Closing):
     ) -> None:
         self._in_this_process()
         try:
-            if value is None:
-                close_all(self._sessions)
-            else:
+            if not is_crash(value):
+                with closing_after(value):
+                    close_all(self._sessions)
+            if value is not None:
                 self._sessions = []  # `close` waits for none
-                self._loop.run(self.core._leave(finished=False, crashed=is_crash(value)))
+                left = self._loop.run(self.core._leave(finished=False, crashed=is_crash(value)))
+                for failure in (one for one in left if isinstance(one, Exception)):
+                    with closing_after(value):
+                        raise failure
         finally:
             super().__exit__(kind, value, trace)
 
@@ -126,8 +130,8 @@ class Client(Closing):
         """Ends its sessions and connections; workers leave their models.
 
         Pushes that are under way are given up. The end of a `with` block waits for them before, as
-        `Session.close` does, unless it ends by an exception. Gradients of embeddings are waited for
-        here, too.
+        `Session.close` does, unless it ends by another exception than `sys.exit(0)`. Gradients of
+        embeddings are waited for here, too.
         """
         loop, core = self._in_this_process()
         if loop.loop.is_closed():  # the process exits, and has closed everything

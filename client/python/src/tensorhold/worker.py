@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from tensorhold._arrays import Array, new_array
 from tensorhold._hyper import Hyper
-from tensorhold._loop import LoopThread, is_crash
+from tensorhold._loop import LoopThread, closing_after, is_crash
 from tensorhold._steps import StepCore, StepRecord
 from tensorhold.errors import error
 from tensorhold.gradients import GradientCodec, StepPlan
@@ -42,11 +42,8 @@ class Closing:
     ) -> None:
         if self._loop.process != os.getpid():
             return
-        try:
+        with closing_after(value):
             self.close()
-        except Exception:
-            if value is None:
-                raise
 
     def close(self) -> None:
         raise NotImplementedError
@@ -79,8 +76,8 @@ class Worker(Closing):
         value: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if value is not None:
-            with contextlib.suppress(Exception):
+        if value is not None and self._loop.process == os.getpid():
+            with closing_after(value):
                 self._loop.run(self.core.close(finished=False, crashed=is_crash(value)))
         super().__exit__(kind, value, trace)
 

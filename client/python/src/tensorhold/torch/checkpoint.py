@@ -47,6 +47,7 @@ from torch.distributed.checkpoint.planner import (
 )
 from torch.distributed.checkpoint.storage import StorageReader, StorageWriter, WriteResult
 from torch.futures import Future
+from torch.torch_version import TorchVersion
 
 from tensorhold._specs import with_codecs
 from tensorhold.client import Client
@@ -417,6 +418,10 @@ def _plain(value: Any) -> Any:
     """
     if isinstance(value, (np.bool_, np.integer, np.floating)):  # such as a rate of np.cos
         value = value.item()
+    elif isinstance(value, TorchVersion):
+        value = str(value)
+    elif isinstance(value, torch.Size):
+        value = tuple(value)
     if value is None or type(value) in (bool, int, float, str):
         return value
     if type(value) is bytes:

@@ -85,7 +85,9 @@ class DiLoCo:
         pairs = given.named_parameters() if isinstance(given, torch.nn.Module) else given
         listed = [one for group in groups_of(pairs) for one in group["params"]]
         members = [one for one in listed if tensors_of([one])[0].requires_grad]
-        module, names = whole_module(given, members, worker.model, {})
+        module, names = whole_module(given, listed, worker.model, {})
+        if module is None and isinstance(given, torch.nn.Module):
+            module = given  # one with layers that the model lacks
         self._tensors = dict(named(members, worker.model, module, names, ()))
         frozen = [one for one in listed if not tensors_of([one])[0].requires_grad]
         stored = {
@@ -108,9 +110,8 @@ class DiLoCo:
         self._parts = parts
         self._module, self._names = module, names
         self._optimizer = optimizer
-        self._inner = {one for group in optimizer.param_groups for one in group["params"]}
-        """Tensors that the inner optimizer was seen with, or that this was given."""
-        self._inner.update(tensors_of(listed))
+        self._inner = {*tensors_of(members), *stored.values()}
+        """Tensors that this looks after, or that the program was warned of."""
         self._worker = worker
         self._every = every
         self._sent: dict[str, torch.Tensor] = {}
@@ -247,20 +248,21 @@ class DiLoCo:
                 stacklevel=2,
             )
 
-    def _warn_of_added(self) -> None:
-        added = [
+    def _warn_of_left_out(self) -> None:
+        """Tells once of tensors that the inner optimizer trains, and no outer step."""
+        others = [
             one
             for group in self._optimizer.param_groups
             for one in group["params"]
-            if one not in self._inner
+            if one not in self._inner and one.grad is not None
         ]
-        self._inner.update(added)
-        trained = set(self._parts.tensors().values()) if added else set()
-        if left_out := [one for one in added if one not in trained]:
+        self._inner.update(others)
+        trained = set(self._parts.tensors().values()) if others else set()
+        if left_out := [one for one in others if one not in trained]:
             warnings.warn(
-                f"outer steps leave out {len(left_out)} tensors that were added to the inner "
-                f"optimizer, so each rank trains its own: give the DiLoCo the whole module, or "
-                f"make a new one",
+                f"outer steps leave out {len(left_out)} tensors of the inner optimizer, so each "
+                f"rank trains its own: give a new DiLoCo the whole module; a generator or filter() "
+                f"is empty after its first use",
                 stacklevel=3,
             )
 
@@ -342,12 +344,14 @@ class DiLoCo:
             self._unsent_samples += counted
             return None
         _warn_of_accumulation()
+        if self._worker.core.closed:
+            self._warn_of_unsent("its worker is closed; make a new DiLoCo with the next one")
         if self not in self._parts.all:
             self._take_turn()
         self._settle_pushed()
         self._add_thawed()
         self._warn_of_untrainable()
-        self._warn_of_added()
+        self._warn_of_left_out()
         require_own_memory(self._tensors)
         arguments = () if closure is None else (closure,)
         loss = None if overflow else self._optimizer.step(*arguments)
@@ -380,6 +384,7 @@ class DiLoCo:
             self._take_turn()
         self._settle_pushed()
         self._warn_of_bypassed()
+        self._warn_of_left_out()
         for other in self._parts.all:
             if other is not self:  # this step would take the number of its pending one
                 other._end_pending()
