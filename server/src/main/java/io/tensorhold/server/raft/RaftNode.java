@@ -148,13 +148,22 @@ final class RaftNode implements AutoCloseable {
             .setServerId(self)
             .setProperties(properties)
             .setParameters(parameters)
-            .setStateMachineRegistry(machines)
+            .setStateMachineRegistry(this::machineOf)
             .setOption(RaftStorage.StartupOption.RECOVER)
             .build();
     server = starting;
     starting.start();
     purger.start();
     terms.start();
+  }
+
+  /**
+   * A group's state machine. If that fails before Ratis has finished adding the group, a log
+   * statement there throws, and the group stays for good: it can't start, nor be added again.
+   */
+  private StateMachine machineOf(RaftGroupId group) {
+    var _ = holds(group); // waits for the lock under which it is added
+    return machines.apply(group);
   }
 
   RaftServer server() {
