@@ -147,6 +147,8 @@ class EqualChecksumsTest extends Uploading {
     assertThat(weights(name, digits).bytes()).endsWith(block(1));
     assertThat(hub.post("/api/models/" + name + "/tag/v2", Map.of("tag", "refs/tags/v1")).said())
         .contains("no name of a tag");
+    assertThat(hub.post("/api/models/" + name + "/tag/v2", Map.of("tag", "unfinished-load")).said())
+        .contains("loads keep the tag");
   }
 
   @Test

@@ -120,6 +120,7 @@ final class CommitPlan {
       apply(change);
     }
     dropMadeUpWeights();
+    HttpLimits.requireFewFiles(before.snapshot().files().size(), kept.size() + sent.size());
     SortedMap<String, Boolean> paths = new TreeMap<>();
     kept.keySet().forEach(path -> paths.put(path, false));
     sent.keySet().forEach(path -> paths.put(path, false));

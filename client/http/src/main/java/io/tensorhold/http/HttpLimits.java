@@ -1,5 +1,7 @@
 package io.tensorhold.http;
 
+import io.tensorhold.client.TensorholdException;
+
 /** What all requests may take of the server's process together; each client has its share. */
 final class HttpLimits {
   /** Of one answer that is in memory as a whole: the share of a client that is alone. */
@@ -47,4 +49,18 @@ final class HttpLimits {
 
   /** Other requests of uploads; a commit holds 32 MiB outside of the heap. */
   final Shares changes = new Shares(8);
+
+  /**
+   * Refuses a commit that makes a repository too large for further ones. A file takes some 5 KiB in
+   * both revisions, the plan and the server's copies; all of them may take half of the heap.
+   */
+  static void requireFewFiles(int before, int after) {
+    long most = Runtime.getRuntime().maxMemory() / (10 << 10);
+    if (after > most && after > before) {
+      throw new TensorholdException(
+          "LIMIT",
+          "files of a repository: value=%d limit=%d; delete some, or raise TENSORHOLD_HEAP of the server"
+              .formatted(after, most));
+    }
+  }
 }

@@ -17,6 +17,7 @@ import io.tensorhold.client.TensorholdException;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.LoadTags;
 import io.tensorhold.wire.VisibleText;
 import io.tensorhold.wire.channel.RelayedClient;
 import java.io.CharConversionException;
@@ -394,6 +395,11 @@ final class HubUploads {
       versions.deleteTag(tag);
     } else {
       requireAddressable(tag);
+      if (tag.equals(LoadTags.UNFINISHED)) {
+        throw new TensorholdException(
+            "NAME_INVALID",
+            "loads keep the tag %s for themselves: take another name".formatted(tag));
+      }
       Version version = revisions.find(client, model, revision).version();
       if (version == null) {
         throw new TensorholdException(
