@@ -60,6 +60,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   private final CatalogCache catalogCache;
   private final LostMajorities majorities;
   private final HangingLogs hangingLogs;
+  private final HangingReplicas hangingReplicas;
   private final CatalogReopener reopener;
   private final List<ShardReplica> shards = new ArrayList<>();
   private final Map<RaftGroupId, ShardReplica> shardsByGroup = new HashMap<>();
@@ -112,6 +113,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     this.catalogCache = new CatalogCache(catalog);
     this.majorities = new LostMajorities(raft);
     this.hangingLogs = new HangingLogs(raft);
+    this.hangingReplicas = new HangingReplicas(raft);
     this.fetcher =
         new SnapshotFetcher(peers, catalog::addressOf, diskSpace, SnapshotFetcher.STALL_TIMEOUT);
     this.logs = new GroupLogs(files);
@@ -295,6 +297,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   public void checkLeaderships() {
     checkLeadership(catalog.group(), "catalog");
     shards.forEach(shard -> checkLeadership(shard.group(), "shard " + shard.shard()));
+    shards.forEach(hangingReplicas::check);
   }
 
   private void checkLeadership(RaftGroupId group, String name) {
@@ -553,6 +556,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     background.shutdownNow();
     merger.shutdownNow(); // a merge that runs ends when its database is closed
     repair.close();
+    hangingReplicas.close();
     reopener.close();
     fetcher.close();
     try {

@@ -180,7 +180,7 @@ final class ReplicaRepair implements AutoCloseable {
     ShardStateMachine machine = shard.stateMachine();
     if (!logs.isQuarantined(shard.group())) {
       if (logs.exists(shard.group())) {
-        var _ = open(machine, shard);
+        openAtStart(machine, shard);
       }
     } else if (!mayOpenAgain(shard)) {
       machine.markDamaged("an earlier process of this server found it damaged");
@@ -197,6 +197,22 @@ final class ReplicaRepair implements AutoCloseable {
   private boolean mayOpenAgain(ShardReplica shard) throws IOException {
     return (Files.exists(logs.of(shard.group()).unopened()) || isOnlyReplica(shard))
         && logs.hasSegments(shard.group());
+  }
+
+  /**
+   * A part that can't be read would end each start before it has lasted long enough for a repair.
+   */
+  private void openAtStart(ShardStateMachine machine, ShardReplica shard) throws IOException {
+    try {
+      var _ = open(machine, shard);
+    } catch (IOException e) {
+      String what = String.valueOf(e.getMessage());
+      if (!StoreException.saysUnreadable(what) || isOnlyReplica(shard)) {
+        throw e;
+      }
+      machine.markDamaged(what);
+      logs.quarantineUnopened(shard.group());
+    }
   }
 
   private boolean isOnlyReplica(ShardReplica shard) throws IOException {
@@ -500,7 +516,11 @@ final class ReplicaRepair implements AutoCloseable {
     }
     raft.groups().stop(shard.group());
     if (!logs.isQuarantined(shard.group()) && !shard.stateMachine().isUnreadable()) {
-      logs.quarantine(shard.group());
+      if (StoreException.saysMissing(String.valueOf(shard.stateMachine().damage()))) {
+        logs.quarantineUnopened(shard.group()); // the file may be back by the next start
+      } else {
+        logs.quarantine(shard.group());
+      }
     }
     shard.stateMachine().close();
   }

@@ -7,6 +7,7 @@ import java.nio.file.Path;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReadWriteLock;
 import java.util.concurrent.locks.ReentrantReadWriteLock;
@@ -48,6 +49,8 @@ final class Database implements AutoCloseable {
       log.warn("{} of the database in {} failed: {}", reason, directory, error.getState());
       if (error.getCode() == Status.Code.Corruption) {
         corruption = new RocksDBException(error);
+      } else if (StoreException.saysUnreadable(String.valueOf(error.getState()))) {
+        unreadable.set(new RocksDBException(error));
       }
       failed = true;
     }
@@ -64,6 +67,7 @@ final class Database implements AutoCloseable {
   private volatile boolean closed;
   private volatile boolean failed;
   private volatile @Nullable RocksDBException corruption;
+  private final AtomicReference<@Nullable RocksDBException> unreadable = new AtomicReference<>();
 
   Database(Path directory, Path staging, Options options, DiskFaults faults)
       throws RocksDBException {
@@ -146,9 +150,9 @@ final class Database implements AutoCloseable {
   }
 
   /**
-   * Returns and clears the damage that a compaction has found since the last call; null if none.
-   * The database is not compacted any more after it is reopened: each attempt would fail at the
-   * same place.
+   * Returns and clears the damage, or the unreadable part, that a compaction has found since the
+   * last call; null if none. A damaged database is not compacted any more after it is reopened:
+   * each attempt would fail at the same place.
    */
   @Nullable RocksDBException takeCorruption() {
     RocksDBException found = corruption;
@@ -156,7 +160,7 @@ final class Database implements AutoCloseable {
       options.setDisableAutoCompactions(true);
       corruption = null;
     }
-    return found;
+    return found != null ? found : unreadable.getAndSet(null);
   }
 
   /**

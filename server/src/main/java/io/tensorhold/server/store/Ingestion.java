@@ -175,6 +175,7 @@ final class Ingestion {
   private SstFileWriter stage(EnvOptions env, List<String> files) throws RocksDBException {
     String file = DataFiles.flush(staging, staged++).toString();
     files.add(file);
+    var _ = staging.toFile().mkdir(); // it is mostly empty, and a cleaning job may have taken it
     try {
       Files.deleteIfExists(Path.of(file)); // a leftover may be a link to a file of the database
     } catch (IOException e) {

@@ -1,5 +1,6 @@
 package io.tensorhold.server.store;
 
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.Status;
@@ -7,6 +8,10 @@ import org.rocksdb.Status;
 /** Failure of RocksDB or its files. */
 public final class StoreException extends RuntimeException {
   private static final long serialVersionUID = 1L;
+
+  /** EMFILE, ENFILE and ENOMEM, as glibc and musl call them. */
+  private static final Pattern NO_RESOURCES =
+      Pattern.compile("Too many open files|No file descriptors|allocate memory|Out of memory");
 
   private final boolean damage;
   private final boolean beingMended;
@@ -29,10 +34,19 @@ public final class StoreException extends RuntimeException {
     this.beingMended = beingMended;
   }
 
-  /** Whether a message is RocksDB's of a part of a table file that the disk can't read (EIO). */
+  /**
+   * Whether a message is RocksDB's of a part of a table file that the disk or the file system can't
+   * read, for another reason than a missing file, or this process's lack of resources.
+   */
   public static boolean saysUnreadable(String message) {
-    return message.contains("While pread ")
-        && (message.endsWith("Input/output error") || message.endsWith("I/O error")); // glibc, musl
+    return (message.contains("While pread ") || message.contains("for random read"))
+        && !saysMissing(message)
+        && !NO_RESOURCES.matcher(message).find();
+  }
+
+  /** Whether a message is RocksDB's of a file that is not there. */
+  public static boolean saysMissing(String message) {
+    return message.contains("No such file");
   }
 
   /** Whether a failed call says that files are damaged or missing. */
@@ -49,7 +63,7 @@ public final class StoreException extends RuntimeException {
     return failure instanceof RocksDBException rocks
         && rocks.getStatus() != null
         && rocks.getStatus().getCode() == Status.Code.IOError
-        && String.valueOf(failure.getMessage()).contains("No such file");
+        && saysMissing(String.valueOf(failure.getMessage()));
   }
 
   /** Whether the files are damaged. */

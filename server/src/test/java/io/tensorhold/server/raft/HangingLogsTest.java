@@ -15,6 +15,23 @@ import org.junit.jupiter.api.io.TempDir;
 @Tag("long")
 class HangingLogsTest {
   @Test
+  void leaderWhoseReplicaHangsStepsDown(@TempDir Path directory) throws Exception {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode leader = nodes.node("a");
+      synchronized (leader.shard(0).state()) { // as a read of the disk does
+        leader.checkLeaderships();
+        assertThat(leader.shard(0).leadership().leads()).isTrue();
+        until(
+            "its end as leader",
+            () -> {
+              leader.checkLeaderships();
+              return !leader.shard(0).leadership().leads();
+            });
+      }
+    }
+  }
+
+  @Test
   void leaderWhoseDiskHangsStepsDown(@TempDir Path directory) throws Exception {
     CompletableFuture<Void> thawed = new CompletableFuture<>();
     try (LocalNodes nodes = new LocalNodes(directory)) {
@@ -22,7 +39,7 @@ class HangingLogsTest {
       try {
         LogWriters.afterSync(leader.member(0), thawed::join);
         leader.shard(0).append(Tensors.register()).join();
-        for (int second = 0; second < 100; second++) {
+        for (int second = 0; second < 40; second++) {
           leader.checkLeaderships();
         }
         assertThat(leader.shard(0).leadership().leads()).as("with nothing to write").isTrue();

@@ -312,6 +312,25 @@ class ShardStoreTest {
     assertThat(value(9, 0)).isEqualTo(9);
   }
 
+  @Test
+  void emptyFolderThatIsRemovedIsNoDamage() throws IOException {
+    Files.delete(folder.resolve("staging"));
+    flush(7, 0, 1);
+    assertThat(value(7, 0)).isEqualTo(1);
+  }
+
+  @Test
+  void errorsOfTheFileSystemMakeAPartUnreadableAndThoseOfTheProcessDoNot() {
+    String open = "While open a file for random read: 1.sst: ";
+    assertThat(
+            List.of(
+                "While pread offset 0 len 4: 1.sst: Structure needs cleaning",
+                open + "Stale file handle"))
+        .allMatch(StoreException::saysUnreadable);
+    assertThat(List.of(open + "Too many open files", open + "No such file or directory"))
+        .noneMatch(StoreException::saysUnreadable);
+  }
+
   /** Each file costs fsyncs, which pushes wait for. */
   @Test
   void deletionsOfManySmallModelsShareAFile() throws IOException {
