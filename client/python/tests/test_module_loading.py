@@ -137,12 +137,28 @@ def with_loading_code(kind: str) -> nn.Linear:
     return net
 
 
-LOADING = pytest.mark.parametrize("kind", ["pre", "post", "inner", "outer"])
+@pytest.mark.parametrize("kind", ["pre", "inner", "outer"])
+def test_loading_code_that_a_pull_skips_is_told(client, name, kind):
+    stored, net = nn.Linear(2, 2), with_loading_code(kind)
+    create_from_module(client, name, stored)
+    with pytest.warns(UserWarning, match="without its own code for loading"):
+        pull_state_dict(client, name, net)
+    assert net.weight.equal(stored.weight)
 
 
-@LOADING
-def test_training_goes_on_from_what_loading_code_has_made_of_a_pull(client, name, kind):
-    stored, net, plain = nn.Linear(2, 2), with_loading_code(kind), with_loading_code(kind)
+def test_a_pull_on_another_rank_is_no_edit(client, name):
+    net, best = nn.Linear(2, 2), nn.Linear(2, 2)
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    with client.join(name, 1, 2) as worker:
+        RemoteOptimizer(net, worker)
+        pull_state_dict(client, name, net)
+        push_state_dict(client, name, best.state_dict())
+        RemoteOptimizer(net, worker)
+    assert net.weight.equal(best.weight)
+
+
+def test_training_goes_on_from_what_a_hook_has_made_of_a_pull(client, name):
+    stored, net, plain = nn.Linear(2, 2), with_loading_code("post"), with_loading_code("post")
     create_from_module(client, name, stored, optimizer=PLAIN, **BSP)
     plain.load_state_dict(stored.state_dict())
     with client.join(name, 0, 1) as worker:
@@ -154,9 +170,8 @@ def test_training_goes_on_from_what_loading_code_has_made_of_a_pull(client, name
     torch.testing.assert_close(net.weight, plain.weight - 1)
 
 
-@LOADING
-def test_a_follower_loads_each_version_as_it_is(client, name, kind):
-    stored, net, plain = nn.Linear(2, 2), with_loading_code(kind), with_loading_code(kind)
+def test_a_follower_loads_each_version_as_it_is(client, name):
+    stored, net, plain = nn.Linear(2, 2), with_loading_code("post"), with_loading_code("post")
     versions = follow(client, name, net)
     for version in "abc":
         stored.bias.data += 1

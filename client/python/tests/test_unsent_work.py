@@ -165,7 +165,7 @@ def test_steps_of_the_inner_optimizer_itself_take_rows_along(client, name, with_
     assert stored(client, name) == (-111, -111)
 
 
-@pytest.mark.parametrize("steps", [0, 1])
+@pytest.mark.parametrize("steps", [0, 2])
 @pytest.mark.parametrize("order", [("load", "push"), ("push", "load"), ("push",)], ids="-".join)
 def test_pushed_values_that_the_module_has_count_once(client, name, with_rows, order, steps):
     net, worker, outer, backward = with_rows
@@ -177,9 +177,9 @@ def test_pushed_values_that_the_module_has_count_once(client, name, with_rows, o
             net.load_state_dict(best)
         else:
             push_state_dict(client, name, best)
-    for _ in range(steps):
+    for optimizer in (outer._optimizer, outer)[:steps]:
         backward(1)
-        outer.step()
+        optimizer.step()
     worker.close()
     assert stored(client, name) == ((50 if "load" in order else 43) - steps, -7 - steps)
 

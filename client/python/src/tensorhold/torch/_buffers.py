@@ -36,7 +36,7 @@ from tensorhold.errors import (
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled, writes
-from tensorhold.torch._loading import has_loading_code, load_filled, state_of, warn_of_transformed
+from tensorhold.torch._loading import has_post_hooks, load_copies, state_of, warn_of_transformed
 from tensorhold.torch._marks import Mark, checksum
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._sources import source_of
@@ -124,8 +124,8 @@ class Buffers:
         self._taken: Iterable[str] = self.overwritten
         if module is not None and self.overwritten:
             filled = {key for key in state if names.get(key, key) in worker.model}
-            tell_pulled(worker.core.cluster, worker.model, load_filled(module, state, filled))
-            if has_loading_code(module):  # steps begin at the model's values, whatever it has done
+            tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))
+            if has_post_hooks(module):  # steps begin at the model's values, whatever they have done
                 self._take_over({k: v for k, v in known.items() if k in trained and k not in kept})
         others = [one for one in edits.modules if not _state([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
@@ -165,6 +165,11 @@ class Buffers:
                 for name, one in tensors.items()
                 if has_elements(one)
             )
+
+    def note_pulled(self, filled: Filled) -> None:
+        """Keeps a pull from counting as written by the program, on ranks that send nothing."""
+        if self._writes is not None:
+            self._note_writes({name: one for name, one in self.held().items() if filled(one)})
 
     def _set_by_hand(self, tensors: Mapping[str, torch.Tensor]) -> set[str]:
         """Names of those that the program has written to since the store gave their values.

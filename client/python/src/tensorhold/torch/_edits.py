@@ -55,6 +55,8 @@ class Untrained(Protocol):
 
     def trains(self, names: Iterable[str]) -> None: ...
 
+    def note_pulled(self, filled: Filled) -> None: ...
+
     def before_step(self) -> None: ...
 
     def stepped(self) -> None: ...
@@ -434,6 +436,8 @@ class Edits:
             if filled(tensor):
                 self.watch(name, tensor)
                 self._core.model._renew_pulls(through[name], through)
+        if self.buffers is not None:
+            self.buffers.note_pulled(filled)
 
     def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
         """Has tensors be compared with pushed values, once the program writes to them."""

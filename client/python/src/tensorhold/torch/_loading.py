@@ -7,12 +7,12 @@ copies: only `load_state_dict` knows where their values belong. And a load may r
 from __future__ import annotations
 
 import copy
-import inspect
 import itertools
 import warnings
 from collections.abc import Container, Iterator
 
 import torch
+from torch.nn.modules.module import _IncompatibleKeys
 
 from tensorhold.torch._bulk import same
 from tensorhold.torch._creation import parameters_of
@@ -70,11 +70,27 @@ def warn_of_transformed(
             return
 
 
-def has_loading_code(module: torch.nn.Module) -> bool:
-    """Whether a load runs code of the program, which may change tensors or derive other values."""
-    return _is_programs(module.load_state_dict) or any(
-        layer._load_state_dict_post_hooks or _reads_entries(layer) for layer in module.modules()
-    )
+def has_post_hooks(module: torch.nn.Module) -> bool:
+    """Whether hooks follow a load, which may change tensors."""
+    return any(layer._load_state_dict_post_hooks for layer in module.modules())
+
+
+def _warn_of_skipped(module: torch.nn.Module, filled: list[str]) -> None:
+    """Warns of loading code that would have seen a filled entry.
+
+    It can't be run unasked: it may expect another format, reset layers, or replace parameters that
+    an optimizer holds.
+    """
+    for path, layer in module.named_modules():
+        reads = _reads_entries(layer) or (not path and _is_programs(layer.load_state_dict))
+        if reads and any(name.startswith(path and f"{path}.") for name in filled):
+            warnings.warn(
+                f"the tensors of a {type(layer).__name__} got the model's values in place, without "
+                f"its own code for loading: if it needs that, as to clear a cache, call "
+                f"module.load_state_dict(pull_state_dict(client, model))",
+                stacklevel=1,
+            )
+            return
 
 
 def _reads_entries(layer: torch.nn.Module) -> bool:
@@ -87,10 +103,12 @@ def _is_programs(code: object) -> bool:
     return str(getattr(code, "__module__", "")).partition(".")[0] not in ("torch", "tensorhold")
 
 
-def load_filled(
+def load_copies(
     module: torch.nn.Module, state: dict[str, torch.Tensor], filled: Container[str]
 ) -> list[torch.Tensor]:
-    """Has a module load its state dict, if it has loading code, or a filled entry is a copy.
+    """Has a module load its state dict if an entry that has new values is a copy.
+
+    Otherwise only the hooks are called that follow a load: they may derive other values.
 
     Args:
         state: its `state_of`.
@@ -100,18 +118,17 @@ def load_filled(
         The parameters that have got new values through their copies.
     """
     copies = copies_in(module, state)
-    if not any(name in filled for name in copies) and not has_loading_code(module):
+    if not any(name in filled for name in copies):
+        _warn_of_skipped(module, [name for name in state if name in filled])
+        for layer in reversed(list(module.modules())):  # inner ones first, as a load does
+            for hook in layer._load_state_dict_post_hooks.values():
+                hook(layer, _IncompatibleKeys([], []))
         return []
-    layers = module.named_modules(remove_duplicate=False)
-    read = tuple(path and f"{path}." for path, layer in layers if _reads_entries(layer))
     loaded = copy.copy(state)  # with its `_metadata`, the versions of the layers
-    for name, one in state.items():
-        if name in filled and name not in copies:  # loading code expects memory of its own
-            loaded[name] = one.detach().clone() if name.startswith(read) else one.detach()
-        elif name in copies and name not in filled:  # it may have fewer digits than the module has
+    for name in copies:
+        if name not in filled:  # it may have fewer digits than the module has
             del loaded[name]
-    lenient = len(inspect.signature(module.load_state_dict).parameters) > 1  # not each override
-    module.load_state_dict(loaded, **({"strict": False} if lenient else {}))
+    module.load_state_dict(loaded, strict=False)
     return [one for name, one in parameters_of(module) if name in copies and name in filled]
 
 

@@ -548,13 +548,17 @@ class DiLoCo:
 
 
 def _watch_inner_steps(outer: DiLoCo) -> None:
-    """Has steps take rows along that a program makes with the inner optimizer itself."""
+    """Has steps of the inner optimizer itself begin at pushed values, and take rows along."""
     inner: Any = outer._optimizer
-    while isinstance(vars(inner).get("optimizer"), torch.optim.Optimizer):  # a library's wrapper
+    if isinstance(getattr(inner, "optimizer", None), torch.optim.Optimizer):  # a library's wrapper
         inner = inner.optimizer
-    if not (outer._worker.model.tables and hasattr(inner, "_optimizer_step_post_hooks")):
+    if not hasattr(inner, "_optimizer_step_post_hooks"):
         return
     alive = weakref.ref(outer)
+
+    def begins(*_: object) -> None:
+        if (one := alive()) is not None:
+            one._settle_pushed()
 
     @not_compiled
     def stepped(optimizer: torch.optim.Optimizer, *_: object) -> None:
@@ -563,7 +567,9 @@ def _watch_inner_steps(outer: DiLoCo) -> None:
         if one is not None and one in one._parts.all and not left_out:
             one._accept_rows()
 
-    weakref.finalize(outer, inner.register_step_post_hook(stepped).remove)
+    if outer._worker.model.tables:
+        weakref.finalize(outer, inner.register_step_post_hook(stepped).remove)
+    weakref.finalize(outer, inner.register_step_pre_hook(begins).remove)
 
 
 def _warn_of_accumulation() -> None:

@@ -12,7 +12,7 @@ from tensorhold.client import Client
 from tensorhold.errors import TensorholdError
 from tensorhold.model import Model
 from tensorhold.torch._holders import place_of
-from tensorhold.torch._loading import copies_in, has_loading_code, state_of
+from tensorhold.torch._loading import copies_in, has_post_hooks, state_of
 from tensorhold.torch._table_rows import embeddings_in, looked_up, warn_of_related
 from tensorhold.torch.state import _Destination
 from tensorhold.versions import Version
@@ -32,7 +32,7 @@ def follow(
     Yields a version when the module has its values. Only elements that have changed travel. The
     module's parameters and buffers must not be changed by others. They may be moved or converted,
     as by `to(device)`: the next version comes whole then. One that is deleted before its turn is
-    skipped. A module with hooks or other code for loading takes a second copy in host memory.
+    skipped. A module with post-hooks for loading takes a second copy in host memory.
 
     Args:
         into: a module, or a state dict, as of `pull_state_dict`.
@@ -59,7 +59,9 @@ def follow(
     places = None
     for version in itertools.chain([first], versions.watch(first, tag)):
         # The copy writes to the memory that the tensors had; `share_memory()` even frees that.
-        apart = isinstance(into, torch.nn.Module) and has_loading_code(into)  # it may change them
+        apart = isinstance(into, torch.nn.Module) and has_post_hooks(
+            into
+        )  # they may change tensors
         before, places = places, (apart, _places(known, into))
         try:
             if places != before:

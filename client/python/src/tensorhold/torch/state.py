@@ -37,7 +37,7 @@ from tensorhold.torch._holders import (
     tell_pulled,
     tell_pushed,
 )
-from tensorhold.torch._loading import load_filled, observer_buffers, state_of, warn_of_renamed
+from tensorhold.torch._loading import load_copies, observer_buffers, state_of, warn_of_renamed
 from tensorhold.torch._progress import in_portions
 from tensorhold.torch._sources import remember
 from tensorhold.versions import Version
@@ -474,7 +474,7 @@ class _Destination:
             for key in observer_buffers(module):  # a copy is loaded, which resizes the buffer
                 if key in into and key in model and into[key].shape != model[key].shape:
                     into[key] = into[key].new_empty(model[key].shape)
-            self._load = partial(load_filled, module, into)
+            self._load = partial(load_copies, module, into)
         self._given = into
         self._dtype = dtype
         if self._given is not None:
