@@ -1,5 +1,6 @@
 package io.tensorhold.server.raft;
 
+import io.tensorhold.server.raft.ratis.Resignation;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.Map;
@@ -45,7 +46,7 @@ final class HangingLogs {
     if (checks <= raft.noLeader().toSeconds()) {
       stalls.put(group, new Stall(written, checks));
     } else {
-      raft.groups().stepDown(group); // first: this process may log to the same disk
+      Resignation.submit(own); // first: this process may log to the same disk
       log.warn(
           "{}: this server steps down, since its disk has written nothing for {} s",
           name,

@@ -1,5 +1,6 @@
 package io.tensorhold.server.raft;
 
+import io.tensorhold.server.raft.ratis.Resignation;
 import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import io.tensorhold.server.shard.ShardState;
 import java.util.HashMap;
@@ -59,7 +60,7 @@ final class HangingReplicas implements AutoCloseable {
     }
     watches.put(shard, now);
     if (replaceable && now.stalls >= PATIENCE * raft.noLeader().toSeconds()) {
-      raft.groups().stepDown(shard.group());
+      Resignation.submit(own);
       log.warn(
           "shard {}: this server steps down, since its replica has hung for {} s",
           shard.shard(),

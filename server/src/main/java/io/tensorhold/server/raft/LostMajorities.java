@@ -1,9 +1,11 @@
 package io.tensorhold.server.raft;
 
+import java.io.IOException;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
 import org.apache.ratis.protocol.RaftGroupId;
+import org.apache.ratis.protocol.TransferLeadershipRequest;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -35,7 +37,18 @@ final class LostMajorities {
     } else if (!suspected.add(group)) {
       suspected.remove(group);
       log.warn("{}: this server steps down, since no majority of {} answers it", name, voters);
-      raft.groups().stepDown(group);
+      stepDown(group);
+    }
+  }
+
+  private void stepDown(RaftGroupId group) {
+    TransferLeadershipRequest toNobody =
+        new TransferLeadershipRequest(
+            raft.client(), raft.self(), group, raft.nextCall(), null, RaftNode.ADMIN_TIMEOUT_MS);
+    try {
+      var _ = raft.server().transferLeadershipAsync(toNobody);
+    } catch (IOException | IllegalStateException e) {
+      log.debug("the next check tries again: {}", e.toString());
     }
   }
 }

@@ -290,18 +290,6 @@ final class RaftGroups {
     return null;
   }
 
-  /** Gives up a group's leadership soon, without a successor. */
-  void stepDown(RaftGroupId group) {
-    TransferLeadershipRequest toNobody =
-        new TransferLeadershipRequest(
-            raft.client(), raft.self(), group, raft.nextCall(), null, RaftNode.ADMIN_TIMEOUT_MS);
-    try {
-      var _ = raft.server().transferLeadershipAsync(toNobody);
-    } catch (IOException | IllegalStateException e) {
-      log.debug("no step down now: {}", e.toString());
-    }
-  }
-
   /** Whether Ratis has closed this server's part in a group, or hangs as it closes it. */
   boolean isClosed(RaftGroupId group) {
     RaftServer.Division division = raft.holds(group) ? raft.division(group) : null;

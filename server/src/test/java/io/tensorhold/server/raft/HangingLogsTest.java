@@ -22,10 +22,11 @@ class HangingLogsTest {
         leader.checkLeaderships();
         assertThat(leader.shard(0).leadership().leads()).isTrue();
         until(
-            "its end as leader",
+            "another leader",
             () -> {
               leader.checkLeaderships();
-              return !leader.shard(0).leadership().leads();
+              return nodes.node("b").shard(0).leadership().leads()
+                  || nodes.node("c").shard(0).leadership().leads();
             });
       }
     }
