@@ -1,5 +1,6 @@
 package io.tensorhold.server.admin;
 
+import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.raft.ShardLog;
 import java.util.HashMap;
 import java.util.Map;
@@ -25,15 +26,17 @@ final class LeaderClock {
   }
 
   /** The present time of a shard that this server leads. */
-  long read(ShardLog shard) {
+  long read(ShardLog shard, int formatLevel) {
     long term = shard.leadership().term();
     shard.fence().join();
     long now = monotonicMillis.getAsLong();
     Offset offset = offsets.get(shard.shard());
-    if (offset == null || offset.term != term) {
+    // A successor of an earlier release would age all rows by what the log is behind its clock.
+    boolean mixed = formatLevel < FormatLevel.LEADER_TIME;
+    if (mixed || offset == null || offset.term != term) {
       long logged = shard.state().rows().logTime();
       boolean first = logged == Long.MIN_VALUE;
-      long time = first ? System.currentTimeMillis() : logged + shard.millisLed();
+      long time = first || mixed ? System.currentTimeMillis() : logged + shard.millisLed();
       offset = new Offset(term, time - now);
       offsets.put(shard.shard(), offset);
     }

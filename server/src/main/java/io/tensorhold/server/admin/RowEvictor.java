@@ -110,7 +110,9 @@ public final class RowEvictor implements AutoCloseable {
     if (!shard.leadership().leads()) {
       return;
     }
-    shard.append(LogEntry.of(EntryFormat.time(clock.read(shard)))).join();
+    requireCurrentCatalog();
+    long time = clock.read(shard, node.catalog().state().formatLevel());
+    shard.append(LogEntry.of(EntryFormat.time(time))).join();
     long now = shard.state().rows().logTime(); // a reading that is far off does not count
     for (StoredModel model : models) {
       requireCurrentCatalog();

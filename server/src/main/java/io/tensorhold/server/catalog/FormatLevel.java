@@ -58,8 +58,11 @@ public final class FormatLevel {
   /** The versions of backups take no number, by which users choose those that they keep. */
   public static final int BACKUP_NUMBERS = 8;
 
+  /** No leader logs its wall clock, so the time by which rows age may fall behind that. */
+  public static final int LEADER_TIME = 9;
+
   /** The highest that this release knows. */
-  public static final int LATEST = BACKUP_NUMBERS;
+  public static final int LATEST = LEADER_TIME;
 
   private FormatLevel() {}
 

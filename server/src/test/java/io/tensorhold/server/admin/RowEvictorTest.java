@@ -7,6 +7,7 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
@@ -284,10 +285,11 @@ class RowEvictorTest {
       Model model = create(node, "small", 0, 0);
       push(node, model, Operation.ASSIGN, 0.01f);
       AtomicLong passes = new AtomicLong();
-      Supplier<Future<?>> away = () -> failedFuture(new IOException("no leader"));
+      Supplier<Future<?>> away =
+          () -> failedFuture(new IOException("no leader in pass " + passes.incrementAndGet()));
       CatalogLog catalog = intercepted(CatalogLog.class, node.catalog(), "fence", away);
       ClusterLogs logs = intercepted(ClusterLogs.class, node, "catalog", () -> catalog);
-      try (RowEvictor _ = new RowEvictor(logs, 1, passes::incrementAndGet, () -> false)) {
+      try (RowEvictor _ = new RowEvictor(logs, 1, () -> 0, () -> false)) {
         SingleServerNode.until("some passes", () -> passes.get() > 3);
       }
       assertThat(rows(node.shard(0), model)).isOne();
@@ -307,6 +309,11 @@ class RowEvictorTest {
         SingleServerNode.until("some passes", () -> passes.get() > 3);
       }
       assertThat(node.shard(0).state().rows().logTime()).isStrictlyBetween(hour, 2 * hour);
+
+      long wall = System.currentTimeMillis();
+      assertThat(new LeaderClock(clock).read(node.shard(0), FormatLevel.LEADER_TIME - 1))
+          .as("beside earlier releases")
+          .isBetween(wall, wall + hour);
     }
   }
 
