@@ -193,9 +193,9 @@ final class Revisions {
       Lookup.count(known.model());
     }
     ModelHandle edition = known == null ? client.versions(model).model(version) : known.model();
-    requireSpace(edition);
     Reader reader = reader(client.versions(edition), version);
     if (known == null) {
+      requireSpace(edition);
       known = sealed(state, edition, version, Snapshot.ggufEntries(edition, reader));
     }
     synchronized (state) {

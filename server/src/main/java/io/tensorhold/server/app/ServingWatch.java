@@ -46,6 +46,9 @@ final class ServingWatch implements AutoCloseable {
   /** Others may take long to answer, and the seconds of silence are counted meanwhile. */
   private final ScheduledExecutorService questions = loop("serving-questions");
 
+  /** Touches no file: it has to go on while the disk hangs. */
+  private final ScheduledExecutorService leaderships = loop("leaderships");
+
   /**
    * Watches a server.
    *
@@ -71,6 +74,9 @@ final class ServingWatch implements AutoCloseable {
   }
 
   void start() {
+    var _ =
+        leaderships.scheduleWithFixedDelay(
+            () -> attempt(node::checkLeaderships), 1, 1, TimeUnit.SECONDS);
     var _ = loop.scheduleWithFixedDelay(() -> attempt(this::check), 1, 1, TimeUnit.SECONDS);
     var _ =
         questions.scheduleWithFixedDelay(
@@ -103,7 +109,6 @@ final class ServingWatch implements AutoCloseable {
       return;
     }
     node.listenToCatalog();
-    node.checkLeaderships();
     data.raiseFormat(node.catalog().state().formatLevel());
   }
 
@@ -165,5 +170,6 @@ final class ServingWatch implements AutoCloseable {
   public void close() {
     loop.shutdownNow();
     questions.shutdownNow();
+    leaderships.shutdownNow();
   }
 }

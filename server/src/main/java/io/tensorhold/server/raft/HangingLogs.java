@@ -6,8 +6,6 @@ import java.util.HashMap;
 import java.util.Map;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.RaftServer;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /**
  * Has this server step down in groups whose log its disk neither writes nor refuses, as a stalled
@@ -17,7 +15,6 @@ import org.slf4j.LoggerFactory;
  * electing another. Stepping down needs no disk; being elected again does. For one thread.
  */
 final class HangingLogs {
-  private static final Logger log = LoggerFactory.getLogger(HangingLogs.class);
 
   /** Counted in checks, so that a pause of this process is none. */
   private record Stall(long written, int checks) {}
@@ -39,18 +36,15 @@ final class HangingLogs {
     }
     long written = own.getRaftLog().getFlushIndex();
     int voters = raft.groups().membersIfHeld(group).size();
-    if (voters < 3 || 2 * Arrays.stream(others).filter(one -> one > written).count() <= voters) {
+    if (!raft.groups().othersAreMajority(group)
+        || 2 * Arrays.stream(others).filter(one -> one > written).count() <= voters) {
       return; // the others would do no better
     }
     int checks = before != null && before.written == written ? before.checks + 1 : 1;
     if (checks <= raft.noLeader().toSeconds()) {
       stalls.put(group, new Stall(written, checks));
     } else {
-      Resignation.submit(own); // first: this process may log to the same disk
-      log.warn(
-          "{}: this server steps down, since its disk has written nothing for {} s",
-          name,
-          checks - 1);
+      Resignation.submit(own, name, "its disk has written nothing for %d s".formatted(checks - 1));
     }
   }
 }

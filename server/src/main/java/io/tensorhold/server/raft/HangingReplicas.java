@@ -10,8 +10,6 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import org.apache.ratis.server.RaftServer;
 import org.jspecify.annotations.Nullable;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /**
  * Has this server step down in shards whose replica hangs: a read of its disk holds its lock, or
@@ -21,7 +19,6 @@ import org.slf4j.LoggerFactory;
  * progress. Probes may hang too, and so run on threads of their own. For one thread.
  */
 final class HangingReplicas implements AutoCloseable {
-  private static final Logger log = LoggerFactory.getLogger(HangingReplicas.class);
 
   /** Times the patience of {@link HangingLogs}: the others may be no better off. */
   private static final int PATIENCE = 3;
@@ -45,7 +42,7 @@ final class HangingReplicas implements AutoCloseable {
   void check(ShardReplica shard) {
     Watch before = watches.remove(shard);
     RaftServer.Division own = raft.holds(shard.group()) ? raft.division(shard.group()) : null;
-    boolean replaceable = own != null && othersAreMajority(shard);
+    boolean replaceable = own != null && raft.groups().othersAreMajority(shard.group());
     if (own == null || !(replaceable || (before != null && before.stalls > 0))) {
       return;
     }
@@ -60,18 +57,9 @@ final class HangingReplicas implements AutoCloseable {
     }
     watches.put(shard, now);
     if (replaceable && now.stalls >= PATIENCE * raft.noLeader().toSeconds()) {
-      Resignation.submit(own);
-      log.warn(
-          "shard {}: this server steps down, since its replica has hung for {} s",
-          shard.shard(),
-          now.stalls);
+      Resignation.submit(
+          own, "shard " + shard.shard(), "its replica has hung for %d s".formatted(now.stalls));
     }
-  }
-
-  /** Whether this server leads, and those that answer it could go on alone. */
-  private boolean othersAreMajority(ShardReplica shard) {
-    ReplicationStatus status = raft.groups().replication(shard.group());
-    return status != null && 2 * (status.live() - 1) > shard.members().size();
   }
 
   /** Takes the replica's lock; null if no committed entry waits. */

@@ -196,6 +196,12 @@ final class RaftGroups {
     return new ReplicationStatus(live, lag);
   }
 
+  /** Whether this server leads a group, and the voters that answer it could go on alone. */
+  boolean othersAreMajority(RaftGroupId group) {
+    ReplicationStatus status = replication(group);
+    return status != null && 2 * (status.live() - 1) > membersIfHeld(group).size();
+  }
+
   private static List<String> ids(Collection<RaftPeer> peers) {
     return peers.stream().map(peer -> peer.getId().toString()).sorted().toList();
   }

@@ -81,6 +81,7 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
           fsync == FsyncPolicy.ALWAYS ? new SegmentNames(files) : StateMachine.DataApi.DEFAULT;
       log = PayloadLog.open(files, fsync, interval, forcer, () -> logStart(server, group, files));
       written = fsync == FsyncPolicy.ALWAYS ? null : files;
+      toSync.add(0L); // what an earlier process has left to the system's cache
     }
   }
 

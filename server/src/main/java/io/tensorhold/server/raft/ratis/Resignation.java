@@ -18,17 +18,20 @@ public final class Resignation {
 
   private Resignation() {}
 
-  /** Has a member step down soon, if it leads. */
-  public static void submit(RaftServer.Division member) {
+  /** Has a member step down soon, if it leads. Another thread logs why: that may hang, too. */
+  public static void submit(RaftServer.Division member, String name, String why) {
     try {
       Object role = method(member, "getRole").invoke(member);
       Object leader = ((Optional<?>) method(role, "getLeaderState").invoke(role)).orElse(null);
       if (leader != null) {
         method(leader, "submitStepDownEvent", StepDownReason.class)
             .invoke(leader, StepDownReason.LOST_MAJORITY_HEARTBEATS);
+        Thread.ofPlatform()
+            .daemon()
+            .start(() -> log.warn("{}: this server steps down, since {}", name, why));
       }
     } catch (ReflectiveOperationException e) {
-      log.warn("{} can't step down: {}", member.getMemberId(), e.toString());
+      log.warn("{} can't step down: {}", name, e.toString());
     }
   }
 

@@ -103,14 +103,17 @@ class ExternalPayloadsTest {
   void aFollowerFsyncsWhatMustLastBeforeItAcknowledgesIt() throws Exception {
     try (ExternalPayloads payloads =
         new ExternalPayloads(FsyncPolicy.NEVER, Duration.ofHours(1), true, heap)) {
-      payloads.open(starting(), RaftGroupId.randomId(), group); // without segments, fsyncs fail
+      payloads.open(starting(), RaftGroupId.randomId(), group);
+      Path segments = Files.createDirectories(new GroupLog(group).segments());
+      payloads.beforeAcknowledging(0);
+      Files.delete(segments); // fsyncs fail from now on
       payloads.follow(entry(1), _ -> false);
       payloads.follow(entry(2), List.of(PAYLOAD.asReadOnlyByteBuffer())::equals);
       payloads.beforeAcknowledging(1);
       assertThatThrownBy(() -> payloads.beforeAcknowledging(2)).isInstanceOf(IOException.class);
       assertThatThrownBy(() -> payloads.beforeAcknowledging(3)).isInstanceOf(IOException.class);
 
-      Path segments = Files.createDirectories(new GroupLog(group).segments());
+      Files.createDirectory(segments);
       payloads.beforeAcknowledging(3);
       Files.delete(segments);
       payloads.beforeAcknowledging(4);

@@ -277,9 +277,10 @@ class FlushSchedulerTest {
       FlushScheduler flushes = scheduler(rocks, fetches, state, flusher::add, () -> {});
       state.apply(1, 5, entry(EntryFormat.compare()));
       FileUtil.delete(staging);
+      Files.createFile(staging);
       assertThatThrownBy(flushes::flush).isInstanceOf(StoreException.class);
 
-      Files.createDirectory(staging);
+      Files.delete(staging);
       flusher.take().run();
 
       assertThat(state.flushedIndex()).isEqualTo(5);
