@@ -29,6 +29,9 @@ final class MemberLog {
   private long flushed = -1;
   private long known = -1;
 
+  /** Whether a payload came after its log was closed: nothing more is written or acknowledged. */
+  private boolean ended;
+
   /** A log that is not opened yet; {@code conf} is the configuration until the log has one. */
   MemberLog(RaftMember member, Path folder, Conf conf) throws IOException {
     this.member = member;
@@ -79,6 +82,10 @@ final class MemberLog {
   }
 
   private void write(LogEntryProto entry, @Nullable TransactionContext transaction) {
+    ended |= SegmentFiles.hasData(entry) && member.updater().hasClosedMachine();
+    if (ended) {
+      return;
+    }
     if (SegmentFiles.hasData(entry)) {
       StateMachine.DataApi data = member.machine().data();
       data.write(entry, transaction).join();
@@ -97,7 +104,12 @@ final class MemberLog {
 
   /** Runs a task when all that was appended is on disk. */
   void whenWritten(Runnable then) {
-    writer.add(then);
+    writer.add(
+        () -> {
+          if (!ended) {
+            then.run();
+          }
+        });
   }
 
   /** Truncates the log, where another leader has other entries. */

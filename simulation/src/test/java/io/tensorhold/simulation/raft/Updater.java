@@ -29,6 +29,7 @@ final class Updater implements Runnable {
   private long applied;
   private boolean snapshotAsked;
   private boolean reload;
+  private boolean closedMachine;
   private long stopAt = Long.MAX_VALUE;
 
   /** A request of this server whose entry is in the log. */
@@ -107,6 +108,10 @@ final class Updater implements Runnable {
     wake();
   }
 
+  boolean hasClosedMachine() {
+    return closedMachine;
+  }
+
   void stop() {
     stopAt = member.committed();
     wake();
@@ -137,6 +142,7 @@ final class Updater implements Runnable {
         }
         answerWaiters();
         if (stopAt != Long.MAX_VALUE && (applied >= stopAt || member.entry(applied + 1) == null)) {
+          closedMachine = true;
           machine.close();
           member.stopped();
           return;
@@ -155,6 +161,7 @@ final class Updater implements Runnable {
 
   /** Closes the group after an exception of the state machine, as Ratis does. */
   private void failed(Throwable why) {
+    closedMachine = true;
     try {
       machine.close();
     } catch (IOException | RuntimeException e) {
