@@ -87,9 +87,11 @@ class LostCatalogTest {
       try (TensorholdClient client = Replicas.connect(processes)) {
         Replicas.until("a shard on the other server", () -> leads(client, processes.address(1)));
         client.create(new NewModel("deleted").tensor("w", SIZE));
-        for (int i = 0; i < 300; i++) { // until there is a snapshot
+        for (int i = 0; i < 300; i++) { // until a snapshot is due
           client.openSession("entry").close();
         }
+        File snapshot = processes.directory().resolve("server-1/catalog/snapshot").toFile();
+        Replicas.until("the other server's snapshot", snapshot::exists);
         client.delete("deleted", false);
       }
       processes.kill(0);
