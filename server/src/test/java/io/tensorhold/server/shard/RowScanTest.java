@@ -12,6 +12,7 @@ import io.tensorhold.numerics.Schedule;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.OffHeap;
+import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -28,6 +29,7 @@ import java.lang.foreign.ValueLayout;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Path;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableMap;
@@ -220,5 +222,18 @@ class RowScanTest {
         shard.state.apply(TERM, 1, List.of(ByteBuffer.wrap(EntryFormat.step(null, wrong))));
     assertThat(Outcome.of(done[0])).isEqualTo(Outcome.INVALID);
     assertThat(all(shard, Long.MIN_VALUE)).isEmpty();
+  }
+
+  @Test
+  void keptRowThatIsOnDiskAndStillInMemoryIsCountedOnce() {
+    push(1, 1, 2, 3);
+    apply(shard, EntryFormat.version(VersionChange.seal(1, TABLE.id(), TABLE.id())));
+    push(2, 1);
+    shard.beginFlush();
+    shard.endFlush(true, false);
+    push(2, 2);
+    List<Long> counted = new ArrayList<>();
+    shard.state.rows().forEachOwn(TABLE, (key, _, _) -> counted.add(key));
+    assertThat(counted).containsExactlyInAnyOrder(1L, 2L, 3L, 1L, 2L);
   }
 }

@@ -15,6 +15,8 @@ import io.tensorhold.server.store.RowLayout;
 import io.tensorhold.server.store.ShardStore;
 import java.lang.foreign.MemorySegment;
 import java.util.Arrays;
+import java.util.HashMap;
+import java.util.Map;
 import java.util.NavigableSet;
 import java.util.function.BiConsumer;
 import java.util.function.BooleanSupplier;
@@ -298,8 +300,7 @@ public final class ShardRows {
 
   /**
    * Calls back with every row that is stored for a table, tombstones included: with {@link
-   * Long#MAX_VALUE} as the seal if it is live. Reads the disk without the shard's lock, and may
-   * miss or repeat what is flushed meanwhile.
+   * Long#MAX_VALUE} as the seal if it is live. Reads the disk without the shard's lock.
    */
   public void forEachOwn(ParameterRecord table, KeptRows.Visitor visitor) {
     try (RowScan scan = new RowScan(this, table, 0, Long.MIN_VALUE, RowScan.OWN)) {
@@ -309,11 +310,29 @@ public final class ShardRows {
         }
       }
     }
-    synchronized (lock) {
-      lock.requireOpen();
-      caches.versions.forEachInMemory(table, visitor);
+    Map<Long, RowIndex> inMemory = new HashMap<>(); // by seal: a flush may put these on disk, too
+    try {
+      synchronized (lock) {
+        lock.requireOpen();
+        caches.versions.forEachInMemory(
+            table,
+            (key, seal, row) -> {
+              inMemory.computeIfAbsent(seal, _ -> new RowIndex()).put(key, 0);
+              return visitor.visit(key, seal, row);
+            });
+      }
+      store
+          .keptRows()
+          .forEach(
+              table.id(),
+              (key, seal, row) -> {
+                RowIndex seen = inMemory.get(seal);
+                return (seen != null && seen.find(key) != RowIndex.ABSENT)
+                    || visitor.visit(key, seal, row);
+              });
+    } finally {
+      inMemory.values().forEach(RowIndex::close);
     }
-    store.keptRows().forEach(table.id(), visitor);
   }
 
   /** Calls back with every kept row of a table that a version has. */
