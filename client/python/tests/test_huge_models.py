@@ -151,3 +151,20 @@ def test_lookup_ends_when_its_client_has_gone(
         seen.append(pulls())
     assert seen[-1] - before < 256
     client.delete_model(name)
+
+
+def test_sharing_is_measured_of_many_versions_of_many_tables(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setenv("TENSORHOLD_HEAP", "72m")
+        server = Server("--shards=1", "--memory.budget=32MiB")
+    try:
+        with tensorhold.connect(server.start().address, deadline=120) as client:
+            client.create_model("m", {f"t{i}": tensorhold.TableSpec(1) for i in range(4000)})
+            versions = client.versions("m")
+            for i in range(100):
+                versions.seal(f"v{i}")
+        assert json.loads(server.command("du", "--json"))["stored"] == 0
+    finally:
+        server.stop()

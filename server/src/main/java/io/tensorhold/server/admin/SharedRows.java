@@ -1,14 +1,16 @@
 package io.tensorhold.server.admin;
 
-import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Parent;
 import io.tensorhold.server.admin.SharingReport.State;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.store.RowLayout;
+import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.HashSet;
+import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
@@ -29,27 +31,48 @@ final class SharedRows {
 
   private final ShardState shard;
 
-  /** By table and version, the states that reach it; version 0 is the present state. */
-  private final Map<State, Set<State>> reaching = new HashMap<>();
+  /**
+   * The states of a model that reads a table.
+   *
+   * @param version of the table that all of them read, as a fork's do; 0: each reads its own
+   */
+  private record Reader(List<State> states, long version) {}
 
-  SharedRows(ShardState shard) {
+  /** By table. Not by version too: a model may have thousands of both. */
+  private final Map<Long, List<Reader>> readers = new HashMap<>();
+
+  SharedRows(ShardState shard, Collection<ParameterRecord> stored) {
     this.shard = shard;
+    stored.stream()
+        .filter(ParameterRecord::isTable)
+        .forEach(table -> readers.put(table.id(), new ArrayList<>(1)));
   }
 
-  /** Adds a model as it is now, or as it was in one of its versions. */
-  void reach(Model model, long version) {
-    State state = new State(model.getId(), version);
-    for (ParameterSpec parameter : model.getSpec().getParametersList()) {
-      if (parameter.hasTable()) {
-        reaching
-            .computeIfAbsent(new State(parameter.getId(), version), s -> new HashSet<>())
-            .add(state);
-        for (Parent parent : parameter.getParentsList()) {
-          State read = new State(parent.getParameterId(), parent.getVersion());
-          reaching.computeIfAbsent(read, s -> new HashSet<>()).add(state);
-        }
+  /** Adds a table of a model with these states. */
+  void reach(ParameterSpec table, List<State> states) {
+    add(table.getId(), new Reader(states, 0));
+    for (Parent parent : table.getParentsList()) {
+      add(parent.getParameterId(), new Reader(states, parent.getVersion()));
+    }
+  }
+
+  private void add(long table, Reader reader) {
+    List<Reader> known = readers.get(table);
+    if (known != null) {
+      known.add(reader);
+    }
+  }
+
+  /** By version of a table, the states that reach it; version 0 is the present state. */
+  private Map<Long, Set<State>> reaching(long table) {
+    Map<Long, Set<State>> reaching = new HashMap<>();
+    for (Reader reader : readers.getOrDefault(table, List.of())) {
+      for (State state : reader.states) {
+        long version = reader.version == 0 ? state.version() : reader.version;
+        reaching.computeIfAbsent(version, _ -> new HashSet<>()).add(state);
       }
     }
+    return reaching;
   }
 
   /** Receives the size of some rows, and the states that reach them. */
@@ -71,17 +94,18 @@ final class SharedRows {
               runs.merge(new Run(first == null ? NOW : first, keptFor), row.byteSize(), Long::sum);
               return true;
             });
+    Map<Long, Set<State>> reaching = reaching(table.id());
     runs.forEach(
         (run, bytes) -> {
           Set<State> states = new HashSet<>();
           versions.forEach(
               (version, seal) -> {
                 if (run.from <= seal && seal <= run.to) {
-                  states.addAll(reaching.getOrDefault(new State(table.id(), version), Set.of()));
+                  states.addAll(reaching.getOrDefault(version, Set.of()));
                 }
               });
           if (run.to == NOW) {
-            states.addAll(reaching.getOrDefault(new State(table.id(), 0), Set.of()));
+            states.addAll(reaching.getOrDefault(0L, Set.of()));
           }
           visitor.rows(states, bytes);
         });

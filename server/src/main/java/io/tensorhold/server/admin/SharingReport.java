@@ -66,10 +66,10 @@ public final class SharingReport {
   private long unreachedBytes;
 
   private SharingReport(ShardState replica, int shards) {
-    this.rows = new SharedRows(replica);
     this.replica = replica;
     this.shards = shards;
     replica.parameters().forEach(parameter -> records.put(parameter.id(), parameter));
+    this.rows = new SharedRows(replica, records.values());
   }
 
   /** The report of a shard. Its memory does not grow with the number of blocks or rows. */
@@ -91,12 +91,13 @@ public final class SharingReport {
 
   private SharingReport addReaders(Model model, List<State> states) {
     for (State state : states) {
-      rows.reach(model, state.version);
       ofStates.put(state, new long[2]);
     }
     for (ParameterSpec one : model.getSpec().getParametersList()) {
       Reader reader = new Reader(one.getId(), ModelSizes.blocks(one), one.getParentsList(), states);
-      if (!one.hasTable() && reader.sources().anyMatch(records::containsKey)) {
+      if (one.hasTable()) {
+        rows.reach(one, states);
+      } else if (reader.sources().anyMatch(records::containsKey)) {
         long placed = one.getPlacedAs() == 0 ? one.getId() : one.getPlacedAs();
         families.computeIfAbsent(placed, _ -> new ArrayList<>()).add(reader);
       }
