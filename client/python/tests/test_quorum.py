@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import signal
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import numpy as np
 import pytest
@@ -464,3 +464,16 @@ def test_a_fork_has_a_quorum_of_at_most_its_workers(client, name, workers, size)
     versions = client.versions(name)
     versions.seal("v")
     assert versions.fork("v", f"{name}-fork", workers).spec.quorum.size == size
+
+
+@pytest.mark.parametrize("former", [1, 2])
+def test_a_rank_without_gradient_does_not_count_in_the_next_job(client, name, former):
+    quorum = Quorum(2, drop_late=True)
+    client.create_model(name, {"w": (2,)}, optimizer=SGD, quorum=quorum, straggler_timeout=DAY)
+    with client.join(name, former) as worker:
+        worker.step({"w": None})
+    with client.join(name, 0) as a, client.join(name, 1) as b, ThreadPoolExecutor() as threads:
+        client.pull(b.model)
+        first = threads.submit(step, a, 1, 1)
+        assert not wait([first], 0.5).done
+        assert step(b, 3, 3) == first.result() == [2, 2]

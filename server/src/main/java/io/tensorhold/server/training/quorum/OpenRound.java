@@ -42,6 +42,12 @@ final class OpenRound {
   /** Those of them that were on time. */
   BitSet onTime = new BitSet();
 
+  /**
+   * Ranks that the block had in it from former workers, which count when they come again. A round
+   * without gradients never closes, so its ranks outlast their job.
+   */
+  final BitSet former = new BitSet();
+
   /** Whether the command that closes it is on its way to the log. */
   boolean closing;
 
@@ -61,6 +67,15 @@ final class OpenRound {
     this.parameter = parameter;
     this.block = block;
     this.number = number;
+  }
+
+  /** Takes the ranks that the block has now, after a contribution of one. */
+  void entered(int rank, BitSet stored, BitSet storedOnTime) {
+    former.clear(rank);
+    ranks = stored;
+    onTime = storedOnTime;
+    ranks.andNot(former);
+    onTime.andNot(former);
   }
 
   /** Whether a part is a gradient of the block's present values. */

@@ -1,11 +1,11 @@
 package io.tensorhold.server.training.quorum;
 
 import io.tensorhold.proto.v1.StepWait;
+import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ParameterIds;
-import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
@@ -27,6 +27,7 @@ import java.util.ArrayList;
 import java.util.BitSet;
 import java.util.Collection;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -69,6 +70,10 @@ public final class QuorumBarrier {
   private final Roster roster;
   private final LongSupplier nanos;
   private final Map<BlockKey, OpenRound> open = new LinkedHashMap<>();
+
+  /** The live sessions that have contributed through this barrier. */
+  private final Set<Long> contributors = new HashSet<>();
+
   private final LongAdder waited = new LongAdder();
 
   /** The acknowledgement of a contribution that is in the log. */
@@ -134,13 +139,14 @@ public final class QuorumBarrier {
 
   private synchronized PushAck.Rounds enter(Answer answer, long term, List<Runnable> unlocked) {
     ClientPush push = answer.push;
+    contributors.add(push.session());
     BitSet live = live(push.modelId());
     List<OpenRound> rounds = new ArrayList<>();
     boolean behind = false;
     for (Part part : ((BlockPush) push.push()).parts()) {
       ParameterRecord parameter = push.model().record(part.parameter());
       Stored stored = stored(parameter, part.block());
-      OpenRound round = known(push.model(), parameter, part.block(), stored, unlocked);
+      OpenRound round = known(push, parameter, part.block(), stored, unlocked);
       int before = answer.rounds;
       if (round != null) {
         rounds.add(round);
@@ -169,7 +175,7 @@ public final class QuorumBarrier {
    * @param unlocked receives what is to be done without the lock
    */
   private @Nullable OpenRound known(
-      CachedModel model,
+      ClientPush push,
       ParameterRecord parameter,
       int block,
       Stored stored,
@@ -182,11 +188,18 @@ public final class QuorumBarrier {
     if (stored.empty) {
       return null;
     }
-    OpenRound round =
-        open.computeIfAbsent(key, _ -> new OpenRound(model, parameter, block, stored.number));
+    OpenRound round = open.get(key);
+    if (round == null) {
+      round = new OpenRound(push.model(), parameter, block, stored.number);
+      open.put(key, round);
+      Map<Integer, WorkerSession> workers = roster.of(push.modelId());
+      for (int rank : stored.ranks.stream().toArray()) {
+        WorkerSession worker = workers.get(rank);
+        round.former.set(rank, worker == null || !contributors.contains(worker.getSession()));
+      }
+    }
     round.number = stored.number;
-    round.ranks = stored.ranks;
-    round.onTime = stored.onTime;
+    round.entered(push.rank(), stored.ranks, stored.onTime);
     return round;
   }
 
@@ -321,6 +334,7 @@ public final class QuorumBarrier {
     List<Runnable> unlocked = new ArrayList<>();
     synchronized (this) {
       Map<Long, List<OpenRound>> byModel = new LinkedHashMap<>();
+      contributors.removeIf(roster::ended);
       Map<Long, Boolean> ended = new HashMap<>();
       for (OpenRound round : open.values()) {
         byModel.computeIfAbsent(round.modelId(), _ -> new ArrayList<>()).add(round);
