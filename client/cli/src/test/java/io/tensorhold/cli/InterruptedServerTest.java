@@ -221,7 +221,14 @@ class InterruptedServerTest {
           client.joinModel("repeating", new JoinOptions(0, 2).withLease(Duration.ofMinutes(10)));
       Worker other = client.joinModel("repeating", 1, 2);
       CompletableFuture.allOf(saving.step(1, ones), other.step(1, ones)).join();
+      spec.setName("beside").clearConsistency().clearOnStraggler().clearStragglerTimeoutMs();
+      Parameter beside = client.create(spec.build()).parameter("w");
+      MemorySegment one = MemorySegment.ofArray(new float[] {1});
+      assertThat(reason(other.session(), beside, one)).isEmpty();
       restart();
+      assertThat(reason(other.session(), beside, one)).isEqualTo("OVERLAY_LOST");
+      assertThat(reason(other.session(), beside, one)).isEmpty();
+      assertThatThrownBy(() -> other.step(2, ones).join()).hasMessageContaining("survived");
       assertThatThrownBy(() -> client.checkpoint(model)).hasMessageContaining("are lost");
       try (Worker again = client.joinModel("repeating", 1, 2)) {
         saving.close();

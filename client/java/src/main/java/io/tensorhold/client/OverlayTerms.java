@@ -17,7 +17,9 @@ import org.jspecify.annotations.Nullable;
 final class OverlayTerms {
   private final Map<Place, Long> terms = new ConcurrentHashMap<>();
   private final UnsavedPushes unsaved;
-  private volatile boolean joined;
+
+  /** The model in which the session holds a rank; 0: none. */
+  private volatile long joined;
 
   private record Place(long model, int shard) {}
 
@@ -27,7 +29,7 @@ final class OverlayTerms {
 
   /** Records the term in which a worker's session begins on a shard. */
   void join(long model, int shard, long term) {
-    joined = true;
+    joined = model;
     terms.put(new Place(model, shard), term);
     unsaved.lost(model, shard, term);
   }
@@ -38,15 +40,19 @@ final class OverlayTerms {
   }
 
   /** Records the term of an acknowledgement or of a refusal. */
-  void answered(long model, int shard, @Nullable PushResponse ack, @Nullable Throwable failure) {
+  void answered(PushMessage push, @Nullable PushResponse ack, @Nullable Throwable failure) {
+    long model = push.model.id();
+    int shard = push.shard;
     if (ack != null) {
       heard(model, shard, ack.getTerm());
       unsaved.acknowledged(model, shard, ack.getTerm());
     } else if (failure instanceof TensorholdException refusal
         && refusal.reason().equals("OVERLAY_LOST")) {
       long term = leaderOf(refusal);
-      unsaved.lost(model, shard, term);
-      if (!joined) {
+      if (model != joined || push.step.step() == 0) { // lost steps count until a worker joins
+        unsaved.lost(model, shard, term);
+      }
+      if (model != joined) {
         heard(model, shard, term);
       }
     }

@@ -238,7 +238,7 @@ final class PushSender {
               release(message.shard, message.seq());
               window.release(inFlight);
               if (message.model.checkpointed() && message.givenUp == null) {
-                terms.answered(message.model.id(), message.shard, ack, failure);
+                terms.answered(message, ack, failure);
               }
               if (abandoned(message.shard).end(message)) {
                 cluster.later(() -> streams.values().forEach(PushStream::send));
