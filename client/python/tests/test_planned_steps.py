@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
+from test_huge_models import create
 from test_training import together
 
 import tensorhold
 from tensorhold import Optimizer, Quorum
+from tensorhold.v1 import types_pb2
 
 pytestmark = pytest.mark.long
 
@@ -92,3 +94,35 @@ def test_a_step_that_others_completed_counts_after_they_have_gone_on(client, nam
         slow.finish(step)
         assert slow.last_step == 1
     assert all((one == -3).all() for one in client.pull(name).values())
+
+
+def test_rows_after_the_first_bucket_of_an_asynchronous_step_are_refused(client, name):
+    client.create_model(name, {"a": (4,), "b": (4,), "t": tensorhold.TableSpec(4)}, optimizer=SGD)
+    with client.join(name, 0) as worker:
+        step = worker.begin(worker.plan([[worker.model["a"]], [worker.model["b"]]]))
+        worker.send(step, 0, {"a": ONES})
+        with pytest.raises(tensorhold.InvalidError, match="before its first bucket"):
+            step.add_rows({"t": ([1], ONES[None])})
+        worker.complete(step, {1: {"b": ONES}})
+    with client.join(name, 0) as worker:
+        assert worker.last_step == 1
+
+
+def test_rank_that_finds_no_batch_for_a_step_it_began_has_finished(client, name):
+    options = {"workers": 2, "on_straggler": "fail", "straggler_timeout": 10}
+    client.create_model(name, {"w": (4,)}, optimizer=SGD, consistency="bsp", **options)
+    with client.join(name, 0) as longer:
+        with client.join(name, 1) as worker:
+            worker.begin(worker.plan([[worker.model["w"]]]))
+        assert longer.step_and_pull({"w": ONES})["w"][0] == -1
+
+
+def test_step_is_made_if_only_an_attachment_has_lamb(server, client, name):
+    spec = types_pb2.ModelSpec(name=name, consistency="BSP", workers=1)
+    spec.optimizer.kind = "lamb"
+    spec.parameters.append(tensorhold.Tensor((4,), optimizer=SGD).to_proto("w"))
+    spec.parameters.add(name="config.json", dtype="U8", dims=[2], attachment=True)
+    create(server, spec)
+    with client.join(name, 0) as worker:
+        worker.step({"w": ONES})
+    assert client.pull(name)["w"][0] == -1

@@ -158,6 +158,10 @@ class StepCore:
         self._pieces, _ = step_grid(self._ranks)
         self._parts = {shard: parts + tables for shard, parts in plan.parts.items()}
         """Number of messages for each shard; those of rows follow those of blocks."""
+        self._announced: dict[int, int] | None = None
+        """The same, as its first messages have told the shards."""
+        self._used = False
+        """Whether it was given anything, or was to be made."""
         self._clips = clips_alone(model)
         self._header = data_pb2.PushHeader(
             model_id=model.id,
@@ -208,6 +212,7 @@ class StepCore:
         out has no rows in the step; it can have more of them if it is given before the first
         bucket is sent. For ASP models, add them before that.
         """
+        self._used = True
         common = rows_pb2.PushRowsHeader(
             step=self.number,
             rank=self._header.rank,
@@ -233,6 +238,8 @@ class StepCore:
                     "REQUEST_INVALID",
                     f"step {self.number} has other rows of {name} already: add them all at once",
                 )
+        if added and not self._ranks and self._announced is not None:
+            raise self._late_rows()
         self._rows += added
         parts = dict(self._plan.parts)
         for header, _ in self._rows:
@@ -242,6 +249,12 @@ class StepCore:
         self._parts = {shard: count + lacking for shard, count in parts.items()}
         for header, _ in self._rows:
             header.parts = self._parts[header.shard]
+
+    def _late_rows(self) -> TensorholdError:
+        return error(
+            "REQUEST_INVALID",
+            f"step {self.number} has left without rows: add them before its first bucket is sent",
+        )
 
     def send(self, bucket: int, gradients: Mapping[str, Any]) -> None:
         """Pushes a bucket's gradients, which must stay unchanged until the step has finished.
@@ -254,6 +267,7 @@ class StepCore:
 
     def checked(self, bucket: int, gradients: Mapping[str, Any]) -> Gradients:
         """The gradients of a bucket that are there, flat; raises InvalidError for a bad one."""
+        self._used = True
         named = _by_own_names(self._model, gradients)
         self._given.update(name for name, gradient in named.items() if gradient is not None)
         flat = {}
@@ -321,7 +335,8 @@ class StepCore:
     ) -> list[Push]:
         header = data_pb2.PushHeader(factors=factors)
         header.MergeFrom(self._header)
-        numbered = [replace(one, parts=self._parts[one.shard]) for one in messages]
+        self._announced = self._announced or self._parts
+        numbered = [replace(one, parts=self._announced[one.shard]) for one in messages]
         return [BlockPush(one, header, self._updated, payload) for one in numbered]
 
     def _start(self, pushes: Sequence[Push]) -> asyncio.Task[list[data_pb2.PushResponse]]:
@@ -346,10 +361,13 @@ class StepCore:
 
     async def run(self) -> None:
         """Pushes the rest, and waits until every shard has made the step."""
+        self._used = True
         try:
             if lacking := self._lacking():
                 self.add_rows({one.name: ([], np.empty((0, one.dim), "f4")) for one in lacking})
             await together(*self._encodes)
+            if self._announced not in (None, self._parts):  # by another thread than the loop's
+                raise self._late_rows()
             for bucket in sorted(self._unsent):  # shards count the step when they have all
                 await self._encode(bucket, {})
         except BaseException:

@@ -37,8 +37,8 @@ Exchange = Callable[[int, data_pb2.StepFactors | None, bool], Awaitable[data_pb2
 
 
 def has_trust(model: Model) -> bool:
-    """Whether the model has parameters that are updated by LAMB."""
-    return any(one.optimizer == "lamb" for one in model.values())
+    """Whether steps have LAMB's ratios. As for the servers, an attachment's optimizer counts."""
+    return any(one.optimizer == "lamb" for one in (*model.values(), *model.attachments.values()))
 
 
 def is_two_phase(model: Model) -> bool:

@@ -79,6 +79,8 @@ class WorkerCore:
         """The latest join request, repeated to join again."""
         self._rejoining = False
         """Whether its answer was not received."""
+        self._only_begun = False
+        """Whether nothing had failed before `start` began the present step."""
         self._begun: StepCore | None = None
         """The latest step, until it is made."""
         self.failed = False
@@ -320,8 +322,16 @@ class WorkerCore:
         self, plan: StepPlan, targets: Mapping[str, Array] | None, hyper: Hyper | None = None
     ) -> StepCore:
         """Begins the next step, after withdrawing an unfinished one."""
+        sound = not self._has_failed()
         await self._make_way()
-        return self.begin(plan, targets, hyper)
+        step = self.begin(plan, targets, hyper)
+        self._only_begun = sound
+        return step
+
+    def _has_failed(self) -> bool:
+        """Whether its last step is not made. One that was begun and given nothing is none."""
+        unused = self._only_begun and self._begun is not None and not self._begun._used
+        return self.failed and not unused
 
     async def _make_way(self) -> None:
         """Breaks off a step before the next one; logs it if `last_step` was behind until now."""
@@ -342,7 +352,7 @@ class WorkerCore:
 
         Every step begins with this, and counts as failed from here until it is made.
         """
-        self.failed = True
+        self.failed, self._only_begun = True, False
         self._postponed = None
         begun = self._begun
         if begun is not None:
@@ -600,7 +610,7 @@ class WorkerCore:
             await self._aside.aclose()
         if leave:
             lost = self.cluster.unsaved.refusals[self.model.id] != self._refusals
-            await self._leave(finished and not self.failed and not lost, patient)
+            await self._leave(finished and not self._has_failed() and not lost, patient)
 
     async def _leave(self, finished: bool, patient: bool) -> None:
         """Ends the session. If no server answers, its lease does, and the rank is missing."""
