@@ -78,9 +78,9 @@ final class CatalogCommands {
     this.workers = workers;
     this.sessions = sessions;
     this.versions = versions;
-    this.records = new ShardRecords(members, versions);
+    this.records = new ShardRecords(members, models, versions);
     this.editions = new Editions(models, versions, workers);
-    this.creation = new ModelCreation(lock, members, models, versions, editions);
+    this.creation = new ModelCreation(lock, members, models, versions, editions, records);
   }
 
   /**

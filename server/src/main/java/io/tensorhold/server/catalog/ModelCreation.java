@@ -23,6 +23,7 @@ final class ModelCreation {
   private final ModelTable models;
   private final ModelVersions versions;
   private final Editions editions;
+  private final ShardRecords records;
   private long lastModel;
   private long lastParameter;
 
@@ -31,12 +32,14 @@ final class ModelCreation {
       ClusterMembers members,
       ModelTable models,
       ModelVersions versions,
-      Editions editions) {
+      Editions editions,
+      ShardRecords records) {
     this.lock = lock;
     this.members = members;
     this.models = models;
     this.versions = versions;
     this.editions = editions;
+    this.records = records;
   }
 
   /** Validates a request, as {@link CatalogCommands#plan} does. */
@@ -109,11 +112,13 @@ final class ModelCreation {
     FormatLevel.newInLevel4(numbered)
         .ifPresent(what -> members.requireLevel(FormatLevel.ROUNDS, what));
     StoredModel model = StoredModel.of(made, numbered);
+    long heldBytes;
     synchronized (lock) {
+      heldBytes = model.heldBytes() + records.addedByModel(model);
       models.owned().require(access.limits(model.owner()), model, named == null ? existing : named);
     }
     return new Plan(
-        model.heldBytes(),
+        heldBytes,
         reply -> {
           if (existing != null) {
             editions.delete(existing);

@@ -57,6 +57,7 @@ final class ModelTable {
 
   private final OwnedModels owned = new OwnedModels();
   private long heldBytes;
+  private long tables;
 
   @Nullable StoredModel get(long id) {
     return models.get(id);
@@ -135,6 +136,11 @@ final class ModelTable {
     return new TreeMap<>(models).values();
   }
 
+  /** Number of tables in all models. */
+  long tables() {
+    return tables;
+  }
+
   long heldBytes() {
     return heldBytes;
   }
@@ -146,6 +152,7 @@ final class ModelTable {
       unlink(former);
     }
     heldBytes += model.heldBytes();
+    tables += model.tableCount();
     owned.add(model);
     if (model.state() == ModelState.DELETING) {
       deleting.add(model.id());
@@ -169,6 +176,7 @@ final class ModelTable {
 
   private void unlink(StoredModel gone) {
     heldBytes -= gone.heldBytes();
+    tables -= gone.tableCount();
     owned.remove(gone);
     deleting.remove(gone.id());
     names.remove(gone.name(), gone);

@@ -8,8 +8,8 @@ import java.util.Map;
 import java.util.TreeMap;
 
 /**
- * An estimate of the heap that shards take for ranks and versions, so that it counts for the
- * catalog's memory: shards can't refuse what the catalog has granted. Guarded by the catalog's
+ * An estimate of the heap that shards take for ranks, versions and tables, so that it counts for
+ * the catalog's memory: shards can't refuse what the catalog has granted. Guarded by the catalog's
  * lock.
  *
  * <p>Each shard keeps the progress of every rank that has ever joined a model, until the model is
@@ -23,24 +23,34 @@ final class ShardRecords {
   private static final int VERSION_BYTES = 256;
   private static final int COUNTERS_BYTES = 56;
 
+  /** On one shard: the objects of a table's cache. */
+  private static final int TABLE_BYTES = 512;
+
   private final ClusterMembers members;
+  private final ModelTable models;
   private final ModelVersions versions;
 
   /** By model, the ranks that have joined it. */
   private final TreeMap<Long, BitSet> ranks = new TreeMap<>();
 
-  ShardRecords(ClusterMembers members, ModelVersions versions) {
+  ShardRecords(ClusterMembers members, ModelTable models, ModelVersions versions) {
+    this.models = models;
     this.members = members;
     this.versions = versions;
   }
 
   /** Bytes on the server with the most replicas. */
   long heldBytes() {
-    long bytes = (long) VERSION_BYTES * versions.count();
+    long bytes = (long) VERSION_BYTES * versions.count() + TABLE_BYTES * models.tables();
     for (Map.Entry<Long, BitSet> model : ranks.entrySet()) {
       bytes += model.getValue().cardinality() * bytesOfRank(model.getKey());
     }
     return bytes * mostReplicas();
+  }
+
+  /** What a model adds to them. */
+  long addedByModel(StoredModel model) {
+    return (long) TABLE_BYTES * model.tableCount() * mostReplicas();
   }
 
   /** What a worker adds to them. */

@@ -19,6 +19,7 @@ import io.tensorhold.server.catalog.log.CatalogModel;
 import io.tensorhold.wire.VisibleText;
 import java.util.BitSet;
 import java.util.Collection;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -40,6 +41,9 @@ public final class StoredModel {
   private static final int PARAMETER_BYTES = 128;
 
   private static final int PARENT_BYTES = 192;
+
+  /** Heap of an optimizer or an initializer in the shards, which share equal ones. */
+  private static final int RULE_BYTES = 1024;
 
   /** More than an encoded optimizer has with all its options, and those of its schedule. */
   private static final int MAX_OPTIMIZER_BYTES = 1024;
@@ -65,7 +69,8 @@ public final class StoredModel {
       BitSet attachments,
       int aliases,
       int workers,
-      boolean tables,
+      int tables,
+      int rules,
       long elements,
       long storedBytes,
       boolean checkpointed,
@@ -81,6 +86,7 @@ public final class StoredModel {
           aliases,
           workers,
           tables,
+          rules,
           elements,
           storedBytes,
           checkpointed,
@@ -89,12 +95,26 @@ public final class StoredModel {
           depths);
     }
 
+    private static int rules(ModelSpec spec) {
+      Set<ByteString> distinct = new HashSet<>();
+      for (ParameterSpec parameter : spec.getParametersList()) {
+        if (parameter.hasOptimizer()) {
+          distinct.add(parameter.getOptimizer().toByteString());
+        }
+        if (parameter.hasTable()) {
+          distinct.add(
+              parameter.getTable().getInitializer().toBuilder().clearSeed().build().toByteString());
+        }
+      }
+      return distinct.size();
+    }
+
     static Summary of(ModelSpec spec) {
       long elements = 0;
       BitSet attachments = new BitSet();
       int place = 0;
       long bytes = 0;
-      boolean tables = false;
+      int tables = 0;
       boolean evicting = false;
       Map<Long, Parent> parents = new LinkedHashMap<>();
       Map<Long, Integer> depths = new LinkedHashMap<>();
@@ -102,7 +122,7 @@ public final class StoredModel {
         elements += parameter.getAttachment() ? 0 : ModelSizes.elements(parameter);
         attachments.set(place++, parameter.getAttachment());
         bytes += ModelSizes.bytes(parameter);
-        tables |= parameter.hasTable();
+        tables += parameter.hasTable() ? 1 : 0;
         evicting |= parameter.hasTable() && parameter.getTable().hasEviction();
         for (Parent parent : parameter.getParentsList()) {
           parents.putIfAbsent(parent.getVersion(), parent);
@@ -117,6 +137,7 @@ public final class StoredModel {
           spec.getAliasesCount(),
           spec.getWorkers(),
           tables,
+          rules(spec),
           elements,
           bytes,
           spec.getDurability() == Durability.CHECKPOINTED,
@@ -403,7 +424,17 @@ public final class StoredModel {
 
   /** Whether it has tables. */
   public boolean tables() {
+    return summary.tables > 0;
+  }
+
+  /** Number of its tables. */
+  public int tableCount() {
     return summary.tables;
+  }
+
+  /** Estimated heap of the optimizers and initializers that its parameters have of their own. */
+  public long ruleBytes() {
+    return (long) RULE_BYTES * summary.rules;
   }
 
   /** Whether it has tables with an eviction policy. */
@@ -458,6 +489,7 @@ public final class StoredModel {
         + 2L * summary.name.length()
         + model.getSerializedSize()
         + ModelHyper.heapBytes(hyper())
+        + ruleBytes()
         + (long) PARAMETER_BYTES * summary.parameters
         + (long) PARENT_BYTES * summary.parents.size();
   }

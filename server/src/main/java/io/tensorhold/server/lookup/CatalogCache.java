@@ -171,6 +171,8 @@ public final class CatalogCache {
     }
     long size = MODEL + (long) model.parameters() * (PARENTS + model.parents().size()) / PARENTS;
     size += model.hyper().size(); // a group takes about as much as a parameter
+    size += model.tableCount(); // a table, as two
+    size += 2 * model.ruleBytes() / PARAMETER_BYTES; // as messages and as rules
     if (size <= SMALL && !model.isLarge()) {
       return add(model.id(), new Entry(CachedModel.of(model), size, -1));
     }

@@ -20,6 +20,7 @@ import io.tensorhold.server.shard.command.ForkParent;
 import io.tensorhold.server.shard.command.ParameterKind;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.RoundRule;
+import io.tensorhold.server.shard.command.SharedRecords;
 import io.tensorhold.server.shard.command.TableSettings;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
@@ -79,7 +80,7 @@ public final class ParameterRecords {
     InitializerSpec initializer = spec.getTable().getInitializer();
     return new TableSettings(
         spec.getTable().getDim(),
-        TableCheck.initializer(spec.getName(), spec.getTable()),
+        SharedRecords.intern(TableCheck.initializer(spec.getName(), spec.getTable())),
         initializer.getSeed() == 0 ? ModelSizes.placedAs(spec) : initializer.getSeed(),
         admission(spec.getTable()));
   }

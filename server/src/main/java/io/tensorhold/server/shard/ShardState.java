@@ -46,11 +46,15 @@ import org.jspecify.annotations.Nullable;
  * entries that a block or row already contains.
  */
 public final class ShardState implements ShardLock, AutoCloseable {
+  /** Records that wait for a flush may take a quarter of the heap that cached blocks do. */
+  private static final int RECORD_BYTES_PER_BLOCK = 64;
+
   private final int shard;
   private final ShardStore store;
   private final ShardMetadata metadata;
   private final ShardBlocks blocks;
   private final ShardRows rows;
+  private final LongSupplier mostBlocks;
   private final BlockOverlay blockOverlay;
   private final Overlay overlay;
   private volatile Flushed flushed;
@@ -97,6 +101,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
     store.freeLeftBehind(metadata.dropped);
     LongSupplier half = () -> memory.getAsLong() / 2;
     BooleanSupplier losesDamaged = () -> applying && alone.getAsBoolean();
+    this.mostBlocks = mostBlocks;
     this.rows = new ShardRows(this, store, metadata, half, mostBlocks, kernels, losesDamaged);
     this.blocks =
         new ShardBlocks(
@@ -422,6 +427,9 @@ public final class ShardState implements ShardLock, AutoCloseable {
   public synchronized FlushPressure pressure() {
     if (unusable != null) {
       return FlushPressure.NONE;
+    }
+    if (metadata.parameters.changedBytes() / RECORD_BYTES_PER_BLOCK > mostBlocks.getAsLong()) {
+      return FlushPressure.NOW;
     }
     FlushPressure ofRows = rows.pressure();
     FlushPressure ofBlocks = blocks.cache().pressure();

@@ -3,6 +3,7 @@ package io.tensorhold.server.catalog;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.tensorhold.proto.v1.DType;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
@@ -124,5 +125,28 @@ class RankMemoryTest {
     CatalogCommand.Builder command = CatalogCommand.newBuilder();
     command.getRenameModelBuilder().setModelId(model("m")).setName("n").setAside("a".repeat(9999));
     assertThatThrownBy(() -> state.check(command.build())).hasMessageContaining("512");
+  }
+
+  @Test
+  void tablesCountOnEachShardAndInitializersIfTheyDiffer() {
+    CatalogCommand.Builder command = CatalogCommand.newBuilder();
+    var spec = command.getCreateBuilder().getSpecBuilder().setName("m");
+    for (int i = 0; i < 100; i++) {
+      spec.addParametersBuilder().setName("t" + i).setDtype(DType.F32).getTableBuilder().setDim(1);
+    }
+    long alike = state.check(command.build());
+    assertThat(alike).isGreaterThan(100L * SHARDS * 500);
+    for (int i = 0; i < 100; i++) {
+      spec.getParametersBuilder(i)
+          .getTableBuilder()
+          .getInitializerBuilder()
+          .setKind("constant")
+          .putHyper("value", i);
+    }
+    long announced = state.check(command.build());
+    long before = state.heldBytes();
+    apply(command);
+    assertThat(state.heldBytes() - before).isEqualTo(announced).isGreaterThan(alike + 100_000);
+    restart();
   }
 }

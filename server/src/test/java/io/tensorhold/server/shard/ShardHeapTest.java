@@ -33,6 +33,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Random;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -265,6 +266,31 @@ class ShardHeapTest {
       assertThat(shard.state.pressure()).isEqualTo(FlushPressure.NOW);
       shard.flush();
       assertThat(shard.state.pressure()).isEqualTo(FlushPressure.NONE);
+    }
+  }
+
+  @Test
+  void shardsShareRecordsAndFlushThemByTheirHeap() {
+    List<Long> ids = new Random(1).longs(100).boxed().toList();
+    List<byte[]> log =
+        ids.stream()
+            .map(id -> new ParameterRecord(id, DType.F32, Codec.F32, 512, 256, null))
+            .map(EntryFormat::register)
+            .toList();
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard a = new ReplayedShard(folder.resolve("a"), 64 << 20, rocks);
+        ReplayedShard b = new ReplayedShard(folder.resolve("b"), 64 << 20, rocks)) {
+      a.state.close();
+      a.state = new ShardState(0, a.store, () -> 64 << 20, () -> 16, Kernels.best(), () -> false);
+      a.replay(log, log.size() - 1);
+      b.replay(log, log.size() - 1);
+      assertThat(a.state.pressure()).isEqualTo(FlushPressure.NOW);
+      a.flush();
+      assertThat(a.state.pressure()).isEqualTo(FlushPressure.NONE);
+      a.reopen();
+      for (long id : ids) {
+        assertThat(a.state.parameter(id)).isNotNull().isSameAs(b.state.parameter(id));
+      }
     }
   }
 }

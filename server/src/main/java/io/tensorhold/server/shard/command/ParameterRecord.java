@@ -113,6 +113,12 @@ public record ParameterRecord(
     this(id, dtype, codec, elements, blockElements, updates, kind, List.of());
   }
 
+  /** By its id alone: every push puts its records in a set, and rules take long to hash. */
+  @Override
+  public int hashCode() {
+    return Long.hashCode(id);
+  }
+
   /** Whether it is a table, and not a dense tensor. */
   public boolean isTable() {
     return kind instanceof TableSettings;
