@@ -20,6 +20,7 @@ from tensorhold.torch import (
     RemoteOptimizer,
     create_from_module,
     pull_state_dict,
+    push_state_dict,
 )
 
 pytestmark = pytest.mark.long
@@ -203,3 +204,42 @@ def test_the_copy_of_a_compiled_embedding_has_its_own_settings(client, name):
     words = RemoteEmbedding(client, table)
     words.compile(backend="eager")
     assert not copy.deepcopy(words).eval()(torch.tensor([0])).requires_grad
+
+
+def test_rows_that_are_restored_lose_the_gradients_of_inner_steps(client, name):
+    net = torch.nn.Linear(1, 1)
+    options = {"optimizer": PLAIN, "tables": {"rows": TableSpec(1)}, **BSP}
+    table = create_from_module(client, name, net, **options).table("rows")
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, SGD(net.parameters(), lr=0.1), worker, 2)
+        RemoteEmbedding(client, table, worker=worker)([0, 1]).sum().backward()
+        outer.step()
+        best = {"rows.keys": torch.tensor([1]), "rows.values": torch.tensor([[5.0]])}
+        push_state_dict(client, name, net.state_dict() | best)
+    assert client.pull_rows(table, [0, 1]).ravel().tolist() == [-1, 5]
+
+
+@pytest.mark.parametrize("then", ["half", "half and back", "bias alone"])
+def test_outer_momentum_moves_no_weight_that_is_not_trained(client, name, then):
+    net = torch.nn.Linear(4, 4)
+    momentum = tensorhold.Optimizer("sgd", {"lr": 0.7, "momentum": 0.9})
+    create_from_module(client, name, net, optimizer=momentum, **BSP)
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, SGD(net.parameters(), lr=0.1), worker, 1)
+        net(torch.ones(4)).sum().backward()
+        outer.step()
+        trained = net.weight.detach().clone()
+        if then == "bias alone":
+            DiLoCo(net, SGD([net.bias], lr=0.1), worker, 1).step()
+        else:
+            net.half().to(torch.float16 if then == "half" else torch.float32)
+            outer.sync()
+    assert pull_state_dict(client, name)["weight"].equal(trained)
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_trace_of_an_embedding_is_warned_of(client, name):
+    table = client.create_model(name, {"rows": TableSpec(1)}).table("rows")
+    words = RemoteEmbedding(client, table).eval()
+    with pytest.warns(UserWarning, match="as constants"):
+        torch.jit.trace(words, torch.tensor([1]), check_trace=False)

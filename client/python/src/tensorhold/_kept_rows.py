@@ -51,6 +51,16 @@ class KeptRows:
         if tried:
             self._tried_accepted.clear()
 
+    def forget_assigned(self, table: str, keys: Keys, *, tried: bool) -> None:
+        """The same for some rows, which were assigned since."""
+        for kept in (self._accepted, self._tried_accepted) if tried else (self._accepted,):
+            parts = [rows for name, rows in kept if name == table]
+            if parts:
+                had, values = map(np.concatenate, zip(*parts, strict=True))
+                left = ~np.isin(had, keys)
+                kept[:] = [one for one in kept if one[0] != table]
+                kept += [(table, (had[left], values[left]))] if left.any() else []
+
     def give_to(self, step: int, *, again: bool = False) -> None:
         """Has a step try all of them; with `again`, also those of a step with another number."""
         if step != self._step:

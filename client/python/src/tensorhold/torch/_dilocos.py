@@ -59,6 +59,15 @@ class DiLoCos:
         """Keeps changes that a push has stored from being sent a second time."""
         for one in self.all:
             one._note_pushed(values)
+        if self.all:
+            worker = self.all[0]._worker
+            pending = any(one._pending is not None for one in self.all)
+            for name, table in worker.model.tables.items():
+                if (
+                    keys := values.get(f"{name}.keys")
+                ) is not None and f"{name}.keys" not in worker.model:
+                    assigned = table.checked_keys(keys.cpu().numpy())
+                    worker.core._kept.forget_assigned(name, assigned, tried=not pending)
 
     def abandon(self, names: Set[str]) -> None:
         """Ends those that train any of these tensors, for another worker."""

@@ -116,7 +116,7 @@ class DiLoCo:
         self._every = every
         self._sent: dict[str, torch.Tensor] = {}
         self._sent_thawed: set[str] = set()
-        """Those of `_sent` that required gradients when the outer step began, after inner ones."""
+        """Those of `_sent` that the inner optimizer was training in the steps that are sent."""
         self._sent_work = 0, 0
         self._updated: dict[str, torch.Tensor] = {}
         self._assigning: Mapping[str, torch.Tensor] | None = None
@@ -480,8 +480,10 @@ class DiLoCo:
             name: one.detach().to("cpu", torch.float32, copy=True)
             for name, one in self._tensors.items()
         }
+        groups = self._optimizer.param_groups if self._unsent_steps else []
+        stepped = {one for group in groups for one in group["params"]}
         self._sent_thawed = {
-            name for name, one in self._tensors.items() if one.requires_grad and self._unsent_steps
+            name for name, one in self._tensors.items() if one.requires_grad and one in stepped
         }
         self._updated = {name: torch.empty_like(one) for name, one in self._received.items()}
         self._pending, self._parts.refused = self._worker.last_step + 1, None
@@ -508,8 +510,13 @@ class DiLoCo:
 
     def _pseudo_gradient(self, name: str) -> Any:
         """None of an unchanged, untrained tensor: a step of zeros would apply momentum."""
-        difference = self._received[name] - self._sent[name]
-        return difference.numpy() if name in self._sent_thawed or difference.any() else None
+        received, sent = self._received[name], self._sent[name]
+        conversions = torch.float32, torch.float16, torch.bfloat16
+        if name not in self._sent_thawed and any(
+            sent.equal(received.to(dtype).float()) for dtype in conversions
+        ):
+            return None
+        return (received - sent).numpy()
 
     @torch.no_grad()
     def _take_over(self) -> None:

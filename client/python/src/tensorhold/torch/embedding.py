@@ -294,6 +294,12 @@ class _Rows(torch.nn.Module):
         if self._process != os.getpid():
             self._start()
         self._follow_join()
+        if torch._C._get_tracing_state():
+            warnings.warn(
+                f"this trace has the rows of table {self.table.name} as constants, whatever ids it "
+                f"is given later: trace the layers behind the embedding",
+                stacklevel=2,
+            )
         keys, places = self._distinct(ids)
         trained = self.training and torch.is_grad_enabled() and not self._frozen
         model = self.table.model

@@ -380,6 +380,8 @@ def push_state_dict(
         client.push(model, {key: arrays[key] for key in some})
     tell_pushed(client.core.cluster, model, {name: state[key] for name, key in names.items()})
     _table_rows.push(client, model, rows)
+    if rows:
+        tell_pushed(client.core.cluster, model, rows)
     return model
 
 
