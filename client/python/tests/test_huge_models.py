@@ -132,18 +132,24 @@ def test_etag_of_blocks_that_were_never_written_is_that_of_zeros(
     client.delete_model(name)
 
 
+@pytest.mark.parametrize(
+    ("tensors", "method", "path"),
+    [(1, "GET", ""), (1024, "GET", ""), (1, "POST", "/paths-info/main?paths=model.safetensors")],
+)
 def test_lookup_ends_when_its_client_has_gone(
-    server: Server, client: tensorhold.Client, name: str
+    server: Server, client: tensorhold.Client, name: str, tensors: int, method: str, path: str
 ) -> None:
     def pulls() -> int:
         counts = re.findall(rb'_count\{method="[^"]*Pull[^"]*"\} (\d+)', get(server, "metrics"))
         return sum(map(int, counts))
 
-    client.create_model(name, {"w": [1 << 21, 1 << 20]})  # 512 batches of checksums
+    shape = [(1 << 21) // tensors, 1 << 20]  # 512 batches of checksums in all
+    client.create_model(name, {f"w{i}": shape for i in range(tensors)})
     before = pulls()
     host, port = server.http_address.split(":")
     with socket.create_connection((host, int(port))) as asking:
-        asking.send(f"GET /api/models/{name} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
+        head = f"{method} /api/models/{name}{path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: 0"
+        asking.send(f"{head}\r\n\r\n".encode())
         until(lambda: pulls() > before)
     seen = [-1, pulls()]
     while seen[-2] != seen[-1]:  # a command's start takes longer than a batch

@@ -20,6 +20,7 @@ final class ChunkedBody implements ChunkedInput<HttpContent> {
 
   private final ByteBuf left;
   private final int length;
+  private boolean closed;
 
   /** Takes over a reference to the bytes. */
   ChunkedBody(ByteBuf bytes) {
@@ -58,6 +59,9 @@ final class ChunkedBody implements ChunkedInput<HttpContent> {
 
   @Override
   public void close() {
-    left.release();
+    if (!closed) { // Netty may call this twice when a connection ends
+      closed = true;
+      left.release();
+    }
   }
 }

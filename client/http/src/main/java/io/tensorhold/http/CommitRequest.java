@@ -223,7 +223,7 @@ final class CommitRequest implements AutoCloseable {
   }
 
   private static String path(Map<String, String> value) {
-    return checked(value.getOrDefault("path", "").replaceFirst("/$", ""));
+    return checked(value.getOrDefault("path", "").replaceFirst("/\\z", ""));
   }
 
   /** The path of a file, if a repository can have it. */

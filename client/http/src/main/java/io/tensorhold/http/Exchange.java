@@ -463,7 +463,9 @@ final class Exchange {
   /** False if the request only reads, and its client has gone. */
   private boolean isWanted() {
     boolean reads =
-        request.method().equals(HttpMethod.GET) || request.method().equals(HttpMethod.HEAD);
+        request.method().equals(HttpMethod.GET)
+            || request.method().equals(HttpMethod.HEAD)
+            || path().contains("paths-info");
     return !reads || watchConnection().getAsBoolean();
   }
 

@@ -8,7 +8,6 @@ import java.io.FilterOutputStream;
 import java.io.IOException;
 import java.io.OutputStream;
 import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
 import java.security.DigestOutputStream;
 import java.security.MessageDigest;
 import java.util.ArrayList;
@@ -66,7 +65,7 @@ final class FileHashes implements AutoCloseable {
   static UploadedFile of(Spool.File file) throws IOException {
     return file.bytes() > GIT_BYTES
         ? UploadedFile.newBuilder().setSha256(file.sha256()).build()
-        : of(file.bytes(), out -> Files.copy(file.path(), out));
+        : UploadedFile.newBuilder().setGitSha1(file.gitSha1()).build();
   }
 
   /** Of a file that is read for it. */

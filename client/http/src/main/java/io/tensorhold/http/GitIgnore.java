@@ -75,7 +75,7 @@ final class GitIgnore {
 
   private static Rule rule(String line) {
     boolean negated = line.startsWith("!");
-    String path = line.substring(negated ? 1 : 0).replaceFirst("/$", "");
+    String path = line.substring(negated ? 1 : 0).replaceFirst("/\\z", "");
     String anchored = path.contains("/") ? path.replaceFirst("^/", "") : "**/" + path;
     List<List<String>> parts = new ArrayList<>();
     for (String part :

@@ -89,7 +89,7 @@ final class HubListings {
         tree(
             exchange,
             revisions.find(client, model, revision, exchange.arrived()),
-            folder.replaceFirst("/$", ""));
+            folder.replaceFirst("/\\z", ""));
       }
     }
   }

@@ -71,6 +71,10 @@ final class Snapshot {
   private static final ParsedSize PARSED = ParsedSize.of(ModelSpec.getDescriptor());
 
   private final ModelHandle model;
+
+  /** Checksums, of whichever files, that were pulled since a lookup was last seen to be wanted. */
+  private long unaskedBlocks;
+
   private final long describedBytes;
   private final long version;
   private final Map<String, ModelFile> files;
@@ -318,12 +322,14 @@ final class Snapshot {
   private void pullSums(Reader reader, Codec codec, List<BlockRange> ranges) {
     int next = 0;
     while (next < ranges.size()) {
-      if (next > 0) {
+      if (unaskedBlocks >= BATCH_BLOCKS) {
+        unaskedBlocks = 0;
         Lookup.requireWanted();
       }
       int first = next;
       for (int blocks = 0; next < ranges.size() && blocks < BATCH_BLOCKS; next++) {
         blocks += ranges.get(next).getCount();
+        unaskedBlocks += ranges.get(next).getCount();
       }
       reader.pullLastWrites(
           model,

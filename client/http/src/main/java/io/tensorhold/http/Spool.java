@@ -89,6 +89,7 @@ final class Spool {
     private final Path path = disk.folder().resolve(secret());
     private final AtomicLong owners = new AtomicLong(1);
     private ByteString sha256 = ByteString.EMPTY;
+    private volatile ByteString gitSha1 = ByteString.EMPTY;
     private long bytes;
 
     Path path() {
@@ -101,6 +102,14 @@ final class Spool {
 
     long bytes() {
       return bytes;
+    }
+
+    /** Git's hash of a small file, computed once: a commit may give it thousands of paths. */
+    ByteString gitSha1() throws IOException {
+      if (gitSha1.isEmpty()) {
+        gitSha1 = FileHashes.of(bytes, out -> Files.copy(path, out)).getGitSha1();
+      }
+      return gitSha1;
     }
 
     /** The length of its header, if it is a safetensors file. */
