@@ -134,7 +134,7 @@ def test_etag_of_blocks_that_were_never_written_is_that_of_zeros(
 
 @pytest.mark.parametrize(
     ("tensors", "method", "path"),
-    [(1, "GET", ""), (1024, "GET", ""), (1, "POST", "/paths-info/main?paths=model.safetensors")],
+    [(1, "GET", ""), (1024, "GET", ""), pytest.param(1, "POST", "/paths-info/main", id="paths")],
 )
 def test_lookup_ends_when_its_client_has_gone(
     server: Server, client: tensorhold.Client, name: str, tensors: int, method: str, path: str
