@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
+from conftest import until
 from test_huge_models import create
 from test_training import together
 
@@ -126,3 +127,38 @@ def test_step_is_made_if_only_an_attachment_has_lamb(server, client, name):
     with client.join(name, 0) as worker:
         worker.step({"w": ONES})
     assert client.pull(name)["w"][0] == -1
+
+
+def test_kept_rows_go_with_a_step_that_was_given_those_of_another_table(client, name):
+    tables = {"w": (4,), "kept": tensorhold.TableSpec(4), "given": tensorhold.TableSpec(4)}
+    model = client.create_model(name, tables, optimizer=SGD, consistency="bsp", workers=1)
+    with client.join(name, 0) as worker:
+        worker.core.keep_rows(model.table("kept"), [1], ONES[None])
+        step = worker.begin(worker.plan([[worker.model["w"]]]))
+        step.add_rows({"given": ([1], ONES[None])})
+        worker.finish(step)
+    assert [client.pull_rows(one, [1])[0, 0] for one in model.tables.values()] == [-1, -1]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_error_feedback_delivers_the_first_gradient_of_each_block_once(client, name, seed):
+    random = np.random.default_rng(seed)
+    client.create_model(name, {"a": (4,), "b": (4,)}, optimizer=SGD)
+    sums = {"a": 0 * ONES, "b": 0 * ONES}
+    with client.join(name, 0) as worker:
+        worker.encode_gradients(tensorhold.GradientCodec("topk", fraction=0.25))
+        for _ in range(10):
+            counting = {}
+            for key in random.choice(["a", "b"], random.integers(2)):  # an attempt that breaks off
+                plan = worker.plan([[worker.model[key]], list(worker.model.values())])
+                counting[key] = random.integers(1, 99, 4).astype("f4")
+                before = client.pull(name)[key]
+                worker.send(worker.begin(plan), 0, counting)
+                until(lambda: (client.pull(name)[key] != before).any())  # noqa: B023
+            whole = {key: random.integers(1, 99, 4).astype("f4") for key in sums}
+            worker.step(whole)
+            for key, gradient in (whole | counting).items():
+                sums[key] -= gradient
+        worker.encode_gradients(tensorhold.GradientCodec("f32", error_feedback=True))
+        worker.step(dict.fromkeys(sums, 0 * ONES))
+    np.testing.assert_equal(client.pull(name), sums)

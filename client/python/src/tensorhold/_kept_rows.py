@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 import numpy as np
 
 from tensorhold._rows import Keys, Values
@@ -61,18 +63,16 @@ class KeptRows:
                 kept[:] = [one for one in kept if one[0] != table]
                 kept += [(table, (had[left], values[left]))] if left.any() else []
 
-    def give_to(self, step: int, *, again: bool = False) -> None:
+    def give_to(self, step: int, *, again: bool = False, but: Container[str] = ()) -> None:
         """Has a step try all of them; with `again`, also those of a step with another number."""
         if step != self._step:
             self._tried_accepted.clear()
             if not again:
                 self._tried.clear()
         self._step = step
-        self._tried_accepted += self._accepted
-        self._accepted.clear()
+        _move(self._accepted, self._tried_accepted, but)
         if not self.accepted_only:
-            self._tried += self._new
-            self._new.clear()
+            _move(self._new, self._tried, but)
 
     def made(self, step: int) -> None:
         """Drops those of a step that is made, so that no repetition of another has them."""
@@ -102,6 +102,11 @@ class KeptRows:
 
     def untried_tables(self) -> list[str]:
         return sorted({name for name, _ in self._accepted + self._new})
+
+
+def _move(kept: list[tuple[str, Rows]], to: list[tuple[str, Rows]], but: Container[str]) -> None:
+    to += [one for one in kept if one[0] not in but]
+    kept[:] = [one for one in kept if one[0] in but]
 
 
 def _joined(table: Table, parts: list[Rows]) -> Rows:

@@ -6,7 +6,7 @@ import asyncio
 import time
 import warnings
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypeVar
@@ -198,7 +198,7 @@ class StepCore:
     @property
     def lacks_rows(self) -> bool:
         """Whether it still needs the gradients of rows."""
-        return self._ranks > 0 and not self._rows
+        return bool(self._lacking())
 
     def _lacking(self) -> list[Table]:
         """The tables that every step has, and this one not yet."""
@@ -512,6 +512,20 @@ class StepCore:
     def taken(self) -> bool:
         """Whether a shard may have a part of it."""
         return any(push.taken for push in self._pushes)
+
+    def _applied_blocks(self) -> Iterator[BlockPart]:
+        """Those that shards have applied, or may have. Unanswered ones of BSP are withdrawn."""
+        applied = set()
+        for push in self._pushes:
+            if isinstance(push.answer, data_pb2.PushResponse):
+                counts = not push.answer.HasField("sums") and not push.answer.skipped
+            else:
+                counts = push.taken and self._model.consistency != "bsp"
+            if counts:
+                applied.add((push.shard, push.header.part))
+        for message in (one for bucket in self._buckets for one in bucket):
+            if (message.shard, message.part) in applied:
+                yield from message.blocks
 
     def keep(self) -> None:
         """Copies payloads out of the caller's arrays, which may change before `again`."""

@@ -64,12 +64,14 @@ class Encoder:
         self.residuals: dict[int, NDArray[np.float32]] = {}
         self._before: dict[int, NDArray[np.float32]] = {}
         """Residuals before the step that is under way."""
+        self._counted: dict[tuple[int, int], BlockPart] = {}
+        """By parameter id and block, what shards may have of former attempts at that step."""
 
     def use(self, codec: GradientCodec) -> None:
         self.codec = codec
         if not codec.error_feedback:
             self.residuals.clear()
-            self._before.clear()
+            self.made()
 
     def begin(self) -> None:
         """Begins a step. One that was not made leaves nothing: its gradients may come again."""
@@ -79,6 +81,19 @@ class Encoder:
     def made(self) -> None:
         """Keeps what the step has left out."""
         self._before.clear()
+        self._counted.clear()
+
+    def _count(self, blocks: Iterable[BlockPart]) -> None:
+        """Has blocks of a failed attempt count, which shards may have applied.
+
+        A repetition sends them as they were, so residuals are right whichever attempt is taken.
+        """
+        for part in blocks:
+            of = part.parameter
+            if part.pieces and of.id in self._before:
+                run = slice(part.block * of.block_elements, (part.block + 1) * of.block_elements)
+                self._before[of.id][run] = self.residuals[of.id][run]
+                self._counted[of.id, part.block] = part
 
     def residual(self, parameter: Parameter) -> NDArray[np.float32]:
         """What is left out of a parameter's gradients so far: zeros at first."""
@@ -145,6 +160,8 @@ class Encoder:
         return bool(np.isfinite(value[0]) and np.isfinite(decode(form, encode(form, value), 1)[0]))
 
     def encode(self, parameter: Parameter, block: int, flat: NDArray[np.float32]) -> BlockPart:
+        if (first := self._counted.get((parameter.id, block))) is not None:
+            return first
         start = block * parameter.block_elements
         values = flat[start : start + parameter.elements_in(block)]
         form = self.codec.form

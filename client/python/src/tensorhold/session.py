@@ -7,7 +7,7 @@ import contextlib
 import operator
 import warnings
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from copy import copy, deepcopy
 from functools import partial
 from typing import Any
@@ -357,6 +357,7 @@ class WorkerCore:
         begun = self._begun
         if begun is not None:
             await begun.stop()
+            self.encoder._count(begun._applied_blocks())
             if begun.taken:
                 await self._join_again()
             if begun.number <= self.last_step:
@@ -479,14 +480,20 @@ class WorkerCore:
                 self._kept.forget_tried()
             raise
 
-    def _add_rows(self, step: StepCore, rows: Mapping[str, tuple[Any, Any]]) -> None:
-        """Adds gradients of rows to a step; for BSP and SSP models, also the kept ones."""
-        tables = self.model.stepped_tables
+    def _add_rows(
+        self, step: StepCore, rows: Mapping[str, tuple[Any, Any]], added: Container[str] = ()
+    ) -> None:
+        """Adds gradients of rows to a step; for BSP and SSP models, also the kept ones.
+
+        Args:
+            added: tables that the step has already. Their kept rows stay for the next one.
+        """
+        tables = step._lacking()
         if tables:
             for name in rows:
                 require_optimizer(self.model.table(name))
             given = {key: [checked_rows(self.model.table(key), *one)] for key, one in rows.items()}
-            self._kept.give_to(step.number)
+            self._kept.give_to(step.number, but=added)
             rows = {one.name: self._kept.of_step(one, *given.get(one.name, ())) for one in tables}
         try:
             step.add_rows(rows)
@@ -495,8 +502,12 @@ class WorkerCore:
             raise
 
     def _add_kept_rows(self, step: StepCore) -> None:
-        if step.lacks_rows:
-            self._add_rows(step, {})
+        if not step.lacks_rows:
+            return
+        given = {one.name for one in self.model.stepped_tables} - {
+            one.name for one in step._lacking()
+        }
+        self._add_rows(step, {}, given)
 
     async def finish(self, step: StepCore) -> None:
         """Waits until every shard has made a step; `retry` sends one again that got no answer."""
@@ -515,6 +526,9 @@ class WorkerCore:
             self.unfinished = None  # refused: there is nothing to retry
             if isinstance(failure, StepError) and failure.reason == "STEP_CLOSED":
                 await self._step_closed(step.number)
+                self.encoder._count(step._applied_blocks())
+                self.encoder.begin()
+                self.encoder.made()
             elif isinstance(failure, TensorholdError) and failure.reason in REFUSED_FOR_ALL:
                 await self._withdraw()  # before other ranks' next gradients complete the step
             elif isinstance(failure, LimitError | DamagedError):

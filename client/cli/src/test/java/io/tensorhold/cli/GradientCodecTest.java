@@ -10,6 +10,7 @@ import io.tensorhold.client.DiLoCo;
 import io.tensorhold.client.GradientCodec;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
@@ -292,6 +293,30 @@ class GradientCodecTest {
     }
     assertThat(client.pullFloats(client.model(name + ".residual.rank0").parameter("w")))
         .containsOnly(new float[] {0}, within(1e-9f));
+  }
+
+  @Test
+  void stepsThatAreCancelledOrRepeatedPassTheResidualOnce() {
+    NewModel model = new NewModel(name).tensor("w", 4).optimizer("sgd", Map.of("lr", 1.0));
+    ModelSpec spec =
+        model.spec().setConsistency(Consistency.SSP).setWorkers(2).setStaleness(1).build();
+    Parameter w = client.create(spec).parameter("w");
+    var gradient = Map.of(w, MemorySegment.ofArray(new float[] {8, 6, 2, 1}));
+    var zeros = Map.of(w, MemorySegment.ofArray(new float[4]));
+    try (Worker worker = client.joinModel(name, 0, 2)) {
+      worker.session().encodeGradients(GradientCodec.topK(0.25));
+      try (Worker _ = client.joinModel(name, 1, 2)) {
+        worker.step(1, gradient).join();
+        worker.step(1, gradient).join();
+        var waiting = worker.step(2, gradient);
+        Replicas.until("step 2 to be applied", () -> client.pullFloats(w)[1] != 0);
+        waiting.cancel(true);
+      }
+      worker.step(2, zeros).join();
+      worker.session().encodeGradients(GradientCodec.of(Codec.F32).withErrorFeedback());
+      worker.step(3, zeros).join();
+    }
+    assertThat(client.pullFloats(w)).containsExactly(-16, -12, -4, -2);
   }
 
   @Test

@@ -10,8 +10,10 @@ import java.lang.foreign.ValueLayout;
 import java.nio.ByteOrder;
 import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
 
@@ -20,6 +22,44 @@ final class GradientEncoder {
   private static final ValueLayout.OfFloat F32 =
       ValueLayout.JAVA_FLOAT_UNALIGNED.withOrder(ByteOrder.LITTLE_ENDIAN);
 
+  /** Steps that are not made, and whose blocks are kept for a repetition. */
+  private static final int OPEN_STEPS = 16;
+
+  private record Block(long parameter, int number) {
+    static Block of(BlockPart part) {
+      return new Block(part.parameter().id(), part.block());
+    }
+  }
+
+  /**
+   * A block that was taken out of its residual.
+   *
+   * @param repeated whether several attempts have it, so that none can take it back
+   */
+  private record Counted(BlockPart part, boolean repeated) {}
+
+  /** One encoding of a step. */
+  static final class Attempt {
+    /** In the order of parameter ids. */
+    final List<BlockPart> parts = new ArrayList<>();
+
+    /** Of all attempts at the step. */
+    private final Map<Block, Counted> counted;
+
+    private volatile List<BlockMessage> messages = List.of();
+
+    private Attempt(Map<Block, Counted> counted) {
+      this.counted = counted;
+    }
+
+    /** Notes the messages whose answers tell what became of it. */
+    void carriedBy(List<BlockMessage> carriers) {
+      messages = carriers;
+    }
+  }
+
+  private final TreeMap<Long, Map<Block, Counted>> open = new TreeMap<>();
+  private long made;
   private final Kernels kernels = Kernels.best();
   private final Map<Long, MemorySegment> residuals = new TreeMap<>();
   private GradientCodec form = GradientCodec.F32;
@@ -29,6 +69,7 @@ final class GradientEncoder {
     form = other;
     if (!form.errorFeedback()) {
       residuals.clear();
+      open.clear();
     }
   }
 
@@ -45,43 +86,64 @@ final class GradientEncoder {
   }
 
   /**
-   * The encoded blocks of a step, in the order of parameter ids. A gradient that is null takes no
-   * part in error feedback. If the step is not made, the residuals are as if it had never been
-   * encoded: its gradients may be sent again.
+   * Encodes a step. A gradient that is null takes no part in error feedback.
    *
+   * <p>If the step is not made, blocks that no shard can have leave nothing in the residuals. The
+   * others count, and a repetition of the step sends them as they were: so a residual is right
+   * whichever attempt its shard has taken.
+   *
+   * @param step of a worker; 0 for gradients that count each time they are sent
    * @param memory of the gradients
    * @throws TensorholdException NONFINITE if a NaN would get into a residual; nothing is changed
    */
-  synchronized List<BlockPart> encode(
-      Map<Parameter, @Nullable MemorySegment> gradients, CallerMemory memory) {
+  synchronized Attempt encode(
+      long step, Map<Parameter, @Nullable MemorySegment> gradients, CallerMemory memory) {
     Map<Long, Map.Entry<Parameter, MemorySegment>> byId = new TreeMap<>(Long::compareUnsigned);
     for (Map.Entry<Parameter, MemorySegment> entry : gradients.entrySet()) {
       check(entry.getKey(), entry.getValue());
       byId.merge(entry.getKey().id(), entry, GradientEncoder::single);
     }
-    List<BlockPart> parts = new ArrayList<>();
+    boolean feedback = form.errorFeedback() && (step == 0 || step > made);
+    Attempt attempt = new Attempt(feedback && step != 0 ? countedOf(step) : new HashMap<>());
     for (Map.Entry<Parameter, MemorySegment> entry : byId.values()) {
       Parameter parameter = entry.getKey();
-      if (entry.getValue() == null) {
+      MemorySegment gradient = entry.getValue();
+      if (gradient == null) {
         for (int block = 0; block < parameter.blocks(); block++) {
           long bytes = encodedBytes(parameter.elementsIn(block));
-          parts.add(BlockPart.absent(parameter, block, form.codec(), bytes));
+          attempt.parts.add(BlockPart.absent(parameter, block, form.codec(), bytes));
         }
-        continue;
-      }
-      if (form.codec() == Codec.F32) {
-        parts.addAll(BlockPart.ofTensor(parameter, Codec.F32, entry.getValue()));
-        continue;
-      }
-      for (int block = 0; block < parameter.blocks(); block++) {
-        parts.add(encode(parameter, block, entry.getValue()));
+      } else if (form.codec() == Codec.F32
+          && !(feedback && residuals.containsKey(parameter.id()))) {
+        attempt.parts.addAll(BlockPart.ofTensor(parameter, Codec.F32, gradient));
+      } else {
+        for (int block = 0; block < parameter.blocks(); block++) {
+          attempt.parts.add(
+              feedback
+                  ? withFeedback(attempt, parameter, block, gradient)
+                  : encode(parameter, block, gradient));
+        }
       }
     }
-    if (form.errorFeedback() && form.codec() != Codec.F32) {
+    if (feedback) {
       Map<Parameter, @Nullable MemorySegment> own = new HashMap<>(gradients);
-      memory.beforeClose(() -> undo(own, parts));
+      memory.beforeClose(() -> undo(own, attempt));
     }
-    return parts;
+    return attempt;
+  }
+
+  private Map<Block, Counted> countedOf(long step) {
+    Map<Block, Counted> counted = open.computeIfAbsent(step, _ -> new HashMap<>());
+    if (open.size() > OPEN_STEPS) {
+      open.pollFirstEntry();
+    }
+    return counted;
+  }
+
+  /** Notes that a worker's step is made: repetitions up to it change no residual. */
+  synchronized void made(long step) {
+    made = Math.max(made, step);
+    open.headMap(made, true).clear();
   }
 
   /** The one gradient of a tensor that is named by two handles of its model. */
@@ -99,10 +161,25 @@ final class GradientEncoder {
             .formatted(one.getKey().name()));
   }
 
-  /** Takes out of the residuals what a step has left there, whatever was encoded since. */
+  /** Takes out of the residuals what no shard has of an attempt, whatever was encoded since. */
   private synchronized void undo(
-      Map<Parameter, @Nullable MemorySegment> gradients, List<BlockPart> parts) {
-    for (BlockPart part : parts) {
+      Map<Parameter, @Nullable MemorySegment> gradients, Attempt attempt) {
+    Set<Block> taken = new HashSet<>();
+    for (BlockMessage message : attempt.messages) {
+      if (message.mayBeApplied()) {
+        message.blocks().forEach(part -> taken.add(Block.of(part)));
+      }
+    }
+    for (BlockPart part : attempt.parts) {
+      Block block = Block.of(part);
+      Counted counted = attempt.counted.get(block);
+      if (counted == null
+          || part.absentBytes() > 0
+          || counted.repeated
+          || (taken.contains(block) && isFinite(part))) {
+        continue;
+      }
+      attempt.counted.remove(block);
       MemorySegment gradient = gradients.get(part.parameter());
       MemorySegment residual = residuals.get(part.parameter().id());
       if (gradient != null && residual != null) {
@@ -117,6 +194,10 @@ final class GradientEncoder {
         dropNonFinite(residual, at, n);
       }
     }
+  }
+
+  private boolean isFinite(BlockPart part) {
+    return part.codec().firstNonFinite(kernels, part.pieces().getFirst(), 0, part.elements()) < 0;
   }
 
   /** The most bytes that a gradient of so many elements takes. */
@@ -153,23 +234,32 @@ final class GradientEncoder {
     }
   }
 
-  private BlockPart encode(Parameter parameter, int block, MemorySegment gradient) {
+  private BlockPart withFeedback(
+      Attempt attempt, Parameter parameter, int block, MemorySegment gradient) {
+    Block key = new Block(parameter.id(), block);
+    Counted first = attempt.counted.get(key);
+    if (first != null) {
+      attempt.counted.put(key, new Counted(first.part, true));
+      return first.part;
+    }
     int n = parameter.elementsIn(block);
     long at = parameter.offset(block, Codec.F32);
-    MemorySegment values = gradient;
-    if (form.errorFeedback()) {
-      values = residual(parameter);
-      kernels.add(values, at, gradient, at, n);
-    }
-    MemorySegment sent = encode(values, at, n);
-    if (form.errorFeedback()) {
-      MemorySegment decoded = floats(n);
-      form.codec().decode(kernels, sent, 0, decoded, 0, n);
-      kernels.scale(decoded, 0, -1, n);
-      kernels.add(values, at, decoded, 0, n);
-      dropNonFinite(values, at, n);
-    }
-    return new BlockPart(parameter, block, form.codec(), sent);
+    MemorySegment residual = residual(parameter);
+    kernels.add(residual, at, gradient, at, n);
+    BlockPart part = encode(parameter, block, residual);
+    MemorySegment decoded = floats(n);
+    form.codec().decode(kernels, part.pieces().getFirst(), 0, decoded, 0, n);
+    kernels.scale(decoded, 0, -1, n);
+    kernels.add(residual, at, decoded, 0, n);
+    dropNonFinite(residual, at, n);
+    attempt.counted.put(key, new Counted(part, false));
+    return part;
+  }
+
+  private BlockPart encode(Parameter parameter, int block, MemorySegment values) {
+    long at = parameter.offset(block, Codec.F32);
+    return new BlockPart(
+        parameter, block, form.codec(), encode(values, at, parameter.elementsIn(block)));
   }
 
   /**

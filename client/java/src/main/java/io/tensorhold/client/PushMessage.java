@@ -146,6 +146,25 @@ abstract class PushMessage {
     return step.attempt != null || step.skips || (!ordered && model.hasRounds());
   }
 
+  /**
+   * Whether its shard has applied it, or may have. A BSP message that is given up for another's
+   * failure was still waiting, and is taken not to count.
+   */
+  final boolean mayBeApplied() {
+    return switch (acknowledged.state()) {
+      case SUCCESS -> !acknowledged.resultNow().hasSums();
+      case RUNNING, CANCELLED -> sent;
+      case FAILED ->
+          sent
+              && switch (TensorholdException.of(acknowledged.exceptionNow()).reason()) {
+                case "DEADLINE_EXCEEDED" -> true;
+                case "CANCELLED" -> givenUp == null || step.attempt == null;
+                case "OPTIMIZER_INVALID" -> false;
+                default -> givenUp != null && step.attempt == null;
+              };
+    };
+  }
+
   /** Its number among the messages that its shard gets of a push. */
   final int part() {
     return part;

@@ -188,9 +188,14 @@ public final class Session implements AutoCloseable {
     }
     return withMemory(
         memory -> {
-          List<BlockPart> blocks = gradients.encode(values, memory);
+          GradientEncoder.Attempt encoded = gradients.encode(0, values, memory);
+          List<BlockPart> blocks = encoded.parts;
           StepFactors factors = TwoPhaseStep.ofOneWorker(model, blocks, List.of());
-          return push(model, Operation.GRADIENT, blocks, step, factors, memory);
+          List<BlockMessage> messages =
+              BlockMessage.of(
+                  model, Operation.GRADIENT, step, factors, blocks, shards, Set.of(), memory);
+          encoded.carriedBy(messages);
+          return push(model, Operation.GRADIENT, blocks, messages, memory);
         });
   }
 
@@ -208,19 +213,19 @@ public final class Session implements AutoCloseable {
 
   private CompletableFuture<PushResult> push(
       ModelHandle model, Operation operation, List<BlockPart> blocks) {
-    return push(model, operation, blocks, Step.NONE, null, new CallerMemory());
+    CallerMemory memory = new CallerMemory();
+    List<BlockMessage> messages =
+        BlockMessage.of(model, operation, Step.NONE, null, blocks, shards, Set.of(), memory);
+    return push(model, operation, blocks, messages, memory);
   }
 
   private CompletableFuture<PushResult> push(
       ModelHandle model,
       Operation operation,
       List<BlockPart> blocks,
-      Step step,
-      @Nullable StepFactors factors,
+      List<BlockMessage> messages,
       CallerMemory memory) {
     requireOpen();
-    List<BlockMessage> messages =
-        BlockMessage.of(model, operation, step, factors, blocks, shards, Set.of(), memory);
     TensorholdException wrong =
         messages.size() > 1 ? PushCheck.wrong(model, operation, blocks) : null;
     return wrong == null
@@ -256,7 +261,13 @@ public final class Session implements AutoCloseable {
           CompletableFuture<PushResult> made =
               progress
                   .make(number, memory, () -> told.get().isDone(), send)
-                  .whenComplete((done, failure) -> sender.renewSteps(progress.afterGap()));
+                  .whenComplete(
+                      (done, failure) -> {
+                        if (failure == null) {
+                          this.gradients.made(number);
+                        }
+                        sender.renewSteps(progress.afterGap());
+                      });
           CompletableFuture<PushResult> result =
               sender.track(worker.explained(number, made), memory);
           told.set(result);
@@ -281,12 +292,14 @@ public final class Session implements AutoCloseable {
     if (wrong != null) {
       return CompletableFuture.failedFuture(wrong);
     }
-    List<BlockPart> blocks = gradients.encode(values, memory);
+    GradientEncoder.Attempt encoded = gradients.encode(step.step(), values, memory);
+    List<BlockPart> blocks = encoded.parts;
     SortedSet<Integer> empty = model.shards(shards);
     rows.forEach(message -> empty.remove(message.shard));
     StepFactors factors = TwoPhaseStep.ofOneWorker(model, blocks, rows);
     List<BlockMessage> ofBlocks =
         BlockMessage.of(model, Operation.GRADIENT, step, factors, blocks, shards, empty, memory);
+    encoded.carriedBy(ofBlocks);
     List<PushMessage> messages = new ArrayList<>(ofBlocks);
     rows.forEach(message -> messages.add(factors == null ? message : message.with(factors, true)));
     wrong = messages.size() > 1 ? PushCheck.wrong(model, Operation.GRADIENT, blocks) : null;

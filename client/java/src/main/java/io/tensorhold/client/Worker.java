@@ -136,6 +136,7 @@ public final class Worker implements AutoCloseable {
       long lastStep =
           claimed.values().stream().mapToLong(ClaimRankResponse::getLastStep).min().orElse(0);
       warnOfMissedSteps(model, joined, lastStep);
+      session.gradients().made(lastStep);
       return new Worker(cluster, model, joined, heartbeat, session, lastStep);
     } catch (RuntimeException | Error e) {
       heartbeat.stop();

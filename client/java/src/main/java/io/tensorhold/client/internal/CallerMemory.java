@@ -71,6 +71,7 @@ public final class CallerMemory {
   public void close(Runnable free, Executor later) {
     Runnable last;
     synchronized (this) {
+      closed = true;
       last = lastUse;
       lastUse = null;
       uses += last == null ? 0 : 1; // another thread may close it meanwhile
@@ -83,7 +84,6 @@ public final class CallerMemory {
       }
     }
     synchronized (this) {
-      closed = true;
       if (uses > 0) {
         waiting.add(() -> later.execute(free));
         return;
