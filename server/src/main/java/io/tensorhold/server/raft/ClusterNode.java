@@ -302,6 +302,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
 
   private void checkLeadership(RaftGroupId group, String name) {
     majorities.check(group, name);
+    hangingReplicas.checkBeside(group, name);
     hangingLogs.check(group, name);
   }
 

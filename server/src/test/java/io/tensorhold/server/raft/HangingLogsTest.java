@@ -19,6 +19,7 @@ class HangingLogsTest {
     try (LocalNodes nodes = new LocalNodes(directory)) {
       ClusterNode leader = nodes.node("a");
       synchronized (leader.shard(0).state()) { // as a read of the disk does
+        assertThat(leader.catalog().leadership().leads()).isTrue();
         leader.checkLeaderships();
         assertThat(leader.shard(0).leadership().leads()).isTrue();
         until(
@@ -27,6 +28,12 @@ class HangingLogsTest {
               leader.checkLeaderships();
               return nodes.node("b").shard(0).leadership().leads()
                   || nodes.node("c").shard(0).leadership().leads();
+            });
+        until(
+            "the catalog to be given up, too",
+            () -> {
+              leader.checkLeaderships();
+              return !leader.catalog().leadership().leads();
             });
       }
     }
