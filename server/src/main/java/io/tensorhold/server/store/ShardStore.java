@@ -12,6 +12,7 @@ import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
@@ -29,6 +30,7 @@ import org.rocksdb.RocksDBException;
 import org.rocksdb.RocksIterator;
 import org.rocksdb.Slice;
 import org.rocksdb.SstFileReader;
+import org.rocksdb.Status;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -450,7 +452,7 @@ public final class ShardStore implements AutoCloseable {
     return new KeptRows(this, database);
   }
 
-  /** Writes a copy of the database, by hard links, to a new directory. */
+  /** Writes a copy of the database that can be opened, by hard links, to a new directory. */
   public void checkpoint(Path target) {
     flushing.lock();
     try {
@@ -464,10 +466,31 @@ public final class ShardStore implements AutoCloseable {
             }
           });
     } catch (RocksDBException e) {
-      database.markFailed(); // RocksJava can't report an error of the MANIFEST
+      if (!StoreException.saysUnreadable(String.valueOf(e.getMessage()))) { // it would not reopen
+        database.markFailed(); // RocksJava can't report a failed write of the MANIFEST
+      }
       throw failure("can't checkpoint " + directory, e);
     } finally {
       flushing.unlock();
+    }
+    requireWhole(target);
+  }
+
+  /** An open database never reads its MANIFEST, and a checkpoint copies it unchecked. */
+  private void requireWhole(Path copy) {
+    try (Options own = shared.options().setCreateIfMissing(false);
+        RocksDB opened = RocksDB.openReadOnly(own, copy.toString())) {
+      Set<Path> unlisted = new HashSet<>(FileUtil.list(copy));
+      opened
+          .getLiveFilesMetaData()
+          .forEach(live -> unlisted.remove(copy.resolve(live.fileName().substring(1))));
+      if (unlisted.stream().anyMatch(file -> file.toString().endsWith(".sst"))) {
+        // RocksDB takes a record with a damaged length for the end of the file.
+        throw new RocksDBException(
+            new Status(Status.Code.Corruption, Status.SubCode.None, "the MANIFEST ends early"));
+      }
+    } catch (RocksDBException | IOException e) {
+      throw failure("can't open a checkpoint of " + directory, e);
     }
   }
 

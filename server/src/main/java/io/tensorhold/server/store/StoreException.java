@@ -13,6 +13,9 @@ public final class StoreException extends RuntimeException {
   private static final Pattern NO_RESOURCES =
       Pattern.compile("Too many open files|No file descriptors|allocate memory|Out of memory");
 
+  private static final Pattern READING =
+      Pattern.compile("While pread |for random read|While reading file sequentially");
+
   private final boolean damage;
   private final boolean beingMended;
 
@@ -35,11 +38,11 @@ public final class StoreException extends RuntimeException {
   }
 
   /**
-   * Whether a message is RocksDB's of a part of a table file that the disk or the file system can't
-   * read, for another reason than a missing file, or this process's lack of resources.
+   * Whether a message is RocksDB's of a part of a file that the disk or the file system can't read,
+   * for another reason than a missing file, or this process's lack of resources.
    */
   public static boolean saysUnreadable(String message) {
-    return (message.contains("While pread ") || message.contains("for random read"))
+    return READING.matcher(message).find()
         && !saysMissing(message)
         && !NO_RESOURCES.matcher(message).find();
   }

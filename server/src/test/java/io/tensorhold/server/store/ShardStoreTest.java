@@ -226,6 +226,28 @@ class ShardStoreTest {
     }
   }
 
+  @Test
+  void noCopyIsMadeOfAManifestWithAFlippedBit() throws Exception {
+    flush(7, 0, 1);
+    flush(8, 0, 1);
+    Path database = Path.of(store.toString());
+    Path manifest = database.resolve(Files.readString(database.resolve("CURRENT")).strip());
+    byte[] bytes = Files.readAllBytes(manifest);
+    int last = 0; // a record begins with 4 bytes of checksum, 2 of length, and its type
+    for (int at = 0; at < bytes.length; at += 7 + (bytes[at + 4] & 0xff) + 256 * bytes[at + 5]) {
+      last = at;
+    }
+    for (int at : new int[] {last, last + 5}) {
+      bytes[at] ^= 16;
+      Files.write(manifest, bytes);
+      assertThatThrownBy(() -> store.checkpoint(folder.resolve("copy" + at)))
+          .isInstanceOfSatisfying(StoreException.class, e -> assertThat(e.damage()).isTrue());
+      bytes[at] ^= 16;
+    }
+    Files.write(manifest, bytes);
+    store.checkpoint(folder.resolve("intact"));
+  }
+
   /** A call into a closed RocksDB would end the process. */
   @Test
   void closedStoreRefusesEverything() {

@@ -57,10 +57,18 @@ record DatabaseReplacement(DataFiles.Replica files, RocksDbResources rocks) {
     }
   }
 
-  /** The same for a damaged database, which is deleted. */
+  /** The same for a damaged database, which is deleted once the snapshot is seen to open. */
   void runOnDamaged() throws IOException {
     if (!Files.exists(files.received())) {
       throw new IOException("no snapshot was received to " + files.received());
+    }
+    try {
+      var _ = indexOf(files.received());
+    } catch (StoreException e) {
+      if (e.damage()) {
+        FileUtil.delete(files.received());
+      }
+      throw new IOException("the received snapshot can't be opened: " + e.getMessage(), e);
     }
     FileUtil.delete(files.database());
     run();

@@ -104,4 +104,14 @@ class DatabaseReplacementTest {
     }
     assertThat(adopted()).isEqualTo(9);
   }
+
+  @Test
+  void repairKeepsTheDatabaseIfTheCopyCantBeOpened() throws IOException {
+    database("db", 5);
+    database("received", 9);
+    Files.writeString(folder.resolve("received/CURRENT"), "no manifest");
+    DatabaseReplacement replacement = new DatabaseReplacement(new DataFiles.Replica(folder), rocks);
+    assertThatThrownBy(replacement::runOnDamaged).isInstanceOf(IOException.class);
+    assertThat(adopted()).isEqualTo(5);
+  }
 }
