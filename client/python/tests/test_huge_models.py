@@ -7,6 +7,7 @@ import re
 import socket
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
@@ -172,5 +173,31 @@ def test_sharing_is_measured_of_many_versions_of_many_tables(
             for i in range(100):
                 versions.seal(f"v{i}")
         assert json.loads(server.command("du", "--json"))["stored"] == 0
+    finally:
+        server.stop()
+
+
+def test_versions_that_are_looked_up_again_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first request is redirected before the checksums are allocated."""
+    with monkeypatch.context() as patch:
+        patch.setenv("TENSORHOLD_HEAP", "72m")
+        server = Server("--shards=1", "--memory.budget=32MiB")
+
+    def first_bytes(version: int) -> int:
+        url = f"http://{server.http_address}/m/resolve/v{version}/model.safetensors"
+        request = urllib.request.Request(url, headers={"Range": "bytes=0-7"})
+        try:
+            with urllib.request.urlopen(request, timeout=120) as answer:
+                return int(answer.status)
+        except urllib.error.HTTPError as refusal:
+            return refusal.code
+
+    try:
+        with tensorhold.connect(server.start().address, deadline=120) as client:
+            client.create_model("m", {"w": tensorhold.Tensor([400_000, 256], block_elements=256)})
+            for i in range(8):
+                client.versions("m").seal(f"v{i}")
+        with ThreadPoolExecutor(8) as threads:
+            assert set(threads.map(first_bytes, range(8))) - {503} == {206}
     finally:
         server.stop()

@@ -214,10 +214,12 @@ final class FileHashes implements AutoCloseable {
     Exchange.Taken held = hold(this, revision);
     if (held != null) {
       queued.add(key);
+      long refusals = descriptions.refusals();
       background.execute(
           () -> {
             try (held) {
-              var _ = compute(revision, file, () -> {});
+              giveWay(refusals);
+              var _ = compute(revision, file, () -> giveWay(refusals));
             } catch (IOException | TensorholdException e) { // the next listing tries again
               log.debug("{} is not hashed", file.name(), e);
             } finally {
@@ -226,6 +228,13 @@ final class FileHashes implements AutoCloseable {
               }
             }
           });
+    }
+  }
+
+  /** Ends background work once a request has found no space beside the descriptions it holds. */
+  private void giveWay(long refusals) {
+    if (descriptions.refusals() != refusals) {
+      throw HeldDescriptions.busy();
     }
   }
 

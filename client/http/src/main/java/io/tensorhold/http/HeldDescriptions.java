@@ -26,6 +26,7 @@ final class HeldDescriptions {
   private final long budget;
   private final Shares shares;
   private final IdentityHashMap<Object, Held> held = new IdentityHashMap<>();
+  private long refusals;
 
   /** A budget of some bytes of the heap. */
   HeldDescriptions(long budget) {
@@ -56,7 +57,14 @@ final class HeldDescriptions {
             .filter(one -> one.model != model && one.bytes > counted(one.bytes))
             .mapToLong(one -> one.bytes)
             .sum();
-    return bytes == counted(bytes) || others == 0 || others + bytes <= budget;
+    boolean fits = bytes == counted(bytes) || others == 0 || others + bytes <= budget;
+    refusals += fits ? 0 : 1;
+    return fits;
+  }
+
+  /** How often {@link #admits} has refused: work that nobody waits for ends when this grows. */
+  synchronized long refusals() {
+    return refusals;
   }
 
   /** Counts a snapshot until the result is closed; null if the client's share is used up. */

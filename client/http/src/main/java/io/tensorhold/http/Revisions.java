@@ -197,6 +197,8 @@ final class Revisions {
     if (known == null) {
       requireSpace(edition);
       known = sealed(state, edition, version, Snapshot.ggufEntries(edition, reader));
+    } else {
+      known.countCached();
     }
     synchronized (state) {
       recent.keep(state.snapshot, known.heapBytes());
@@ -344,6 +346,8 @@ final class Revisions {
           known = new Snapshot(edition, version.getId(), entries);
         }
         state.snapshot = new WeakReference<>(known);
+      } else {
+        known.countCached();
       }
       return known;
     }
