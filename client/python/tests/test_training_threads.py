@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import subprocess
 import sys
@@ -159,3 +160,17 @@ def test_dicts_inside_saved_values_keep_their_kind(client, name):
     loaded = {"kinds": ()}
     dcp.load(loaded, storage_reader=StoreReader(client, name))
     assert repr(loaded) == repr(state)
+
+
+def test_no_garbage_is_collected_while_a_join_lists_the_frames(client, name, monkeypatch):
+    """That can freeze Python 3.11."""
+    frames, collecting = sys._current_frames, []
+    monkeypatch.setattr(
+        sys, "_current_frames", lambda: collecting.append(gc.isenabled()) or frames()
+    )
+    client.create_model(name, {"w": (4,)}, optimizer="sgd")
+    joining = threading.Thread(target=lambda: client.join(name).close())
+    joining.start()
+    joining.join()
+    assert set(collecting) == {False}
+    assert gc.isenabled()

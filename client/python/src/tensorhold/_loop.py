@@ -6,6 +6,7 @@ import asyncio
 import atexit
 import concurrent.futures
 import contextlib
+import gc
 import multiprocessing
 import operator
 import os
@@ -20,6 +21,9 @@ from types import FrameType
 from typing import Any, ClassVar, Protocol, TypeVar
 
 T = TypeVar("T")
+
+_LISTING: dict[int, threading.RLock] = {}
+"""By process, held while garbage is not collected; a parent's may be held for ever in a fork."""
 
 EXIT_SECONDS = 1.0
 """Timeout for ending tasks when the interpreter exits."""
@@ -296,9 +300,26 @@ class LoopThread:
                 self.start(_end(values))
 
 
+def _frame_of(thread: threading.Thread) -> FrameType | None:
+    """The frame that a thread is in.
+
+    Python before 3.12 can deadlock if it collects garbage while it lists the frames of all threads.
+    """
+    if thread is threading.current_thread():
+        return sys._getframe(1)
+    with _LISTING.setdefault(os.getpid(), threading.RLock()):
+        collects = gc.isenabled()
+        gc.disable()
+        try:
+            return sys._current_frames().get(thread.ident or 0)
+        finally:
+            if collects:
+                gc.enable()
+
+
 def _bootstrap_frame() -> FrameType | None:
     """The frame in which multiprocessing runs the target of this process, if it does now."""
-    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    frame = _frame_of(threading.main_thread())
     while frame is not None and frame.f_code.co_name != "_bootstrap":
         frame = frame.f_back
     return frame
@@ -382,7 +403,7 @@ def _is_idle_in_pool(thread: threading.Thread) -> bool:
     queue: Any = pools._threads_queues.get(thread)
     if queue is None or not queue.empty():
         return False
-    frame = sys._current_frames().get(thread.ident or 0)
+    frame = _frame_of(thread)
     return frame is not None and frame.f_code is pools._worker.__code__
 
 
