@@ -162,3 +162,10 @@ def test_error_feedback_delivers_the_first_gradient_of_each_block_once(client, n
         worker.encode_gradients(tensorhold.GradientCodec("f32", error_feedback=True))
         worker.step(dict.fromkeys(sums, 0 * ONES))
     np.testing.assert_equal(client.pull(name), sums)
+
+
+def test_plan_without_buckets_makes_an_empty_step(client, name):
+    client.create_model(name, {"w": (4,)}, optimizer=SGD)
+    with client.join(name, 0) as worker:
+        worker.finish(worker.begin(worker.plan([])))
+        assert worker.last_step == 1

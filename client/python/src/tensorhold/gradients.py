@@ -199,7 +199,7 @@ class StepPlan:
 
     def __init__(self, model: Model, buckets: Sequence[Sequence[Parameter]], codec: Codec) -> None:
         self.model = model
-        self.buckets = [list(bucket) for bucket in buckets]
+        self.buckets = [list(bucket) for bucket in buckets] or [[]]
         self.elements = [sum(one.elements for one in bucket) for bucket in self.buckets]
         """By bucket."""
         self._bucket_of: dict[int, int] = {}

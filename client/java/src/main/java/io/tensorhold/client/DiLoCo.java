@@ -10,6 +10,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.stream.IntStream;
+import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -398,9 +399,10 @@ public final class DiLoCo {
       Parameter own = worker.model().parameter(parameter.id());
       step.updated.put(parameter, worker.reader().pullFloats(own));
     }
-    for (ShardSteps shard : worker.training().shards()) {
-      outerSteps = Math.max(outerSteps, shard.getClosedStep());
-    }
+    LongStream made = worker.training().shards().stream().mapToLong(ShardSteps::getClosedStep);
+    // A shard that has lost its overlay repeats steps that the others still have.
+    outerSteps =
+        Math.max(outerSteps, (worker.model().checkpointed() ? made.min() : made.max()).orElse(0));
     apply(step);
   }
 
