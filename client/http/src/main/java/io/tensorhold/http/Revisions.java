@@ -197,8 +197,6 @@ final class Revisions {
     if (known == null) {
       requireSpace(edition);
       known = sealed(state, edition, version, Snapshot.ggufEntries(edition, reader));
-    } else {
-      known.countCached();
     }
     synchronized (state) {
       recent.keep(state.snapshot, known.heapBytes());
@@ -346,8 +344,6 @@ final class Revisions {
           known = new Snapshot(edition, version.getId(), entries);
         }
         state.snapshot = new WeakReference<>(known);
-      } else {
-        known.countCached();
       }
       return known;
     }

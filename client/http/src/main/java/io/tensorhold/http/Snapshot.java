@@ -186,14 +186,6 @@ final class Snapshot {
     Lookup.countHeap(bytes);
   }
 
-  /**
-   * Counts it for a lookup that has it from a cache, as for the one that made it: its checksums are
-   * allocated by whichever needs them first.
-   */
-  void countCached() {
-    Lookup.countHeap(declaredBytes);
-  }
-
   ModelHandle model() {
     return model;
   }

@@ -112,12 +112,15 @@ record JobPlan(
   /** Draws a plan of the kinds that are asked for. */
   static JobPlan draw(boolean ample, SplittableRandom random) {
     Pattern kinds = Pattern.compile(System.getProperty(KINDS, ""));
-    while (true) {
+    for (int drawn = 0; drawn < 1_000_000; drawn++) {
       JobPlan plan = any(ample, random);
       if (kinds.matcher(plan.kind()).find()) {
         return plan;
       }
     }
+    throw new IllegalArgumentException(
+        "%s: value=%s allowed=quorum, or a pattern of kinds such as %s"
+            .formatted(KINDS, kinds, any(ample, random).kind()));
   }
 
   private static JobPlan any(boolean ample, SplittableRandom random) {
