@@ -214,12 +214,12 @@ final class FileHashes implements AutoCloseable {
     Exchange.Taken held = hold(this, revision);
     if (held != null) {
       queued.add(key);
-      long refusals = descriptions.refusals();
+      long refusals = descriptions.refusals(revision.snapshot());
       background.execute(
           () -> {
             try (held) {
-              giveWay(refusals);
-              var _ = compute(revision, file, () -> giveWay(refusals));
+              giveWay(revision, refusals);
+              var _ = compute(revision, file, () -> giveWay(revision, refusals));
             } catch (IOException | TensorholdException e) { // the next listing tries again
               log.debug("{} is not hashed", file.name(), e);
             } finally {
@@ -232,8 +232,8 @@ final class FileHashes implements AutoCloseable {
   }
 
   /** Ends background work once a request has found no space beside the descriptions it holds. */
-  private void giveWay(long refusals) {
-    if (descriptions.refusals() != refusals) {
+  private void giveWay(Revision revision, long refusals) {
+    if (descriptions.refusals(revision.snapshot()) != refusals) {
       throw HeldDescriptions.busy();
     }
   }

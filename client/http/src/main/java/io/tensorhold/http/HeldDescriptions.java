@@ -52,19 +52,26 @@ final class HeldDescriptions {
    * together, unless they are of one model, and so share most of their objects.
    */
   synchronized boolean admits(long model, long bytes) {
+    boolean fits = fits(model, bytes);
+    refusals += fits ? 0 : 1;
+    return fits;
+  }
+
+  private boolean fits(long model, long bytes) {
     long others =
         held.values().stream()
             .filter(one -> one.model != model && one.bytes > counted(one.bytes))
             .mapToLong(one -> one.bytes)
             .sum();
-    boolean fits = bytes == counted(bytes) || others == 0 || others + bytes <= budget;
-    refusals += fits ? 0 : 1;
-    return fits;
+    return bytes == counted(bytes) || others == 0 || others + bytes <= budget;
   }
 
-  /** How often {@link #admits} has refused: work that nobody waits for ends when this grows. */
-  synchronized long refusals() {
-    return refusals;
+  /**
+   * How often {@link #admits} has refused, if a snapshot is large enough to be a cause; else 0.
+   * Work that nobody waits for ends when this grows.
+   */
+  synchronized long refusals(Snapshot beside) {
+    return beside.heapBytes() > counted(beside.heapBytes()) ? refusals : 0;
   }
 
   /** Counts a snapshot until the result is closed; null if the client's share is used up. */
@@ -76,7 +83,7 @@ final class HeldDescriptions {
       Object client, Object description, long model, long bytes) {
     Held one = held.get(description);
     if (one == null) {
-      if (!admits(model, bytes) || !shares.take(client, counted(bytes))) {
+      if (!fits(model, bytes) || !shares.take(client, counted(bytes))) {
         return null;
       }
       one = new Held(client, model, bytes);

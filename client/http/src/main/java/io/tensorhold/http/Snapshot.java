@@ -305,6 +305,10 @@ final class Snapshot {
     for (Part part : parts) {
       Parameter one = part.tensor();
       if (!measured.contains(Encoded.of(part)) && asked.add(Encoded.of(part))) {
+        if (version != 0) { // it may be from a cache, where another lookup has counted it
+          Lookup.countHeap(
+              (long) one.blocks() * (Integer.BYTES + (withWrites ? BlockStamps.WRITE_BYTES : 0)));
+        }
         sums.computeIfAbsent(Encoded.of(part), _ -> new BlockStamps(one.blocks(), withWrites));
         for (int first = 0; first < one.blocks(); first += BATCH_BLOCKS) {
           missing
