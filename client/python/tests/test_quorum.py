@@ -474,6 +474,7 @@ def test_a_rank_without_gradient_does_not_count_in_the_next_job(client, name, fo
         worker.step({"w": None})
     with client.join(name, 0) as a, client.join(name, 1) as b, ThreadPoolExecutor() as threads:
         client.pull(b.model)
+        b.step({})
         first = threads.submit(step, a, 1, 1)
         assert not wait([first], 0.5).done
         assert step(b, 3, 3) == first.result() == [2, 2]

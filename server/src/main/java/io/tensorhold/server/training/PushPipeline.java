@@ -205,6 +205,9 @@ final class PushPipeline {
     boolean bsp = model.getSpec().getConsistency() == Consistency.BSP;
     int rank = worker.getRank();
     long base = Math.max(base(model, rank), ForkedSteps.last(model, rank, catalog, log.state()));
+    if (model.getSpec().hasQuorum()) {
+      rounds.joined(worker.getSession());
+    }
     byte[] command = EntryFormat.claim(id, rank, worker.getSession(), bsp, base);
     return queue
         .command(command, Set.of(), 0)

@@ -27,7 +27,6 @@ import java.util.ArrayList;
 import java.util.BitSet;
 import java.util.Collection;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -71,8 +70,11 @@ public final class QuorumBarrier {
   private final LongSupplier nanos;
   private final Map<BlockKey, OpenRound> open = new LinkedHashMap<>();
 
-  /** The live sessions that have contributed through this barrier. */
-  private final Set<Long> contributors = new HashSet<>();
+  /**
+   * By live session that has joined under this leader, the positions of the tensors that it has
+   * sent.
+   */
+  private final Map<Long, BitSet> sentSinceJoin = new HashMap<>();
 
   private final LongAdder waited = new LongAdder();
 
@@ -103,6 +105,11 @@ public final class QuorumBarrier {
     this.sink = sink;
     this.roster = roster;
     this.nanos = nanos;
+  }
+
+  /** Notes a new worker: where its rank is in a round already, that is of a former one. */
+  public synchronized void joined(long session) {
+    sentSinceJoin.putIfAbsent(session, new BitSet());
   }
 
   /**
@@ -139,12 +146,15 @@ public final class QuorumBarrier {
 
   private synchronized PushAck.Rounds enter(Answer answer, long term, List<Runnable> unlocked) {
     ClientPush push = answer.push;
-    contributors.add(push.session());
+    BitSet sent = sentSinceJoin.get(push.session());
     BitSet live = live(push.modelId());
     List<OpenRound> rounds = new ArrayList<>();
     boolean behind = false;
     for (Part part : ((BlockPush) push.push()).parts()) {
       ParameterRecord parameter = push.model().record(part.parameter());
+      if (sent != null) {
+        sent.set(position(push, parameter));
+      }
       Stored stored = stored(parameter, part.block());
       OpenRound round = known(push, parameter, part.block(), stored, unlocked);
       int before = answer.rounds;
@@ -195,12 +205,17 @@ public final class QuorumBarrier {
       Map<Integer, WorkerSession> workers = roster.of(push.modelId());
       for (int rank : stored.ranks.stream().toArray()) {
         WorkerSession worker = workers.get(rank);
-        round.former.set(rank, worker == null || !contributors.contains(worker.getSession()));
+        BitSet sent = worker == null ? new BitSet() : sentSinceJoin.get(worker.getSession());
+        round.former.set(rank, sent != null && !sent.get(position(push, parameter)));
       }
     }
     round.number = stored.number;
     round.entered(push.rank(), stored.ranks, stored.onTime);
     return round;
+  }
+
+  private static int position(ClientPush push, ParameterRecord parameter) {
+    return Math.toIntExact(parameter.id() - push.stepModel());
   }
 
   private Stored stored(ParameterRecord parameter, int block) {
@@ -320,6 +335,9 @@ public final class QuorumBarrier {
   public void drop(Leadership now, Refusal refusal) {
     List<Runnable> unlocked = new ArrayList<>();
     synchronized (this) {
+      if (!now.leads()) {
+        sentSinceJoin.clear();
+      }
       for (OpenRound round : List.copyOf(open.values())) {
         if (!now.leads() || round.term != now.term()) {
           end(round, refusal, unlocked);
@@ -334,7 +352,7 @@ public final class QuorumBarrier {
     List<Runnable> unlocked = new ArrayList<>();
     synchronized (this) {
       Map<Long, List<OpenRound>> byModel = new LinkedHashMap<>();
-      contributors.removeIf(roster::ended);
+      sentSinceJoin.keySet().removeIf(roster::ended);
       Map<Long, Boolean> ended = new HashMap<>();
       for (OpenRound round : open.values()) {
         byModel.computeIfAbsent(round.modelId(), _ -> new ArrayList<>()).add(round);
