@@ -169,3 +169,12 @@ def test_plan_without_buckets_makes_an_empty_step(client, name):
     with client.join(name, 0) as worker:
         worker.finish(worker.begin(worker.plan([])))
         assert worker.last_step == 1
+
+
+def test_error_feedback_repeats_nothing_of_a_step_with_invalid_options(client, name):
+    client.create_model(name, {"w": tensorhold.Tensor((4096,), block_elements=256)}, optimizer=SGD)
+    with client.join(name, 0) as worker:
+        worker.encode_gradients(tensorhold.GradientCodec("bf16", error_feedback=True))
+        with pytest.raises(tensorhold.InvalidError):
+            worker.step({"w": np.full(4096, 100, "f4")}, hyper={"": {"lr": -1}})
+        assert set(worker.step_and_pull({"w": np.ones(4096, "f4")})["w"]) == {-1}

@@ -239,7 +239,9 @@ class StepCore:
                     f"step {self.number} has other rows of {name} already: add them all at once",
                 )
         if added and not self._ranks and self._announced is not None:
-            raise self._late_rows()
+            if _contents(added):
+                raise self._late_rows()
+            return
         self._rows += added
         parts = dict(self._plan.parts)
         for header, _ in self._rows:
@@ -514,13 +516,20 @@ class StepCore:
         return any(push.taken for push in self._pushes)
 
     def _applied_blocks(self) -> Iterator[BlockPart]:
-        """Those that shards have applied, or may have. Unanswered ones of BSP are withdrawn."""
+        """Those that shards have applied, or may have.
+
+        Unanswered ones of BSP are withdrawn, and all shards refuse hyper-parameters alike.
+        """
         applied = set()
+        reasons = {
+            one.answer.reason for one in self._pushes if isinstance(one.answer, TensorholdError)
+        }
+        withdrawn = self._model.consistency == "bsp" or "OPTIMIZER_INVALID" in reasons
         for push in self._pushes:
             if isinstance(push.answer, data_pb2.PushResponse):
                 counts = not push.answer.HasField("sums") and not push.answer.skipped
             else:
-                counts = push.taken and self._model.consistency != "bsp"
+                counts = push.taken and not withdrawn
             if counts:
                 applied.add((push.shard, push.header.part))
         for message in (one for bucket in self._buckets for one in bucket):

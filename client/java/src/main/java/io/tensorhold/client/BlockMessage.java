@@ -23,6 +23,9 @@ final class BlockMessage extends PushMessage {
   private final List<BlockPart> blocks;
   private PushHeader header;
 
+  /** Its latest message of a second phase. */
+  private volatile @Nullable BlockMessage withFactors;
+
   private BlockMessage(
       ModelHandle model,
       int shard,
@@ -137,8 +140,19 @@ final class BlockMessage extends PushMessage {
     if (factors != null) {
       again.setFactors(factors);
     }
-    return new BlockMessage(
-        model, shard, step, blocks, withPayload ? payload : List.of(), again.build(), memory);
+    BlockMessage copy =
+        new BlockMessage(
+            model, shard, step, blocks, withPayload ? payload : List.of(), again.build(), memory);
+    if (factors != null) {
+      withFactors = copy;
+    }
+    return copy;
+  }
+
+  @Override
+  boolean mayBeApplied() {
+    BlockMessage second = withFactors;
+    return super.mayBeApplied() || (second != null && second.mayBeApplied());
   }
 
   @Override

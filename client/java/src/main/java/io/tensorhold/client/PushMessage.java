@@ -150,7 +150,7 @@ abstract class PushMessage {
    * Whether its shard has applied it, or may have. A BSP message that is given up for another's
    * failure was still waiting, and is taken not to count.
    */
-  final boolean mayBeApplied() {
+  boolean mayBeApplied() {
     return switch (acknowledged.state()) {
       case SUCCESS -> !acknowledged.resultNow().hasSums();
       case RUNNING, CANCELLED -> sent;
