@@ -5,17 +5,19 @@ import io.tensorhold.http.Revisions.Revision;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.function.BiPredicate;
 import java.util.regex.MatchResult;
+import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
 /**
- * The rules of a .gitignore at the top of a repository, without classes such as {@code [:digit:]}.
- * The Hub's clients leave it to the server to apply them. Patterns are not translated to regular
- * expressions, whose time would grow exponentially with the number of stars.
+ * The rules of a .gitignore at the top of a repository. The Hub's clients leave it to the server to
+ * apply them. Patterns are not translated to regular expressions, whose time would grow
+ * exponentially with the number of stars.
  *
  * <p>It still grows with rules times paths, and callers choose both. So an instance has a budget of
  * steps. Not thread-safe.
@@ -36,6 +38,24 @@ final class GitIgnore {
   private static final Pattern TOKEN =
       Pattern.compile("\\\\.|\\[[!^]?+\\\\?+.(?:\\\\.|[^\\]]){0,256}+]|.", Pattern.DOTALL);
 
+  /** A class such as {@code [:digit:]}, behind the bracket that opens its set. */
+  private static final Pattern CLASS = Pattern.compile("\\[:(?<=\\[.{2,256})([a-z]+):]");
+
+  private static final Map<String, String> RANGES =
+      Map.ofEntries(
+          Map.entry("alnum", "0-9A-Za-z"),
+          Map.entry("alpha", "A-Za-z"),
+          Map.entry("blank", " \t"),
+          Map.entry("cntrl", "\0-\037\177"),
+          Map.entry("digit", "0-9"),
+          Map.entry("graph", "\\!-~"),
+          Map.entry("lower", "a-z"),
+          Map.entry("print", " -~"),
+          Map.entry("punct", ":-@!-/[-`{-~"),
+          Map.entry("space", " \t\n\r"),
+          Map.entry("upper", "A-Z"),
+          Map.entry("xdigit", "0-9A-Fa-f"));
+
   private static final List<String> ANY_FOLDERS = List.of("*", "*");
 
   /** A line, with the tokens of each part of its path. */
@@ -46,9 +66,8 @@ final class GitIgnore {
 
   GitIgnore(String text) {
     List<String> lines =
-        text.replaceFirst("^\ufeff", "")
-            .lines()
-            .map(line -> line.replaceFirst("(?<![\\\\ ]) ++$", ""))
+        Stream.of(text.replaceFirst("^\ufeff", "").split("\r?\n|\r\\z", -1))
+            .map(line -> line.replaceFirst("(?<![\\\\ ]) ++\\z", ""))
             .filter(line -> !line.isBlank() && !line.startsWith("#"))
             .toList();
     if (lines.size() > MAX_RULES) {
@@ -83,9 +102,16 @@ final class GitIgnore {
             .replaceAll("(?<![^/])\\*{3,}+(?![^/])", "**")
             .replaceFirst("/\\*\\*$", "/*/**")
             .split("/", -1)) {
-      parts.add(TOKEN.matcher(part).results().map(MatchResult::group).toList());
+      parts.add(TOKEN.matcher(withRanges(part)).results().map(MatchResult::group).toList());
     }
     return new Rule(parts, negated, line.endsWith("/"));
+  }
+
+  private static String withRanges(String part) {
+    return CLASS
+        .matcher(part)
+        .replaceAll(
+            found -> Matcher.quoteReplacement(RANGES.getOrDefault(found.group(1), found.group())));
   }
 
   /** Those of some files that are ignored. */

@@ -38,4 +38,11 @@ class GitIgnoreTest {
   void theLastRuleDecidesButNotWithinAnIgnoredFolder() {
     check("*.bin|!keep.bin|out/|!out/a", "x.bin out/a", "keep.bin a/keep.bin");
   }
+
+  @Test
+  void setsHaveClassesAndCarriageReturns() {
+    check("*|![[:alpha:]]*", "1a _", "a1 Z");
+    check("v[[:digit:][:punct:]]|[:alpha:]", "v1 v_ v] a :", "va b");
+    check("Icon\r|x[\r]", "Icon\r x\r", "Icon/logo.png ]");
+  }
 }
