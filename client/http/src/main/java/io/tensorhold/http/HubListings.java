@@ -271,6 +271,7 @@ final class HubListings {
                 tags.add(reference("tags", tag, revisions.commit(client, version)));
               }
             });
+    tags.removeIf(tag -> !Revisions.isSafe(tag.get("name")));
     String present = revisions.find(client, model, Revisions.MAIN).commit();
     return Map.of(
         "branches", List.of(reference("heads", Revisions.MAIN, present)),

@@ -304,6 +304,7 @@ final class HubUploads {
     String id = named(client, exchange);
     requireAddressable(id);
     if (id.startsWith("resolve/")
+        || id.startsWith("commit/")
         || id.equals("api/models")
         || id.endsWith("/resolve")
         || id.endsWith("/commit")
@@ -395,6 +396,7 @@ final class HubUploads {
       versions.deleteTag(tag);
     } else {
       requireAddressable(tag);
+      Revisions.requireSafe(tag);
       if (tag.equals(LoadTags.UNFINISHED)) {
         throw new TensorholdException(
             "NAME_INVALID",

@@ -11,6 +11,7 @@ import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.wire.LoadTags;
+import io.tensorhold.wire.VisibleText;
 import java.io.IOException;
 import java.io.OutputStream;
 import java.lang.ref.WeakReference;
@@ -22,6 +23,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.WeakHashMap;
 import java.util.function.Function;
+import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -36,6 +38,10 @@ import org.jspecify.annotations.Nullable;
 final class Revisions {
   /** The name of the present state, or a tag. */
   static final String MAIN = "main";
+
+  /** A root, a drive or a parent folder, on Linux or Windows. */
+  private static final Pattern OUTSIDE =
+      Pattern.compile("^[/\\\\]|^\\p{Alpha}:|(?<![^/\\\\])\\.\\. *(?![^/\\\\])");
 
   private static final int KEPT = 64;
   private static final int PIECE_BYTES = 2 << 20;
@@ -272,7 +278,24 @@ final class Revisions {
    * all pushes that were acknowledged by then.
    */
   Revision find(TensorholdClient client, ModelHandle model, String name, long arrived) {
+    requireSafe(name);
     return find(client, model, name, false, arrived);
+  }
+
+  /**
+   * The Hub's clients write a file {@code refs/NAME} of any revision that they are answered for.
+   */
+  static boolean isSafe(String name) {
+    return !OUTSIDE.matcher(name).find();
+  }
+
+  static void requireSafe(String name) {
+    if (!isSafe(name)) {
+      throw new TensorholdException(
+          "NAME_INVALID",
+          "clients would take the revision %s for a path outside their cache: use another name, or the 40 digits of its commit"
+              .formatted(VisibleText.quote(name)));
+    }
   }
 
   /** With {@code tag}, the name stood behind {@code refs/tags/}. */

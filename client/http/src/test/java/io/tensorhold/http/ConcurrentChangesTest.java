@@ -13,6 +13,7 @@ import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.internal.AnswerGate;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.numerics.Codec;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.UploadedFile;
 import io.tensorhold.proto.v1.Version;
@@ -262,5 +263,19 @@ class ConcurrentChangesTest {
     ModelHandle model = client.create(new NewModel("hidden").tensor("w", 1));
     client.versions(model).seal("refs/heads/main");
     assertThat(revisions.find(client, model, "refs/heads/main").version()).isNull();
+  }
+
+  @Test
+  void nameThatLeadsOutOfAClientsCacheIsNoRevision() {
+    ModelHandle model = client.create(ModelSpec.newBuilder().setName("paths").build());
+    for (String name : List.of("/a", "a/../../b", "..\\a", "C:a")) {
+      Version version = client.versions(model).seal(name);
+      assertThatThrownBy(() -> revisions.find(client, model, name))
+          .hasMessageContaining("outside their cache");
+      assertThat(revisions.find(client, model, revisions.commit(client, version)).version())
+          .isEqualTo(version);
+    }
+    Version plain = client.versions(model).seal("run/1..2 12:00");
+    assertThat(revisions.find(client, model, plain.getName()).version()).isEqualTo(plain);
   }
 }
