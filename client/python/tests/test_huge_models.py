@@ -201,3 +201,19 @@ def test_versions_that_are_looked_up_again_take_turns(monkeypatch: pytest.Monkey
             assert set(threads.map(first_bytes, range(8))) - {503} == {206}
     finally:
         server.stop()
+
+
+def test_reports_of_one_connection_do_not_hold_up_those_of_another(
+    server: Server, client: tensorhold.Client, name: str
+) -> None:
+    client.create_model(name, {f"w{i}": (1,) for i in range(50_000)})
+    method, own = "/tensorhold.v1.Versions/MeasureSharing", [("grpc.use_local_subchannel_pool", 1)]
+    with (
+        grpc.insecure_channel(server.address, own) as many,
+        grpc.insecure_channel(server.address, own) as other,
+    ):
+        calls = [many.unary_unary(method).future(b"") for _ in range(900)]
+        until(lambda: sum(one.done() for one in calls) > 40)
+        other.unary_unary(method)(b"", timeout=120)
+        assert sum(one.done() for one in calls) < 600
+    client.delete_model(name)

@@ -1,5 +1,6 @@
 package io.tensorhold.server.rpc;
 
+import io.grpc.Context;
 import io.grpc.stub.ServerCallStreamObserver;
 import io.grpc.stub.StreamObserver;
 import io.tensorhold.proto.v1.ClusterGrpc;
@@ -28,6 +29,7 @@ import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.rpc.call.BoundedExecutor;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.Errors;
+import io.tensorhold.server.rpc.call.Lane;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.JoinCheck;
 import java.util.List;
@@ -39,6 +41,9 @@ import org.slf4j.LoggerFactory;
 
 /** The Cluster service: the map, joining, and this server's own figures. */
 final class ClusterService extends ClusterGrpc.ClusterImplBase {
+  /** Measurements that take turns: so few that a cancelled one ends within seconds. */
+  private static final int REPORTS = 1024;
+
   private static final Logger log = LoggerFactory.getLogger(ClusterService.class);
 
   private final ServiceContext server;
@@ -48,6 +53,7 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
   private final ClusterSurvey survey;
   private final Supplier<List<String>> problems;
   private final BoundedExecutor reportThreads;
+  private final Lane reports;
 
   ClusterService(
       ServiceContext server,
@@ -62,6 +68,7 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
     this.survey = survey;
     this.problems = problems;
     this.reportThreads = BoundedExecutor.forReports(server.executor());
+    this.reports = new Lane(server.executor(), REPORTS);
   }
 
   @Override
@@ -213,8 +220,13 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
         () -> {
           ModelUsage task = report.measure(request.getModelId(), Call.current()::keep);
           CompletableFuture<MeasureModelResponse> done = new CompletableFuture<>();
-          reportThreads.repeat(() -> step(task, done, gone.get()));
-          return done;
+          return reports.add(
+              Call.current().connection(),
+              Context.current(),
+              () -> {
+                reportThreads.repeat(() -> step(task, done, gone.get()));
+                return done;
+              });
         });
   }
 

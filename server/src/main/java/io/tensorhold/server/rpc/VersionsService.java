@@ -31,7 +31,9 @@ import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.rpc.call.BoundedExecutor;
 import io.tensorhold.server.rpc.call.Connections.Call;
+import io.tensorhold.server.rpc.call.Connections.Connection;
 import io.tensorhold.server.rpc.call.Errors;
+import io.tensorhold.server.rpc.call.Lane;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.SealCoordinator;
 import io.tensorhold.server.shard.metadata.SealedVersion;
@@ -42,6 +44,7 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeoutException;
 import java.util.function.BooleanSupplier;
+import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
@@ -64,14 +67,14 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
   private final SealCoordinator sealer;
 
   /** A report of sharing has a decoded model on the heap, and the keys of a shard's blocks. */
-  private final BoundedExecutor reportThreads;
+  private final Lane reports;
 
   VersionsService(ServiceContext server, SealCoordinator sealer) {
     this.server = server;
     this.node = server.node();
     this.errors = server.errors();
     this.sealer = sealer;
-    this.reportThreads = BoundedExecutor.forReports(server.executor());
+    this.reports = new Lane(server.executor(), BoundedExecutor.REPORTS);
   }
 
   @Override
@@ -282,14 +285,12 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
           ShardLog log = node.shard(request.getShard());
           var _ = log.leadership().requireLeads();
           Context call = Context.current();
-          return log.fence()
-              .thenApplyAsync(
-                  led ->
-                      call.isCancelled() // while it waited for its turn
-                          ? Sharing.getDefaultInstance()
-                          : SharingReport.of(
-                              log.state(), node.shardCount(), node.catalog().state()),
-                  reportThreads);
+          Connection connection = Call.current().connection();
+          Supplier<CompletableFuture<Sharing>> report =
+              () ->
+                  CompletableFuture.completedFuture(
+                      SharingReport.of(log.state(), node.shardCount(), node.catalog().state()));
+          return log.fence().thenCompose(_ -> reports.add(connection, call, report));
         });
   }
 

@@ -25,7 +25,10 @@ import org.slf4j.LoggerFactory;
 public class BoundedExecutor implements Executor {
   private static final Logger log = LoggerFactory.getLogger(BoundedExecutor.class);
   private static final int ANSWERS = Math.max(16, 4 * Runtime.getRuntime().availableProcessors());
-  private static final int REPORTS = 2;
+
+  /** Threads for reports of one kind. */
+  public static final int REPORTS = 2;
+
   private static final long TURN_NANOS = TimeUnit.MILLISECONDS.toNanos(5);
 
   private final Executor pool;

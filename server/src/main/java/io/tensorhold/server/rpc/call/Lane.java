@@ -17,12 +17,12 @@ import org.jspecify.annotations.Nullable;
  * since in an open cluster all callers have the same identity. A cancelled call leaves the queue at
  * once, so that it holds no heap that is no longer counted. Thread-safe.
  */
-final class Lane {
+public final class Lane {
   private final LinkedHashMap<Connection, LinkedHashSet<Turn<?>>> waiting = new LinkedHashMap<>();
   private final BoundedExecutor threads;
   private int free;
 
-  Lane(Executor pool, int atOnce) {
+  public Lane(Executor pool, int atOnce) {
     threads = new BoundedExecutor(pool, atOnce);
     free = atOnce;
   }
@@ -32,7 +32,7 @@ final class Lane {
       Context call, Supplier<CompletableFuture<T>> work, CompletableFuture<T> result) {}
 
   /** Begins work in its turn. It is in progress until its future and what follows it are done. */
-  <T> CompletableFuture<T> add(
+  public <T> CompletableFuture<T> add(
       Connection connection, Context call, Supplier<CompletableFuture<T>> work) {
     Turn<T> turn = new Turn<>(call, work, new CompletableFuture<>());
     synchronized (this) {
