@@ -286,14 +286,14 @@ final class Revisions {
    * The Hub's clients write a file {@code refs/NAME} of any revision that they are answered for.
    */
   static boolean isSafe(String name) {
-    return !OUTSIDE.matcher(name).find();
+    return !OUTSIDE.matcher(name).find() && !name.startsWith(MAIN + "/") && !name.endsWith("/");
   }
 
   static void requireSafe(String name) {
     if (!isSafe(name)) {
       throw new TensorholdException(
           "NAME_INVALID",
-          "clients would take the revision %s for a path outside their cache: use another name, or the 40 digits of its commit"
+          "clients would take the revision %s for a path outside their cache, or for another revision's: use another name, or the 40 digits of its commit"
               .formatted(VisibleText.quote(name)));
     }
   }
