@@ -110,10 +110,7 @@ final class RowCache {
 
   /** Looks up keys: the slot of the i-th, or {@link #ABSENT}, is written to {@code slots[i]}. */
   void find(long[] wanted, int from, int to, int[] slots) {
-    touched += index.touch(wanted, from, to);
-    for (int i = from; i < to; i++) {
-      slots[i] = find(wanted[i]);
-    }
+    touched += index.find(wanted, from, to, slots);
   }
 
   /**

@@ -42,7 +42,11 @@ final class RowIndex {
 
   /** The slot of a key, or {@link #ABSENT}. */
   int find(long key) {
-    int at = hash(key) & mask;
+    return find(key, hash(key) & mask);
+  }
+
+  private int find(long key, int home) {
+    int at = home;
     while (true) {
       int slot = slot(at);
       if (slot == ABSENT || key(at) == key) {
@@ -53,13 +57,19 @@ final class RowIndex {
   }
 
   /**
-   * Prefetches the first entry of some keys, and returns a sum over them, which the caller has to
-   * use: since nothing depends on the values, the processor loads many at once.
+   * Looks up keys side by side (group prefetching): all are hashed, then their first entries are
+   * loaded at once, then compared. Returns the sum of {@link OffHeap#touch}.
    */
-  long touch(long[] keys, int from, int to) {
-    long sum = 0;
+  long find(long[] keys, int from, int to, int[] slots) {
+    long[] addresses = new long[to - from];
     for (int i = from; i < to; i++) {
-      sum += entries.get(LONG, (long) ENTRY_BYTES * (hash(keys[i]) & mask));
+      slots[i] = hash(keys[i]) & mask;
+      // The last entry has none behind it.
+      addresses[i - from] = entries.address() + (long) ENTRY_BYTES * Math.min(slots[i], mask - 1);
+    }
+    long sum = OffHeap.touch(addresses, addresses.length, 2 * ENTRY_BYTES);
+    for (int i = from; i < to; i++) {
+      slots[i] = find(keys[i], slots[i]);
     }
     return sum;
   }
