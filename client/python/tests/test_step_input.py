@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -12,6 +13,7 @@ from test_training import together
 import tensorhold
 from tensorhold import Optimizer, TableSpec, Tensor
 from tensorhold._push import PushStream
+from tensorhold._push_check import TWO_THREADS_BYTES
 from tensorhold.errors import error
 
 pytestmark = pytest.mark.long
@@ -108,6 +110,28 @@ def test_a_push_to_several_shards_with_a_nan_changes_nothing(client, name, codec
     with pytest.raises(tensorhold.InvalidError, match="NONFINITE"):
         client.push(name, {"w": bad}, "add", codec=codec)
     assert not client.pull(name)["w"].any()
+
+
+@pytest.mark.parametrize("threads", [True, False])
+def test_a_large_push_with_a_nan_in_any_block_changes_nothing(client, name, monkeypatch, threads):
+    values = np.ones((TWO_THREADS_BYTES // 2**20 + 1, 2**18), np.float32)
+    client.create_model(name, {"w": values.shape})
+    start = threading.Thread.start
+
+    def start_others(thread):
+        if thread.name == "tensorhold-check":
+            raise RuntimeError("can't create new thread at interpreter shutdown")
+        start(thread)
+
+    if not threads:
+        monkeypatch.setattr(threading.Thread, "start", start_others)
+    for block, part in enumerate(values):
+        part[7] = np.nan
+        with pytest.raises(tensorhold.InvalidError, match=f"value 7 .* block {block} of w"):
+            client.push(name, {"w": values}, "add")
+        part[7] = 1
+    client.push(name, {"w": values}, "add")
+    assert (client.pull(name)["w"] == 1).all()
 
 
 def test_gradients_to_several_shards_of_a_tensor_without_optimizer_change_nothing(client, name):

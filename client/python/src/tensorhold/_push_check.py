@@ -7,7 +7,9 @@ These find the refusals before anything is sent.
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Iterable
+from concurrent.futures import Future
 
 import numpy as np
 
@@ -19,6 +21,8 @@ from tensorhold._rows import RowMessage
 from tensorhold.codecs import Codec, decode
 from tensorhold.errors import TensorholdError, error
 
+TWO_THREADS_BYTES = 16 << 20
+"""From this size on, two threads scan a push: servers have nothing to do until that is done."""
 EXPONENTS = {Codec.F16: 0x7C00, Codec.BF16: 0x7F80}
 """The bits that are all set in a NaN or an infinity."""
 OVERFLOWS = {
@@ -53,7 +57,35 @@ def require_optimizer(of: Parameter | Table) -> None:
 
 
 def check_blocks(operation: str, parts: Iterable[BlockPart]) -> None:
-    """Raises InvalidError for blocks that a shard would refuse."""
+    """Raises InvalidError for the first block that a shard would refuse."""
+    blocks = list(parts)
+    if sum(one.payload_bytes for one in blocks) < TWO_THREADS_BYTES:
+        _check_in_order(operation, blocks)
+        return
+    half = len(blocks) // 2
+    passed: Future[bool] = Future()
+
+    def check_rest() -> None:
+        try:
+            _check_in_order(operation, blocks[half:])
+        except Exception:
+            passed.set_result(False)
+        else:
+            passed.set_result(True)
+
+    try:
+        threading.Thread(target=check_rest, name="tensorhold-check").start()
+    except RuntimeError:  # no thread begins while the interpreter exits
+        passed.set_result(False)
+    try:
+        _check_in_order(operation, blocks[:half])
+    finally:
+        passed.result()  # it reads the caller's memory until then
+    if not passed.result():
+        _check_in_order(operation, blocks[half:])
+
+
+def _check_in_order(operation: str, parts: Iterable[BlockPart]) -> None:
     for part in parts:
         parameter = part.parameter
         if part.codec is Codec.RAW:
