@@ -19,9 +19,9 @@ from torch.nn.parallel import DistributedDataParallel
 import tensorhold
 from tensorhold.torch import RemoteOptimizer, create_from_module
 
-WARM = 100
+WARM = 250
 """Steps of each model in which the server's compiler is still at work."""
-ROUNDS = 5
+ROUNDS = 8
 STEPS = 3
 """Of each in a round."""
 SETTINGS = [
