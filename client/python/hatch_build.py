@@ -10,13 +10,15 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
+import kernels
 import stubs
 
 
 class ProtocolHook(BuildHookInterface):  # type: ignore[misc,unused-ignore]
-    """Writes src/tensorhold/v1 before the files of the package are gathered."""
+    """Writes src/tensorhold/v1 and the kernels before the package's files are gathered."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if self.target_name == "wheel":
             written = stubs.generate(Path(self.root) / "src")
             build_data["dependencies"].extend(stubs.requirements(written))
+            kernels.compile_library()

@@ -34,6 +34,7 @@ def test_the_wheel_has_all_it_needs(tmp_path):
         packed.extractall(tmp_path / "installed")
     installed = tmp_path / "installed"
     assert (installed / "tensorhold" / "py.typed").is_file()
+    assert any(installed.glob("tensorhold/_kernels-*.so")) == bool(shutil.which("cc"))
     generated = {path.stem for path in (installed / "tensorhold" / "v1").glob("*_pb2.py")}
     assert generated == {path.stem + "_pb2" for path in stubs.proto_root().rglob("*.proto")}
     classes = (installed / "tensorhold" / "v1" / "types_pb2.py").read_text()
@@ -48,6 +49,22 @@ def test_the_wheel_has_all_it_needs(tmp_path):
         text=True,
     )
     assert imported.stdout.startswith(str(installed))
+
+
+@pytest.mark.parametrize("compiler", ["no-such-compiler", "false"])
+def test_the_source_package_installs_without_a_working_compiler(tmp_path, monkeypatch, compiler):
+    build = [sys.executable, "-m", "hatchling", "build", "-d", str(tmp_path), "-t"]
+    subprocess.run([*build, "sdist"], cwd=HERE, check=True)
+    subprocess.run(["tar", "xf", *tmp_path.glob("*.tar.gz")], cwd=tmp_path, check=True)
+    monkeypatch.setenv("CC", compiler)
+    source = tmp_path / f"tensorhold-{tensorhold.__version__}"
+    subprocess.run([*build, "wheel"], cwd=source, check=True)
+    installed = tmp_path / "installed"
+    shutil.unpack_archive(next(tmp_path.glob("*.whl")), installed, "zip")
+    assert not any(installed.rglob("*.so"))
+    program = "from tensorhold.codecs import *; print(encode(Codec.BF16, np.ones(1, 'f4')))"
+    printed = subprocess.check_output([sys.executable, "-c", program], cwd=installed, env={})
+    assert printed == b"[128  63]\n"
 
 
 def test_classes_that_differ_from_proto_are_named(tmp_path):

@@ -12,6 +12,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from tensorhold import _kernels
+
 Floats = NDArray[np.float32]
 Bytes = NDArray[np.uint8]
 
@@ -175,6 +177,9 @@ def encode(codec: Codec, values: Floats, fraction: float = 1.0) -> Bytes:
 
     f32 is not copied: the result is a view of `values`.
     """
+    compiled = _kernels.encode(codec.label, values, codec.bytes(np.size(values)))
+    if compiled is not None:
+        return compiled
     with np.errstate(all="ignore"):
         return _encode(codec, values, fraction)
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 from numpy.typing import NDArray
 
+from tensorhold import _kernels
 from tensorhold._arrays import Array, checked, first_nonfinite, memory
 from tensorhold._blocks import BlockPart, Message, messages
 from tensorhold._model import Model, Parameter
@@ -185,6 +186,8 @@ class Encoder:
 
 def _peak(values: NDArray[np.float32]) -> float:
     """The largest magnitude, or NaN, without a copy; each chunk comes from memory once."""
+    if (compiled := _kernels.peak(values)) is not None:
+        return compiled
     chunks = (values[at : at + _CACHED] for at in range(0, len(values), _CACHED))
     return float(np.abs([(chunk.max(), chunk.min()) for chunk in chunks]).max(initial=0))
 
