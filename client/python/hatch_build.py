@@ -21,4 +21,5 @@ class ProtocolHook(BuildHookInterface):  # type: ignore[misc,unused-ignore]
         if self.target_name == "wheel":
             written = stubs.generate(Path(self.root) / "src")
             build_data["dependencies"].extend(stubs.requirements(written))
-            kernels.compile_library()
+            if (library := kernels.compile_library()) is not None:
+                build_data["artifacts"].append(f"src/tensorhold/{library.name}")

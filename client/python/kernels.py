@@ -1,14 +1,11 @@
-"""Compiles src/tensorhold/_kernels.c for this machine. The client also works without it.
-
-python kernels.py     exits with 1 if a C compiler is there and fails
-"""
+"""Compiles src/tensorhold/_kernels.c for this machine. The client also works without it."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import platform
 import shlex
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -16,28 +13,28 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parent / "src" / "tensorhold"
 
-# A fused multiply-add would round differently from the server.
-FLAGS = "-std=c11", "-O3", "-ffp-contract=off", "-Wall", "-Wextra", "-shared", "-fPIC"
+FLAGS = "-std=c11", "-O3", "-Wall", "-Wextra", "-shared", "-fPIC"
+EXACT = "-fno-fast-math", "-fno-unsafe-math-optimizations", "-ffp-contract=off"
+"""Whatever $CC has: these would round differently from the server."""
+LOAD = "import ctypes, sys; ctypes.CDLL(sys.argv[1])"
 
 
-def compile_library() -> bool:
-    """Builds the library if there is a compiler; False if that has failed."""
+def compile_library() -> Path | None:
+    """Builds the library; None, after a message, if that fails."""
     library = PACKAGE / f"_kernels-{sys.platform}-{platform.machine()}.so"
-    compiler = shlex.split(os.environ.get("CC", "").strip() or "cc")
-    found = shutil.which(compiler[0]) is not None
-    if found:
-        # Renamed into place: running programs have the former file mapped.
+    try:
+        compiler = shlex.split(os.environ.get("CC", "")) or ["cc"]
         with tempfile.TemporaryDirectory(dir=PACKAGE.parent) as folder:
-            made = Path(folder) / library.name
-            command = [*compiler, *FLAGS, "-o", str(made), str(PACKAGE / "_kernels.c")]
-            if subprocess.run(command, check=False).returncode == 0:
-                made.replace(library)
-                return True
-    library.unlink(missing_ok=True)
-    why = "has failed" if found else "is not installed"
-    print(f"build: {compiler[0]} {why}: gradients will be encoded more slowly", file=sys.stderr)
-    return not found
+            made, source = Path(folder) / library.name, PACKAGE / "_kernels.c"
+            subprocess.run([*compiler, *FLAGS, *EXACT, "-o", str(made), str(source)], check=True)
+            subprocess.run([sys.executable, "-c", LOAD, str(made)], check=True)
+            return made.replace(library)  # running programs keep the former file mapped
+    except (OSError, ValueError, subprocess.CalledProcessError) as failure:
+        print(f"build: no C kernels, gradients are encoded more slowly: {failure}", file=sys.stderr)
+        with contextlib.suppress(OSError):
+            library.unlink()
+        return None
 
 
 if __name__ == "__main__":
-    sys.exit(0 if compile_library() else 1)
+    compile_library()

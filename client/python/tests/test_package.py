@@ -51,13 +51,14 @@ def test_the_wheel_has_all_it_needs(tmp_path):
     assert imported.stdout.startswith(str(installed))
 
 
-@pytest.mark.parametrize("compiler", ["no-such-compiler", "false"])
+@pytest.mark.parametrize("compiler", ["no-such-compiler", "false", "true", "cc '"])
 def test_the_source_package_installs_without_a_working_compiler(tmp_path, monkeypatch, compiler):
     build = [sys.executable, "-m", "hatchling", "build", "-d", str(tmp_path), "-t"]
     subprocess.run([*build, "sdist"], cwd=HERE, check=True)
     subprocess.run(["tar", "xf", *tmp_path.glob("*.tar.gz")], cwd=tmp_path, check=True)
     monkeypatch.setenv("CC", compiler)
     source = tmp_path / f"tensorhold-{tensorhold.__version__}"
+    assert not any(source.rglob("*.so"))
     subprocess.run([*build, "wheel"], cwd=source, check=True)
     installed = tmp_path / "installed"
     shutil.unpack_archive(next(tmp_path.glob("*.whl")), installed, "zip")

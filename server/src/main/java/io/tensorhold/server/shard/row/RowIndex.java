@@ -61,11 +61,12 @@ final class RowIndex {
    * loaded at once, then compared. Returns the sum of {@link OffHeap#touch}.
    */
   long find(long[] keys, int from, int to, int[] slots) {
+    long first = entries.asSlice(0, ENTRY_BYTES).address(); // throws if it is closed
     long[] addresses = new long[to - from];
     for (int i = from; i < to; i++) {
       slots[i] = hash(keys[i]) & mask;
       // The last entry has none behind it.
-      addresses[i - from] = entries.address() + (long) ENTRY_BYTES * Math.min(slots[i], mask - 1);
+      addresses[i - from] = first + (long) ENTRY_BYTES * Math.min(slots[i], mask - 1);
     }
     long sum = OffHeap.touch(addresses, addresses.length, 2 * ENTRY_BYTES);
     for (int i = from; i < to; i++) {
