@@ -115,6 +115,25 @@ class HubHeapTest {
     assertThat(info.get("tags").toString()).doesNotContain("read");
   }
 
+  /** The file has 50 KB, and its blocks 600 MiB. */
+  @Test
+  void aListingDoesNotWaitForTheBlocksOfManySmallViews() throws Exception {
+    int block = 512 << 10;
+    ModelSpec.Builder spec = model("thin", bytes("w", 1200L * block).setBlockElements(block));
+    var file = spec.addFilesBuilder().setName("model.safetensors");
+    file.setHead(ByteString.copyFrom(new byte[50_000]));
+    for (long i = 0; i < 1200; i++) {
+      spec.addAliasesBuilder().setName("v" + i).setOf("w").addDims(1).setFirstElement(i * block);
+      file.addTensors("v" + i);
+    }
+    spec.addFilesBuilder().setName("whole").setHead(file.getHead()).addTensors("w");
+    client.versions(client.create(spec.build())).seal("one");
+    String listed = hub.get("/api/models/thin/tree/one").json().at("/0/oid").asText();
+    var download = hub.part("/thin/resolve/one/model.safetensors", 0, 1);
+    client.delete("thin", false); // ends the hashing in the background
+    assertThat(download.headers().firstValue("ETag")).contains('"' + listed + '"');
+  }
+
   @Test
   void checksumsOfSeveralBatchesReachTheirBlocks() throws Exception {
     int blocks = 17_000;

@@ -12,9 +12,13 @@ import org.jspecify.annotations.Nullable;
 /** Answers in JSON, and errors in the form that the Hub's clients know. */
 final class Answers {
   private static final ObjectMapper JSON = new ObjectMapper();
+  private static final String TYPE = "application/json; charset=utf-8";
 
   /** Of a message in a header: clients limit those. */
   private static final int HEADER_CHARS = 1024;
+
+  /** Kept of either end of a message in a body, for which a refusal takes no share of memory. */
+  private static final int END_CHARS = 2048;
 
   private Answers() {}
 
@@ -27,11 +31,7 @@ final class Answers {
     // Measured first: with its escapes, JSON can be six times as long as the texts in it.
     Counter counter = new Counter();
     JSON.writeValue(counter, content);
-    exchange.send(
-        status,
-        "application/json; charset=utf-8",
-        counter.bytes,
-        () -> JSON.writeValueAsBytes(content));
+    exchange.send(status, TYPE, counter.bytes, () -> JSON.writeValueAsBytes(content));
   }
 
   /** Counts bytes and drops them. */
@@ -92,7 +92,14 @@ final class Answers {
     String text = message == null ? code : message;
     exchange.set("X-Error-Code", code);
     exchange.set("X-Error-Message", text.substring(0, Math.min(HEADER_CHARS, text.length())));
-    json(exchange, status, Map.of("error", text));
+    exchange.sendAtOnce(status, TYPE, JSON.writeValueAsBytes(Map.of("error", shortened(text))));
+  }
+
+  /** A message may quote much of a request; what to do stands at its end. */
+  private static String shortened(String text) {
+    return text.length() <= 2 * END_CHARS
+        ? text
+        : text.substring(0, END_CHARS) + " … " + text.substring(text.length() - END_CHARS);
   }
 
   /** To the Hub's clients a gated repository is missing, which a deletion may take for success. */

@@ -4,6 +4,7 @@ import io.netty.buffer.ByteBuf;
 import io.netty.buffer.Unpooled;
 import io.netty.channel.Channel;
 import io.netty.channel.ChannelFuture;
+import io.netty.channel.ChannelFutureListener;
 import io.netty.handler.codec.http.DefaultHttpContent;
 import io.netty.handler.codec.http.DefaultHttpResponse;
 import io.netty.handler.codec.http.HttpHeaderNames;
@@ -28,13 +29,18 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
-/** One request and its answer. A thread of its own may block in it. */
+/**
+ * One request and its answer. A thread of its own may block in it, but not for the client to take
+ * the end of an answer: that would keep whatever the request has looked up or received on the heap,
+ * outside all budgets. {@link Requests} waits for it once the thread has ended.
+ */
 final class Exchange {
   /** An answer up to this size is not counted. */
   private static final int SHORT_BYTES = 4 << 10;
@@ -83,6 +89,7 @@ final class Exchange {
   private byte @Nullable [] wholeBody;
 
   private boolean answered;
+  private ChannelFuture taken;
 
   /**
    * Takes a request.
@@ -101,6 +108,7 @@ final class Exchange {
       throw new IllegalArgumentException("Transfer-Encoding: allowed=chunked"); // RFC 9112, 6.3
     }
     this.channel = channel;
+    this.taken = channel.newSucceededFuture();
     this.request = request;
     this.body = body;
     this.limits = limits;
@@ -409,17 +417,27 @@ final class Exchange {
           "UNAVAILABLE", "too many answers are being sent to this address: try again later");
     }
     try {
-      byte[] content = making.bytes();
-      set(HttpHeaderNames.CONTENT_TYPE, type);
-      set(HttpHeaderNames.CONTENT_LENGTH, content.length);
-      begin(status);
-      if (!is(HttpMethod.HEAD) && content.length > 0) {
-        await(piece(ByteBuffer.wrap(content)), content.length);
-      }
-      end();
+      sendAtOnce(status, type, making.bytes());
     } finally {
-      limits.answerBytes.free(client, counted);
+      freeAfter(taken, limits.answerBytes, client, counted);
     }
+  }
+
+  /** Static, so that the listener does not keep the exchange. */
+  private static void freeAfter(ChannelFuture write, Shares shares, Object client, long amount) {
+    var _ = write.addListener(_ -> shares.free(client, amount));
+  }
+
+  /** Answers without a wait or a count, with a body that every connection may have. */
+  void sendAtOnce(HttpResponseStatus status, String type, byte[] content) {
+    set(HttpHeaderNames.CONTENT_TYPE, type);
+    set(HttpHeaderNames.CONTENT_LENGTH, content.length);
+    begin(status);
+    long sent = is(HttpMethod.HEAD) ? 0 : content.length;
+    if (sent > 0) {
+      var _ = piece(ByteBuffer.wrap(content)).addListener(ChannelFutureListener.CLOSE_ON_FAILURE);
+    }
+    end(sent);
   }
 
   /** Begins an answer whose body comes in pieces. */
@@ -443,15 +461,37 @@ final class Exchange {
         asItLies ? new DefaultHttpContent(content) : new ChunkedBody(content));
   }
 
-  void end() throws IOException {
-    await(channel.writeAndFlush(LastHttpContent.EMPTY_LAST_CONTENT), 0);
+  /** Ends an answer, and the connection unless the client takes the unsent bytes in time. */
+  void end(long unsentBytes) {
+    Runnable close = closing(channel);
+    Future<?> deadline =
+        channel.eventLoop().schedule(close, secondsFor(unsentBytes), TimeUnit.SECONDS);
+    taken =
+        channel
+            .writeAndFlush(LastHttpContent.EMPTY_LAST_CONTENT)
+            .addListener(_ -> deadline.cancel(false));
+  }
+
+  private static Runnable closing(Channel channel) {
+    return () -> {
+      var _ = channel.close();
+    };
+  }
+
+  private static long secondsFor(long bytes) {
+    return TAKING_SECONDS + bytes / LEAST_RATE;
+  }
+
+  /** Completes when the client's side has the answer that was ended; at once if none was. */
+  ChannelFuture taken() {
+    return taken;
   }
 
   /**
    * Waits until the client's side has taken what was written; ends the connection if it does not.
    */
   static void await(ChannelFuture written, long bytes) throws IOException {
-    if (!written.awaitUninterruptibly(TAKING_SECONDS + bytes / LEAST_RATE, TimeUnit.SECONDS)) {
+    if (!written.awaitUninterruptibly(secondsFor(bytes), TimeUnit.SECONDS)) {
       var _ = written.channel().close();
       throw new IOException("the client takes nothing");
     }

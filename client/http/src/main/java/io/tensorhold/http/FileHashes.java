@@ -112,7 +112,7 @@ final class FileHashes implements AutoCloseable {
     long unknown =
         files.stream()
             .filter(file -> oid(known(revision, file)).isEmpty())
-            .mapToLong(file -> Math.min(file.bytes(), AWAITED_BYTES))
+            .mapToLong(file -> Math.min(file.pulledBytes(), AWAITED_BYTES))
             .sum();
     boolean reads = unknown > GIT_BYTES && longListings.take(client, 1);
     try {
@@ -133,8 +133,8 @@ final class FileHashes implements AutoCloseable {
     long allowed = mostBytes;
     for (ModelFile file : smallFirst) {
       UploadedFile hashes = known(revision, file);
-      if (oid(hashes).isEmpty() && file.bytes() <= allowed) {
-        allowed -= file.bytes();
+      if (oid(hashes).isEmpty() && file.pulledBytes() <= allowed) {
+        allowed -= file.pulledBytes();
         hashes = compute(revision, file, () -> {});
       }
       Map<String, Object> fields = new LinkedHashMap<>(Map.of("size", file.bytes()));

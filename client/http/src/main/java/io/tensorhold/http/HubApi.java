@@ -141,7 +141,7 @@ final class HubApi {
     if (isListed(etag, exchange.header(HttpHeaderNames.IF_NONE_MATCH))) {
       exchange.set(HttpHeaderNames.CONTENT_LENGTH, file.bytes()); // caches may store it
       exchange.begin(HttpResponseStatus.NOT_MODIFIED);
-      exchange.end();
+      exchange.end(0);
       return;
     }
     String same = exchange.header(HttpHeaderNames.IF_RANGE);
@@ -201,7 +201,7 @@ final class HubApi {
       throws IOException {
     if (exchange.is(HttpMethod.HEAD) || range.empty()) {
       exchange.begin(status);
-      exchange.end();
+      exchange.end(0);
       return;
     }
     Identity caller = client.access().whoAmI().getIdentity();
@@ -248,7 +248,7 @@ final class HubApi {
         }
         piece.sending(sent, end - at);
       }
-      exchange.end();
+      exchange.end(0);
     }
   }
 

@@ -16,9 +16,11 @@ import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.function.LongConsumer;
 import java.util.regex.Pattern;
@@ -230,6 +232,25 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
       }
     }
     return (int) (end - offset);
+  }
+
+  /** About the bytes that are pulled to read all of it: the smallest view takes a whole block. */
+  long pulledBytes() {
+    long pulled = bytes;
+    Set<BlockRange> ofPiece = new HashSet<>();
+    for (int i = 0; i < parts.size(); i++) {
+      if (i % PIECE_PARTS == 0) {
+        ofPiece.clear();
+      }
+      Part part = parts.get(i);
+      if (part.tensor.isView() && part.bytes() > 0) {
+        BlockRange blocks = part.blocks(part.begin, part.end());
+        long stored = part.tensor.tensor().bytes(part.codec);
+        long covered = Math.min(stored, blocks.getCount() * part.blockBytes());
+        pulled += ofPiece.add(blocks) ? covered - part.bytes() : 0;
+      }
+    }
+    return pulled;
   }
 
   /** The position of the first part that ends after a place in the file. */

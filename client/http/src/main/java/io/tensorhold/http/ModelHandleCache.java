@@ -95,7 +95,8 @@ final class ModelHandleCache {
       cached = new WeakReference<>(model);
       shared.put(name, cached);
     }
-    recent.keep(cached, TENSOR_BYTES * tensors(model.model().getSpec()));
+    ModelSpec spec = model.model().getSpec();
+    recent.keep(cached, TENSOR_BYTES * tensors(spec) + spec.getSerializedSize());
     if (shared.size() > KEPT) {
       shared.remove(shared.keySet().iterator().next());
     }

@@ -1,5 +1,6 @@
 package io.tensorhold.http;
 
+import io.netty.channel.ChannelFuture;
 import io.netty.channel.ChannelFutureListener;
 import io.netty.channel.ChannelHandlerContext;
 import io.netty.channel.SimpleChannelInboundHandler;
@@ -285,7 +286,8 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
             () -> {
               try {
                 boolean again = answer.test(exchange);
-                context.executor().execute(() -> answered(context, its, again));
+                ChannelFuture taken = exchange.taken();
+                context.executor().execute(() -> awaitTaken(context, its, taken, again));
               } catch (RuntimeException | Error e) { // nothing else would ever close it
                 exceptionCaught(context, e);
               } finally {
@@ -299,12 +301,19 @@ final class Requests extends SimpleChannelInboundHandler<HttpObject> {
     var _ = idle.thenRun(task);
   }
 
+  /** From here on, the connection keeps only the request's head and the answer's bytes. */
+  private void awaitTaken(
+      ChannelHandlerContext context, Body its, ChannelFuture taken, boolean again) {
+    its.wanted = null;
+    its.piece = ByteBuffer.allocate(0);
+    var _ = taken.addListener(done -> answered(context, its, again && done.isSuccess()));
+  }
+
   private void answered(ChannelHandlerContext context, Body its, boolean again) {
     if (!again) {
       var _ = context.close();
       return;
     }
-    its.wanted = null;
     within(context, REST_SECONDS);
     skip(context, its);
   }
