@@ -72,6 +72,7 @@ class Api:
                 if member.name in ("__init__", "__call__") or not member.name.startswith("_"):
                     marks = "".join(f"@{ast.unparse(d)} " for d in member.decorator_list)
                     marks = marks.replace("@not_compiled ", "")  # it returns the same function
+                    marks = marks.replace("@closes ", "")  # and this one of the same signature
                     yield f"{name}: {marks}{keyword(member)}{member.name}{signature(member)}"
             elif isinstance(member, ast.AnnAssign | ast.Assign):
                 text = ast.unparse(member)

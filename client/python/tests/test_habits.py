@@ -206,7 +206,8 @@ def test_a_state_that_is_loaded_after_its_weights_were_overwritten_is_told(clien
     train(net, local)
     saved = copy.deepcopy(net)
     with client.join(name, 0, 1) as worker:
-        remote = RemoteOptimizer(net, worker)
+        with pytest.warns(UserWarning, match="since create_from_module is replaced"):
+            remote = RemoteOptimizer(net, worker)
         with pytest.warns(UserWarning, match="replaced its own when the RemoteOptimizer was made"):
             remote.load_state_dict(local.state_dict())
         net.load_state_dict(saved.state_dict())

@@ -190,3 +190,13 @@ def test_a_trained_parameter_that_is_saved_in_another_form_is_told(client, name,
     create_from_module(client, name, net, optimizer=PLAIN, **BSP)
     with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="or changes weight"):
         RemoteOptimizer(net, worker)
+
+
+@pytest.mark.parametrize("outer", [False, True])
+def test_a_first_optimizer_warns_that_it_undoes_an_initialization(client, name, outer):
+    net = nn.Linear(2, 1)
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    net.weight.data.fill_(3)
+    inner = torch.optim.SGD(net.parameters())
+    with client.join(name, 0, 1) as worker, pytest.warns(match=r"set in weight \(1 in all"):
+        DiLoCo(net, inner, worker, 2) if outer else RemoteOptimizer(net, worker)

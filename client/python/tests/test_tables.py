@@ -444,3 +444,16 @@ def test_ids_that_come_once_get_no_row(client, name):
         words(torch.tensor([7, 100 + step])).sum().backward()
     words.flush()
     assert client.pull_written_rows(rows, [7, 100, 101, 102])[1].tolist() == [True] + 3 * [False]
+
+
+def test_rows_are_pulled_in_a_second_loop_while_the_first_is_idle(server, client, name):
+    rows = client.create_model(name, {"rows": TableSpec(2)}).table("rows")
+    client.push_rows(rows, [7], np.ones((1, 2), np.float32))
+    first = asyncio.new_event_loop()
+    shared = first.run_until_complete(tensorhold.aio.connect(server.address, deadline=5))
+    try:
+        for run in first.run_until_complete, asyncio.run, first.run_until_complete:
+            assert run(shared.pull_rows(rows, [7])).tolist() == [[1, 1]]
+    finally:
+        first.run_until_complete(shared.close())
+        first.close()

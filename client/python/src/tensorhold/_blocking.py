@@ -14,6 +14,7 @@ import numpy as np
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, Started
 from tensorhold._session import SessionCore, Terms
+from tensorhold._threads import closes
 from tensorhold.errors import TensorholdError
 from tensorhold.model import Model, codec_of
 from tensorhold.tables import Table
@@ -52,12 +53,14 @@ class Session(Closing):
     def __enter__(self) -> Session:
         return self
 
+    @closes
     def close(self) -> None:
         """Waits until every push has ended, and ends the session.
 
         Raises:
             TensorholdError: the first failure of a push whose result was not retrieved.
         """
+        self._loop.require_process()
         with self._lock:
             pushes = [*self._failed, *self._pushes]
         try:
@@ -68,6 +71,7 @@ class Session(Closing):
             if (failure := push.failure()) is not None:
                 raise failure
 
+    @closes
     def abandon(self) -> None:
         """Ends the session at once: pushes that are under way are given up."""
         self._loop.run(self.core.aclose())

@@ -24,6 +24,7 @@ from numpy.typing import NDArray
 from tensorhold._http2 import Connection
 from tensorhold._pool import Pool
 from tensorhold._sockets import Piece
+from tensorhold._threads import IoThread
 from tensorhold.errors import TensorholdError, error, of_rpc
 
 IN_FLIGHT = 3
@@ -160,7 +161,7 @@ def parse_message(message: bytes, header: H, receive: Receive | None) -> H:
 def start_thread(work: Callable[[], None], name: str) -> None:
     """Starts a thread of a call."""
     try:
-        threading.Thread(target=work, name=f"tensorhold-{name}", daemon=True).start()
+        IoThread(target=work, name=f"tensorhold-{name}", daemon=True).start()
     except RuntimeError as exiting:  # no thread begins while the interpreter exits
         raise error("CANCELLED", str(exiting)) from None
 

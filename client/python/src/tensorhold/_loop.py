@@ -20,6 +20,8 @@ from multiprocessing import util
 from types import FrameType
 from typing import Any, ClassVar, Protocol, TypeVar
 
+from tensorhold._threads import IoThread, OwnThread, require_free_to_wait
+
 T = TypeVar("T")
 
 _LISTING: dict[int, threading.RLock] = {}
@@ -93,8 +95,9 @@ class Started(concurrent.futures.Future[T]):
     def cancel(self) -> bool:
         """Cancels the coroutine and waits until it has returned."""
         if not self.done():
+            self._thread.require_process()
             self._thread.loop.call_soon_threadsafe(self._cancel_task)
-            if not self._thread.is_current():
+            if not isinstance(threading.current_thread(), IoThread):
                 concurrent.futures.wait([self])
         return self.cancelled()
 
@@ -103,14 +106,13 @@ class Started(concurrent.futures.Future[T]):
         return super().result()
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        self._require_process()
+        if not self.done():  # which it never is in a forked child
+            self._thread.require_process()
+            if timeout is None:
+                require_free_to_wait()
         failure = super().exception(timeout)
         self.asked = True  # not by a wait that has timed out, or was interrupted
         return failure
-
-    def _require_process(self) -> None:
-        if not self.done():  # which it never is in a forked child
-            self._thread.require_process()
 
     def failure(self) -> BaseException | None:
         """Its exception, if it failed and that was not retrieved."""
@@ -147,7 +149,7 @@ class LoopThread:
     def __init__(self, name: str) -> None:
         self.process = os.getpid()
         self.loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self.loop.run_forever, name=name, daemon=True)
+        self._thread = IoThread(target=self.loop.run_forever, name=name, daemon=True)
         self._thread.start()
 
     @classmethod
@@ -275,11 +277,11 @@ class LoopThread:
         Args:
             interrupted: is set then. The exception can't tell: a signal handler may raise any.
         """
-        if self.is_current():
+        try:
+            require_free_to_wait()
+        except RuntimeError:
             work.close()
-            raise RuntimeError(
-                "a synchronous call in the client's own thread would wait for itself"
-            )
+            raise
         future = self.start(work)
         try:
             return future.result()
@@ -451,7 +453,7 @@ async def in_thread(work: Callable[[], T]) -> T:
         except BaseException as failure:
             result.set_exception(failure)
 
-    threading.Thread(target=run, name="tensorhold-work", daemon=True).start()
+    OwnThread(target=run, name="tensorhold-work", daemon=True).start()
     return await uninterrupted(asyncio.wrap_future(result))
 
 

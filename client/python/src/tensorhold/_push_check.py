@@ -7,7 +7,6 @@ These find the refusals before anything is sent.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Iterable
 from concurrent.futures import Future
 
@@ -18,6 +17,7 @@ from tensorhold._blocks import BlockPart
 from tensorhold._layout import whole
 from tensorhold._model import Model, Parameter, Table
 from tensorhold._rows import RowMessage
+from tensorhold._threads import IoThread
 from tensorhold.codecs import Codec, decode
 from tensorhold.errors import TensorholdError, error
 
@@ -74,7 +74,7 @@ def check_blocks(operation: str, parts: Iterable[BlockPart]) -> None:
             passed.set_result(True)
 
     try:
-        threading.Thread(target=check_rest, name="tensorhold-check").start()
+        IoThread(target=check_rest, name="tensorhold-check").start()
     except RuntimeError:  # no thread begins while the interpreter exits
         passed.set_result(False)
     try:

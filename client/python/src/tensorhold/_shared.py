@@ -23,6 +23,7 @@ import numpy as np
 
 from tensorhold._http2 import Connection
 from tensorhold._local import next_answer
+from tensorhold._threads import IoThread
 from tensorhold._token import Token
 from tensorhold.errors import TensorholdError
 from tensorhold.v1 import cluster_pb2, data_pb2
@@ -126,7 +127,7 @@ class SharedSlots:
             now = time.monotonic()
             if self._memory is None and not self._refused and now - self._begun >= PAUSE_SECONDS:
                 self._begun = now
-                work = threading.Thread(
+                work = IoThread(
                     target=_share,
                     args=(weakref.ref(self), self._connect, self._token),
                     name="tensorhold-shared-memory",

@@ -90,7 +90,16 @@ class AsyncClient:
         self._workers: list[WorkerCore] = []
         self._own: asyncio.Task[SessionCore] | None = None
         """Opens the session of its pushes, which belongs to one event loop."""
-        self._row_streams: dict[tuple[str, bool], RowStream] = {}
+        self._streams_of: dict[asyncio.AbstractEventLoop, dict[tuple[str, bool], RowStream]] = {}
+
+    @property
+    def _row_streams(self) -> dict[tuple[str, bool], RowStream]:
+        """Those of the running loop: a stream is read by a task of its own loop."""
+        loop = asyncio.get_running_loop()
+        if loop not in self._streams_of:
+            kept = {one: some for one, some in self._streams_of.items() if not one.is_closed()}
+            self._streams_of = {**kept, loop: {}}
+        return self._streams_of[loop]
 
     def _in_child(self) -> AsyncClient:
         """The same client with connections and a session of its own, as for a forked process."""
@@ -117,8 +126,9 @@ class AsyncClient:
         ended = await self._leave(finished=True)
         loop = asyncio.get_running_loop()
         await asyncio.gather(*(one.aclose() for one in self._sessions if one.loop is loop))
-        for stream in self._row_streams.values():
-            stream.close()
+        for of, streams in self._streams_of.items():
+            for stream in () if of.is_closed() else streams.values():
+                stream.close()
         await self.cluster.close()
         for failure in ended:
             if isinstance(failure, BaseException):

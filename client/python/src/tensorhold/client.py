@@ -14,6 +14,7 @@ from tensorhold._arrays import Array
 from tensorhold._blocking import Session, close_all
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, closing_after, is_crash
+from tensorhold._threads import closes
 from tensorhold.gradients import GradientCodec
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor
 from tensorhold.serving import ModelSnapshot, ServingCopy
@@ -106,6 +107,7 @@ class Client(Closing):
     def __enter__(self) -> Client:
         return self
 
+    @closes
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -126,6 +128,7 @@ class Client(Closing):
         finally:
             super().__exit__(kind, value, trace)
 
+    @closes
     def close(self) -> None:
         """Ends its sessions and connections; workers leave their models.
 

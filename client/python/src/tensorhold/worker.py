@@ -13,6 +13,7 @@ from tensorhold._arrays import Array, new_array
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, closing_after, is_crash
 from tensorhold._steps import StepCore, StepRecord
+from tensorhold._threads import closes
 from tensorhold.errors import error
 from tensorhold.gradients import GradientCodec, StepPlan
 from tensorhold.model import Model, Parameter
@@ -34,6 +35,7 @@ class Closing:
 
     _loop: LoopThread
 
+    @closes
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -70,6 +72,7 @@ class Worker(Closing):
     def __enter__(self) -> Worker:
         return self
 
+    @closes
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -298,10 +301,12 @@ class Worker(Closing):
         """Draws seconds and bytes of its steps; gives Matplotlib's axes."""
         return progress(self.records, ax)
 
+    @closes
     def abandon(self) -> None:
         """Closes it without leaving the model, as if killed: its session ends with its lease."""
         self._loop.run(self.core.close(leave=False))
 
+    @closes
     def close(self) -> None:
         """Leaves the model: the other ranks make their next steps without this one.
 

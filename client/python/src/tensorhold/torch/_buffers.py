@@ -39,7 +39,7 @@ from tensorhold.torch._holders import Filled, add_holder, tell_pulled, writes
 from tensorhold.torch._loading import has_post_hooks, load_copies, state_of, warn_of_transformed
 from tensorhold.torch._marks import Mark, checksum
 from tensorhold.torch._pushed import Pushed
-from tensorhold.torch._sources import source_of
+from tensorhold.torch._sources import source_of, warning_of_undone_writes
 from tensorhold.torch.state import (
     Array,
     _check_assignment,
@@ -117,10 +117,10 @@ class Buffers:
             warn_of_transformed(module, state, stepped)
         earlier = edits.buffers if edits.diloco is None else None
         kept = earlier._set_by_hand(known) if isinstance(earlier, Buffers) else ()
-        self.overwritten = self._take_over(
-            {key: one for key, one in known.items() if key in worker.model and key not in kept}
-        )
-        """Names of the tensors that had other values than the model."""
+        taken = {key: one for key, one in known.items() if key in worker.model and key not in kept}
+        with warning_of_undone_writes(worker.model):
+            self.overwritten = self._take_over(taken)
+            """Names of the tensors that had other values than the model."""
         self._taken: Iterable[str] = self.overwritten
         if module is not None and self.overwritten:
             filled = {key for key in state if names.get(key, key) in worker.model}

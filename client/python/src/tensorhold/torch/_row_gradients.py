@@ -15,6 +15,7 @@ import torch
 
 from tensorhold._cluster import Cluster
 from tensorhold._rows import Keys, Values, pending_key
+from tensorhold._threads import wait_for
 from tensorhold.client import Client
 from tensorhold.errors import ClosedError
 from tensorhold.tables import Table
@@ -76,7 +77,7 @@ class Pending:
             logger.warning("a push of an embedding over %s has failed: %s", self._name, why)
 
     def wait(self) -> None:
-        concurrent.futures.wait(self._pushes.copy())
+        wait_for(self._pushes.copy())
 
     async def __call__(self) -> None:
         ended = asyncio.Semaphore(0)

@@ -7,12 +7,16 @@ The container is freed, and was all that said which names the layers have.
 
 from __future__ import annotations
 
+import contextlib
+import warnings
 import weakref
+from collections.abc import Iterator
 
 import torch
 
 from tensorhold.model import Model
 from tensorhold.torch._loading import state_of
+from tensorhold.torch._marks import sample
 
 
 class _Outline:
@@ -23,6 +27,8 @@ class _Outline:
         self._layers = {
             name: _Outline(one) for name, one in module._modules.items() if one is not None
         }
+        self.samples: dict[str, bytes] = {}
+        """Of the parameters that the model was created with, until it has an optimizer."""
 
     def is_freed(self) -> bool:
         return self.module() is None and all(one.is_freed() for one in self._layers.values())
@@ -44,7 +50,40 @@ def remember(model: Model, module: torch.nn.Module) -> None:
     for key, one in _OUTLINES.copy().items():
         if one.is_freed():
             _OUTLINES.pop(key, None)
-    _OUTLINES[model.name, model.id] = _Outline(module)
+    outline = _OUTLINES[model.name, model.id] = _Outline(module)
+    outline.samples = _samples(module)
+
+
+def _samples(module: torch.nn.Module) -> dict[str, bytes]:
+    return {
+        name: sample(one)[1]
+        for name, one in module.named_parameters()
+        if type(one) is torch.nn.Parameter
+        and one.is_floating_point()
+        and not one.is_meta
+        and one.layout == torch.strided
+        and one.untyped_storage().nbytes() > 0  # offloading frees it
+    }
+
+
+@contextlib.contextmanager
+def warning_of_undone_writes(model: Model) -> Iterator[None]:
+    """Warns if a model's first optimizer puts back the values that it was created with."""
+    outline, module = _OUTLINES.get((model.name, model.id)), source_of(model)
+    if outline is None or module is None or not outline.samples:
+        yield
+        return
+    created, outline.samples = outline.samples, {}
+    before = _samples(module)
+    yield
+    now = _samples(module)
+    if undone := [key for key, one in created.items() if before.get(key) != now.get(key) == one]:
+        warnings.warn(
+            f"what the program has set in {', '.join(undone[:5])} ({len(undone)} in all) since "
+            f'create_from_module is replaced by the weights of model "{model.name}": load or '
+            f"initialize them before that, or after the optimizer is made",
+            stacklevel=1,
+        )
 
 
 def source_of(model: Model) -> torch.nn.Module | None:

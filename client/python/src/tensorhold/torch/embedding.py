@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from tensorhold._hyper import Hyper
 from tensorhold._session import Terms
+from tensorhold._threads import closes, wait_for
 from tensorhold.client import Client
 from tensorhold.errors import SessionExpiredError, error
 from tensorhold.tables import Table
@@ -229,6 +230,7 @@ class _Rows(torch.nn.Module):
         if self._process != os.getpid():
             self._start()
         self._follow_join()
+        wait_for(self._pushes)  # if this raises, they are kept for the next call
         pushes, self._pushes = self._pushes, []
         for failure in [push.exception() for push in pushes]:
             if failure is not None:
@@ -243,7 +245,7 @@ class _Rows(torch.nn.Module):
         if not terms or terms == self._joined:
             return
         self._joined = terms
-        concurrent.futures.wait(self._pushes)
+        wait_for(self._pushes)
         for push in list(self._pushes):
             if getattr(failure_of(push), "reason", "") == "OVERLAY_LOST":
                 push.exception()  # counts as reported
@@ -271,6 +273,7 @@ class _Rows(torch.nn.Module):
                 self._noted.setdefault(one, step)
             raise
 
+    @closes
     def close(self) -> None:
         """Waits as `flush` does. The session of all embeddings ends with their client."""
         self.flush()

@@ -18,6 +18,7 @@ from torchrec.modules.embedding_configs import EmbeddingBagConfig
 from torchrec.modules.embedding_modules import EmbeddingBagCollectionInterface
 from torchrec.sparse.jagged_tensor import KeyedJaggedTensor, KeyedTensor
 
+from tensorhold._threads import closes
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model
@@ -188,6 +189,7 @@ class RemoteEmbeddingBagCollection(EmbeddingBagCollectionInterface):
         for bags in self._bags:
             bags.zero_grad(set_to_none)
 
+    @closes
     def close(self) -> None:
         """Waits as `flush` does, for all tables even if one has failed."""
         with contextlib.ExitStack() as each:

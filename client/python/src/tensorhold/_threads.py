@@ -1,0 +1,74 @@
+"""The client's own threads, in which code of the program must not wait for the client.
+
+It gets there unasked: as the callback of a future, or as a finalizer, since garbage is collected
+in whichever thread allocates.
+"""
+
+from __future__ import annotations
+
+import concurrent.futures
+import functools
+import logging
+import threading
+from collections.abc import Callable, Iterable
+from typing import Any, ParamSpec
+
+P = ParamSpec("P")
+
+logger = logging.getLogger("tensorhold")
+
+
+class OwnThread(threading.Thread):
+    """A thread that some call of the client waits for."""
+
+    _closing: threading.Thread | None = None
+
+    def close_later(self, what: str, close: Callable[[], None]) -> None:
+        """Closes in the background and in order: a client would give up its sessions' pushes."""
+        earlier = self._closing
+
+        def run() -> None:
+            if earlier is not None:
+                earlier.join()
+            try:
+                close()
+            except Exception as failure:
+                logger.warning("%s in a callback or finalizer has failed: %s", what, failure)
+
+        # A daemon: the exit of the process waits for pushes and closes workers by itself.
+        later = threading.Thread(target=run, name="tensorhold-close", daemon=True)
+        later.start()
+        self._closing = later
+
+
+class IoThread(OwnThread):
+    """One that any call may wait for: that of the loop, or of a stream."""
+
+
+def require_free_to_wait() -> None:
+    """Raises in a thread that the awaited work may need."""
+    if isinstance(threading.current_thread(), IoThread):
+        raise RuntimeError(
+            "a synchronous call in the client's own thread would wait for itself: make it outside "
+            "of callbacks and finalizers"
+        )
+
+
+def wait_for(futures: Iterable[concurrent.futures.Future[Any]]) -> None:
+    """Waits until all are done."""
+    if pending := [one for one in futures if not one.done()]:
+        require_free_to_wait()
+        concurrent.futures.wait(pending)
+
+
+def closes(close: Callable[P, None]) -> Callable[P, None]:
+    """Has a method run in the background, and log its failure, if an OwnThread calls it."""
+
+    @functools.wraps(close)
+    def anywhere(*args: P.args, **kwargs: P.kwargs) -> None:
+        if isinstance(current := threading.current_thread(), OwnThread):
+            current.close_later(close.__qualname__, lambda: close(*args, **kwargs))
+        else:
+            close(*args, **kwargs)
+
+    return anywhere
