@@ -22,7 +22,14 @@ session = client.session()
 THREADS = {
     "loop": client._loop.loop.call_soon_threadsafe,
     "stream": lambda work: start_thread(work, "test"),
+    "starting": lambda work: THREADS["loop"](Starting(work).start),
 }
+
+class Starting(threading.Thread):
+    def __init__(self, work):
+        super().__init__()
+        started = self._started.set
+        self._started.set = lambda: (work(), started())
 
 def run_in(thread, work):
     ended = threading.Event()
@@ -70,7 +77,11 @@ run_in("loop", lambda: (session.push(model, bad), session.close()))
 
 @pytest.mark.parametrize(
     ("thread", "call"),
-    [("loop", "session.push(model, ones).result()"), ("stream", "client.pull(model)")],
+    [
+        ("loop", "session.push(model, ones).result()"),
+        ("stream", "client.pull(model)"),
+        ("starting", "client.pull(model)"),
+    ],
 )
 def test_other_waits_are_refused(run, thread, call):
     said = run(f"""

@@ -56,6 +56,20 @@ def pushes_and_scans(address: str, name: str) -> Iterator[None]:
         assert sorted(np.concatenate(scanned).tolist()) == list(range(8000))
 
 
+def tensor_that_others_left_out(address: str, name: str) -> Iterator[None]:
+    ones = np.ones((200, 256), np.float32)
+    shapes = dict.fromkeys("ab", tensorhold.Tensor(ones.shape, block_elements=256))
+    with tensorhold.connect(address, deadline=60) as client:
+        model = client.create_model(name, shapes, optimizer="sgd", consistency="bsp", workers=2)
+        first, second = (client.join(name, rank, lease=600) for rank in (0, 1))
+        step = first.begin(first.plan([[model["a"]], [model["b"]]]))
+        first.send(step, 0, {"a": ones})
+        second.step({"a": ones})
+        yield from (None, None, None)
+        with pytest.raises(tensorhold.InvalidError, match="different blocks or tables in step 1"):
+            first.complete(step, {1: {"b": ones}})
+
+
 class Training:
     """A worker beside PyTorch's own optimizer."""
 
@@ -414,6 +428,7 @@ ALL = (
     rank_whose_checkpoint_is_refused,
     steps_that_one_shard_has_kept,
     finished_ranks,
+    tensor_that_others_left_out,
     pushes_and_scans,
     retried_steps,
     parts_that_were_answered,

@@ -13,6 +13,7 @@ import pytest
 from conftest import Server, until
 from test_joining_midway import in_background
 from test_training import together
+from test_unlike_ranks import assert_one_is_told
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec
@@ -45,6 +46,14 @@ def test_ranks_step_though_their_gradients_do_not_fit(short_server, clip_norm):
 
         together(work, RANKS)
         assert all((one == -2 * STEPS).all() for one in client.pull(name).values())
+
+
+def test_ranks_are_told_of_other_tensors_that_do_not_fit(short_server, name):
+    values = np.ones(1 << 22, np.float32)
+    with tensorhold.connect(short_server.address, deadline=60) as client:
+        shapes = dict.fromkeys("xy", values.shape)
+        client.create_model(name, shapes, optimizer="sgd", consistency="bsp", workers=2)
+        assert_one_is_told(client, name, lambda i: client.join(name, i).step({"xy"[i]: values}))
 
 
 def test_only_gradients_that_the_server_asks_for_are_sent_again(short_server):

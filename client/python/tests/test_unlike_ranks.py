@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import time
 from collections.abc import Callable
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from typing import Any
 
 import numpy as np
@@ -341,6 +342,31 @@ def test_a_rank_is_told_that_others_leave_out_its_tensor_also_when_the_step_is_m
         ranks[0].finish(step)
     for rank in ranks:
         rank.abandon()
+
+
+def test_ranks_are_told_of_other_tensors_behind_a_common_one_that_is_applied(client, name):
+    spec = {str(i): Tensor((8,)) for i in range(200)}
+    model = client.create_model(name, spec, optimizer=SGD, consistency="bsp", workers=2)
+    trunk, *heads = of_one_shard(model)
+    one = np.ones(8, np.float32)
+
+    def work(rank: int) -> None:
+        worker = client.join(name, rank, 2)
+        step = worker.begin(worker.plan([[model[trunk]], [model[heads[rank]]]]))
+        worker.send(step, 0, {trunk: one})
+        until(lambda: client.pull(name)[trunk].any())
+        worker.complete(step, {1: {heads[rank]: one}})
+
+    assert_one_is_told(client, name, work)
+
+
+def assert_one_is_told(client, name, work):
+    """Runs two ranks, of which the other may go on waiting."""
+    with ThreadPoolExecutor() as pool:
+        done, _ = wait([pool.submit(work, rank) for rank in (0, 1)], 40, FIRST_COMPLETED)
+        client.delete_model(name)
+    assert done
+    assert "different blocks or tables in step 1" in str(done.pop().exception())
 
 
 def test_a_rank_whose_step_failed_before_it_left_is_missing(client, name):

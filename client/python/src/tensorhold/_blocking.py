@@ -74,7 +74,8 @@ class Session(Closing):
     @closes
     def abandon(self) -> None:
         """Ends the session at once: pushes that are under way are given up."""
-        self._loop.run(self.core.aclose())
+        if not self._loop.loop.is_closed():  # else the process exits, and has ended its pushes
+            self._loop.run(self.core.aclose())
         with self._lock:
             for push in (*self._failed, *self._pushes):
                 self._loop.failed.pop(push, None)

@@ -20,7 +20,7 @@ from multiprocessing import util
 from types import FrameType
 from typing import Any, ClassVar, Protocol, TypeVar
 
-from tensorhold._threads import IoThread, OwnThread, require_free_to_wait
+from tensorhold._threads import IoThread, OwnThread, require_free_to_wait, runs_in
 
 T = TypeVar("T")
 
@@ -97,7 +97,7 @@ class Started(concurrent.futures.Future[T]):
         if not self.done():
             self._thread.require_process()
             self._thread.loop.call_soon_threadsafe(self._cancel_task)
-            if not isinstance(threading.current_thread(), IoThread):
+            if not runs_in(IoThread):
                 concurrent.futures.wait([self])
         return self.cancelled()
 

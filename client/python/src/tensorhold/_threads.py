@@ -9,6 +9,7 @@ from __future__ import annotations
 import concurrent.futures
 import functools
 import logging
+import sys
 import threading
 from collections.abc import Callable, Iterable
 from typing import Any, ParamSpec
@@ -16,38 +17,31 @@ from typing import Any, ParamSpec
 P = ParamSpec("P")
 
 logger = logging.getLogger("tensorhold")
+_own = threading.local()
 
 
 class OwnThread(threading.Thread):
     """A thread that some call of the client waits for."""
-
-    _closing: threading.Thread | None = None
-
-    def close_later(self, what: str, close: Callable[[], None]) -> None:
-        """Closes in the background and in order: a client would give up its sessions' pushes."""
-        earlier = self._closing
-
-        def run() -> None:
-            if earlier is not None:
-                earlier.join()
-            try:
-                close()
-            except Exception as failure:
-                logger.warning("%s in a callback or finalizer has failed: %s", what, failure)
-
-        # A daemon: the exit of the process waits for pushes and closes workers by itself.
-        later = threading.Thread(target=run, name="tensorhold-close", daemon=True)
-        later.start()
-        self._closing = later
 
 
 class IoThread(OwnThread):
     """One that any call may wait for: that of the loop, or of a stream."""
 
 
+def runs_in(kind: type[OwnThread]) -> bool:
+    """Whether the caller runs in such a thread, or in one that `Thread.start` may wait for."""
+    current = threading.current_thread()
+    if not isinstance(current, threading._DummyThread):
+        return isinstance(current, kind)
+    frame = sys._getframe()  # a thread is registered only once it has started
+    while frame.f_back is not None:
+        frame = frame.f_back
+    return frame.f_globals is vars(threading)
+
+
 def require_free_to_wait() -> None:
     """Raises in a thread that the awaited work may need."""
-    if isinstance(threading.current_thread(), IoThread):
+    if runs_in(IoThread):
         raise RuntimeError(
             "a synchronous call in the client's own thread would wait for itself: make it outside "
             "of callbacks and finalizers"
@@ -66,9 +60,27 @@ def closes(close: Callable[P, None]) -> Callable[P, None]:
 
     @functools.wraps(close)
     def anywhere(*args: P.args, **kwargs: P.kwargs) -> None:
-        if isinstance(current := threading.current_thread(), OwnThread):
-            current.close_later(close.__qualname__, lambda: close(*args, **kwargs))
+        if runs_in(OwnThread):
+            _close_later(close.__qualname__, lambda: close(*args, **kwargs))
         else:
             close(*args, **kwargs)
 
     return anywhere
+
+
+def _close_later(what: str, close: Callable[[], None]) -> None:
+    """Closes in the background and in order: a client would give up its sessions' pushes."""
+    earlier = getattr(_own, "closing", None)
+
+    def run() -> None:
+        if earlier is not None:
+            earlier.join()
+        try:
+            close()
+        except Exception as failure:
+            logger.warning("%s in a callback or finalizer has failed: %s", what, failure)
+
+    # A daemon: the exit of the process waits for pushes and closes workers by itself.
+    later = threading.Thread(target=run, name="tensorhold-close", daemon=True)
+    later.start()
+    _own.closing = later

@@ -22,6 +22,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.LongFunction;
 import org.jspecify.annotations.Nullable;
@@ -73,6 +74,7 @@ public final class Worker implements AutoCloseable {
   private final JoinModelResponse joined;
   private final Session session;
   private final long lastStep;
+  private final AtomicBoolean warnedOfMadeStep = new AtomicBoolean();
   private final StepWaits waits;
   private final StepProgress progress = new StepProgress();
   private final Heartbeat heartbeat;
@@ -275,6 +277,15 @@ public final class Worker implements AutoCloseable {
    */
   PushMessage.Step describe(
       long step, StepProgress.Attempt attempt, @Nullable UpdatedValues updated) {
+    if (step > 0 && step <= lastStep && !warnedOfMadeStep.getAndSet(true)) {
+      logger.warn(
+          "step {} of model \"{}\" changes nothing: rank {} had made {} steps when it joined. Go on"
+              + " after lastStep()",
+          step,
+          model.name(),
+          rank(),
+          lastStep);
+    }
     Consistency consistency = model.model().getSpec().getConsistency();
     boolean bsp = consistency == Consistency.BSP;
     boolean skips =

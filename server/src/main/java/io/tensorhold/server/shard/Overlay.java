@@ -233,6 +233,16 @@ public final class Overlay {
     return read(() -> stepsOf(model).applied(step, push, ranges));
   }
 
+  /** Numbers of the messages that are applied of a step which a rank's session has under way. */
+  public BitSet endedMessages(long model, long step, int rank, long session, int parts) {
+    return read(() -> stepsOf(model).endedMessages(step, rank, session, parts));
+  }
+
+  /** Whether a step that ranks have made together is known to lack a block of a push. */
+  public boolean madeWithout(long model, long step, Push push) {
+    return read(() -> stepsOf(model).madeWithout(step, push));
+  }
+
   /** The scale factors of a model's latest step; null if it has none, or the step is another. */
   public @Nullable ScaleFactors factors(long model, long step) {
     return read(() -> stepsOf(model).factors(step));

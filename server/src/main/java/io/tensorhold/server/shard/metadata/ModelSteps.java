@@ -359,6 +359,24 @@ public final class ModelSteps {
     return applied;
   }
 
+  /** Numbers of the messages that are applied of a step which a rank's session has under way. */
+  public BitSet endedMessages(long step, int number, long session, int parts) {
+    Rank rank = ranks.get(number);
+    return rank != null && rank.session == session && rank.progress.inProgress(step)
+        ? rank.progress.messages(parts)
+        : new BitSet();
+  }
+
+  /** Whether a step that ranks have made together is known to lack a block of a push. */
+  public boolean madeWithout(long step, Push push) {
+    return step == closed.whole()
+        && step == closed.latest()
+        && !closed.hasMessages() // those are known by their numbers alone
+        && !closed.contents.isEmpty() // a checkpoint may have left them out
+        && push instanceof BlockPush
+        && !closed.contents.hasAll(push);
+  }
+
   /** The scale factors of a step, if it is the latest one that has any. */
   public @Nullable ScaleFactors factors(long step) {
     return step == factored ? factors : null;

@@ -58,6 +58,19 @@ final class StepProgress {
     return message.parts() == parts && crcs.containsKey(message.part());
   }
 
+  boolean hasMessages() {
+    return !crcs.isEmpty();
+  }
+
+  /** Numbers of the latest step's messages, if it was cut into so many. */
+  BitSet messages(int ofParts) {
+    BitSet numbers = new BitSet();
+    if (ofParts == parts) {
+      crcs.keySet().forEach(numbers::set);
+    }
+    return numbers;
+  }
+
   /** Whether a message that it has is known by its number alone. */
   boolean hasNumbered(Message message) {
     return message.parts() == parts && numbered.get(message.part());

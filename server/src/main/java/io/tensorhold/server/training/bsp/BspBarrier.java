@@ -22,7 +22,6 @@ import io.tensorhold.server.training.sink.PushSink;
 import io.tensorhold.server.training.worker.Roster;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
-import java.util.BitSet;
 import java.util.Collection;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
@@ -279,7 +278,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
       return () -> {};
     }
     memory.begin(key, push);
-    Arrival arrival = step.add(push, applied(key, push), nanos.getAsLong());
+    Arrival arrival =
+        step.add(push, BspStep.applied(sink.state().overlay(), push), nanos.getAsLong());
     if (arrival == null) {
       return () -> end(key, push);
     }
@@ -291,14 +291,6 @@ public final class BspBarrier implements GradientBuffer.Holder {
     return former.session() != push.session()
         ? PushRefusals.fenced()
         : new Refusal(Reason.UNAVAILABLE, "the step was sent anew; this is a former gradient");
-  }
-
-  private BitSet applied(BspStep.Key key, ClientPush push) {
-    ClientPush.RowPieces pieces = push.ofStep().pieces();
-    return sink.state()
-        .overlay()
-        .applied(
-            key.model(), key.number(), push.push(), pieces == null ? List.of() : pieces.ranges());
   }
 
   /** Logs that a push has come of which the shard has everything: its rank's step goes on. */
@@ -593,6 +585,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
     // The buffer's lock is taken before this one.
     Map<SendPosition, ClientPush> deferred = buffer.deferred(shard);
     long now = nanos.getAsLong();
+    locked(() -> steps.removeUnmatched(deferred, now))
+        .forEach((arrival, why) -> refuse(arrival.push, why));
     List<Stragglers> overdue = new ArrayList<>();
     List<ClientPush> reopened = new ArrayList<>();
     List<BspStep> all;

@@ -5,6 +5,7 @@ import io.tensorhold.proto.v1.StepWait;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.shard.Overlay;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.RowPush;
@@ -231,6 +232,16 @@ final class BspStep {
     return keys;
   }
 
+  /** Positions among its {@link #keys} of what a shard has of a push already. */
+  static BitSet applied(Overlay state, ClientPush push) {
+    ClientPush.RowPieces pieces = push.ofStep().pieces();
+    return state.applied(
+        push.stepModel(),
+        push.ofStep().number(),
+        push.push(),
+        pieces == null ? List.of() : pieces.ranges());
+  }
+
   /** Whether a step has all that a push is of. */
   static boolean isWithin(ClientPush push, Set<BlockKey> content) {
     return keys(push).stream().allMatch(key -> key.block() == PRESENCE || content.contains(key));
@@ -381,7 +392,7 @@ final class BspStep {
     }
   }
 
-  private static Refusal unlike(ClientPush push, int other) {
+  static Refusal unlike(ClientPush push, int other) {
     return unlike(push, "ranks %d and %d".formatted(push.rank(), other));
   }
 

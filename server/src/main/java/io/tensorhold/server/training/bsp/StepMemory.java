@@ -100,7 +100,9 @@ final class StepMemory {
   /** Whether a step was made without something that a push has. */
   boolean isUnlikeOthers(BspStep.Key key, ClientPush push) {
     Content made = contents.get(key);
-    return made != null && !BspStep.isWithin(push, made.blocks);
+    return made == null // another leader has begun it
+        ? sink.state().overlay().madeWithout(key.model(), key.number(), push.push())
+        : !BspStep.isWithin(push, made.blocks);
   }
 
   /** Forgets steps of terms other than the one in which this server leads. */

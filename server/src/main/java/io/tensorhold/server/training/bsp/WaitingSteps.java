@@ -3,6 +3,7 @@ package io.tensorhold.server.training.bsp;
 import io.tensorhold.proto.v1.StepWait;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.RefCountedMemory;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushSink;
@@ -243,6 +244,25 @@ final class WaitingSteps {
       }
     }
     return answered;
+  }
+
+  /** Removes the pushes with {@link UnmatchedGradients}, and returns them with their refusals. */
+  Map<Arrival, Refusal> removeUnmatched(Map<SendPosition, ClientPush> deferred, long now) {
+    Map<Arrival, Refusal> all = new LinkedHashMap<>();
+    for (BspStep step : all()) {
+      if (first(step.key) == step
+          && step.arrivals.stream().anyMatch(one -> UnmatchedGradients.isDue(one, now))
+          && sink.closedStep(step.key.model()) < step.key.number()) {
+        all.putAll(
+            UnmatchedGradients.of(step, excluded(step), deferred, sink.state().overlay(), now));
+      }
+    }
+    // Only now: a replica that is closed meanwhile throws, and nobody would answer these.
+    for (BspStep step : all.isEmpty() ? List.<BspStep>of() : all()) {
+      all.keySet().stream().filter(step.arrivals::contains).forEach(step::remove);
+      removeIfEmpty(step);
+    }
+    return all;
   }
 
   /** Who waits for whom in the steps of a model. */
