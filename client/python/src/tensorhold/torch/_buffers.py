@@ -115,8 +115,12 @@ class Buffers:
         stepped = {key for key in state if names.get(key, key) in trained}
         if module is not None:
             warn_of_transformed(module, state, stepped)
-        earlier = edits.buffers if edits.diloco is None else None
-        kept = earlier._set_by_hand(known) if isinstance(earlier, Buffers) else ()
+        by_hand = edits.buffers._to_keep() if isinstance(edits.buffers, Buffers) else {}
+        kept = {
+            key
+            for key, one in known.items()
+            if has_elements(one) and by_hand.get(key) == one.data_ptr()
+        }
         taken = {key: one for key, one in known.items() if key in worker.model and key not in kept}
         with warning_of_undone_writes(worker.model):
             self.overwritten = self._take_over(taken)
@@ -152,6 +156,8 @@ class Buffers:
         if worker.rank > 0 and worker.model.consistency in ("bsp", "ssp"):
             self._writes = {}
             self._note_writes(self.held())
+            for key in by_hand.keys() & self._writes.keys() - taken.keys():
+                self._writes[key] = by_hand[key], -1  # for the next optimizer, too
         edits.buffers = self
         if self._may_count:
             self._settle(self._changed())
@@ -184,6 +190,24 @@ class Buffers:
             and one.data_ptr() == address
             and writes(one) != count
         }
+
+    def _to_keep(self) -> dict[str, int]:
+        """Addresses of the tensors that a later optimizer leaves as the program has set them."""
+        if not self._writes:
+            return {}
+        held = {name: one for name, one in self.held().items() if has_elements(one)}
+        names = self._set_by_hand(held)
+        frozen = {
+            name
+            for name, one in held.items()
+            if isinstance(one, Parameter) and not one.requires_grad and not self._is_trained(name)
+        }
+        for name in frozen & self._writes.keys():
+            if held[name].data_ptr() != self._writes[name][0]:  # its layer was replaced
+                names.add(name)
+        if self._edits.diloco is not None:  # inner steps write to the others
+            names &= frozen
+        return {name: held[name].data_ptr() for name in names}
 
     def before_step(self) -> None:
         """Undoes edits that were made twice, at the first step of a BSP rank other than 0.

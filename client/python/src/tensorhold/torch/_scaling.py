@@ -217,7 +217,7 @@ def drop_rows_on_overflow(scaler: torch.amp.GradScaler, optimizer: Any, worker: 
 
 def has_waiting_ranks(worker: Worker) -> bool:
     """Whether other ranks would wait for a step that this one leaves out."""
-    return worker.model.consistency == "bsp" and worker.model.spec.workers > 1
+    return worker.model.consistency in ("bsp", "ssp") and worker.model.spec.workers > 1
 
 
 def _unscale(scaler: torch.amp.GradScaler, optimizer: Any) -> None:

@@ -501,7 +501,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if self._exchange.in_diloco():
             self._take_turn()
         step = exchange.begin(self._hyper())
-        if skip:
+        if skip and self.worker.model.consistency == "bsp":  # else only this rank has no gradients
             step.skip()
         for group in self.param_groups:
             for tensor in group["params"]:

@@ -1,0 +1,50 @@
+"""Ranks that run the same program stay alike, whichever of them is ahead."""
+
+from __future__ import annotations
+
+import copy
+
+import pytest
+import torch
+from test_habits import PLAIN
+from torch import nn
+
+from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize("replaced", [False, True])
+@pytest.mark.parametrize("later", ["one", "two", "diloco"])
+def test_later_optimizers_keep_a_frozen_layer_before_rank_0_sends_it(client, name, later, replaced):
+    net = nn.ModuleDict({one: nn.Linear(2, 2) for one in ("a", "b", "teacher")})
+    net.teacher.requires_grad_(False)
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    with client.join(name, 1, 2) as worker:
+        RemoteOptimizer(net, worker)
+        if replaced:
+            net["teacher"] = copy.deepcopy(net.a).requires_grad_(False)
+        else:
+            net.teacher.load_state_dict(net.a.state_dict())
+        if later == "diloco":
+            DiLoCo(net, torch.optim.SGD(net.parameters()), worker, 2)
+        else:
+            for part in [net] if later == "one" else [net.a, net.b]:
+                RemoteOptimizer(part.parameters(), worker)
+        assert net.teacher.weight.equal(net.a.weight)
+
+
+def test_an_overflow_is_an_empty_step_that_other_ssp_ranks_can_count_on(client, name):
+    net = nn.Linear(1, 1, bias=False)
+    nn.init.zeros_(net.weight)
+    options = {"consistency": "ssp", "workers": 2, "staleness": 5}
+    create_from_module(client, name, net, optimizer=PLAIN, **options)
+    scaler = torch.amp.GradScaler("cpu", init_scale=8)
+    with client.join(name, 1, 2) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        for value in 1.0, float("inf"), 2.0:
+            optimizer.zero_grad()
+            scaler.scale(net(torch.tensor([value])).sum()).backward()
+            scaler.step(optimizer)
+            scaler.update()
+        assert (worker.last_step, scaler.get_scale(), net.weight.item()) == (3, 4, -3)
