@@ -39,6 +39,11 @@ public final class ParsedSize {
   /** An unknown field: an entry of a sorted map, with lists of its own. */
   private static final int UNKNOWN_BYTES = 256;
 
+  /** A longer name counts with its copies in a refusal, at two bytes a character. */
+  private static final int LONG_NAME_BYTES = 4 << 10;
+
+  private static final int LONG_NAME_COPIES = 20;
+
   /** Levels of messages in messages; protobuf's parser refuses more. */
   private static final int DEPTH = 100;
 
@@ -53,9 +58,19 @@ public final class ParsedSize {
    * @param message that it is
    * @param wireTypes that it can have, a bit each
    * @param container bytes of its list or map, once in a message
+   * @param name whether it is a text that a refusal may quote
    */
   private record Field(
-      int bytes, int perByte, @Nullable ParsedSize message, int wireTypes, int container) {}
+      int bytes,
+      int perByte,
+      @Nullable ParsedSize message,
+      int wireTypes,
+      int container,
+      boolean name) {
+    Field(int bytes, int perByte, @Nullable ParsedSize message, int wireTypes, int container) {
+      this(bytes, perByte, message, wireTypes, container, false);
+    }
+  }
 
   private ParsedSize(Descriptor type) {
     int highest = 0;
@@ -74,7 +89,10 @@ public final class ParsedSize {
     return of(type, false, new HashMap<>());
   }
 
-  /** The same with the fixed cost of each list and map, for messages that others choose. */
+  /**
+   * The same with the fixed cost of each list and map, and copies of long names, for messages that
+   * others choose.
+   */
   public static ParsedSize withContainers(Descriptor type) {
     return of(type, true, new HashMap<>());
   }
@@ -103,12 +121,19 @@ public final class ParsedSize {
     return switch (field.getType()) {
       case MESSAGE, GROUP ->
           new Field(slot, 0, of(field.getMessageType(), containers, known), types, container);
-      case STRING, BYTES -> new Field(slot + ARRAY_BYTES, 1, null, types, container);
+      case STRING, BYTES ->
+          new Field(slot + ARRAY_BYTES, 1, null, types, container, containers && isName(field));
       // Packed numbers have at least a byte each where their size varies.
       case INT64, UINT64, SINT64 -> new Field(slot, 8, null, types, container);
       case INT32, UINT32, SINT32, ENUM -> new Field(slot, 4, null, types, container);
       default -> new Field(slot, 1, null, types, container);
     };
+  }
+
+  /** All texts are, but the values of metadata. */
+  private static boolean isName(FieldDescriptor field) {
+    boolean value = field.getContainingType().getOptions().getMapEntry() && field.getNumber() == 2;
+    return field.getType() == FieldDescriptor.Type.STRING && !value;
   }
 
   /** Null for what the parser takes for an unknown field. */
@@ -174,6 +199,9 @@ public final class ParsedSize {
         return message(field.message, at + length, depth + 1);
       }
       at += length;
+      if (field != null && field.name && length > LONG_NAME_BYTES) {
+        return (long) length * LONG_NAME_COPIES;
+      }
       return field == null ? length : (long) length * field.perByte;
     }
 

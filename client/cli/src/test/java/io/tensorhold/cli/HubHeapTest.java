@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.google.protobuf.ByteString;
 import io.tensorhold.client.BlockPayload;
@@ -20,6 +21,7 @@ import java.nio.ByteOrder;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Map;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -132,6 +134,21 @@ class HubHeapTest {
     var download = hub.part("/thin/resolve/one/model.safetensors", 0, 1);
     client.delete("thin", false); // ends the hashing in the background
     assertThat(download.headers().firstValue("ETag")).contains('"' + listed + '"');
+  }
+
+  @Test
+  void aCommitWithTooLongAMessageSealsNothing() throws Exception {
+    ModelHandle model = client.create(model("wordy", bytes("w", 1)).build());
+    assertThat(hub.commit("wordy", Map.of("summary", "x".repeat(20_000)), List.of()).said())
+        .startsWith("400")
+        .contains("value=20000");
+    assertThat(client.versions(model).list()).isEmpty();
+  }
+
+  @Test
+  void aLongNameCountsWithItsCopies() {
+    assertThatThrownBy(() -> client.model("x".repeat(8_000_000)))
+        .hasMessageContaining("the objects that a request becomes");
   }
 
   @Test

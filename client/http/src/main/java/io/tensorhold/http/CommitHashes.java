@@ -5,10 +5,10 @@ import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.UploadedFile;
 import java.io.IOException;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.TreeSet;
 
 /**
  * The hashes of stored files that one commit needs, across its attempts.
@@ -40,7 +40,7 @@ final class CommitHashes {
    * By commit and path. Those of a present state may be out of date, but only decide whether it is
    * sealed: the commit builds on the version.
    */
-  private final Map<List<String>, UploadedFile> own = new HashMap<>();
+  private final Map<String, UploadedFile> own = new HashMap<>();
 
   CommitHashes(FileHashes shared) {
     this.shared = shared;
@@ -63,7 +63,8 @@ final class CommitHashes {
       if (held == null) {
         return false;
       }
-      Set<ByteString> sought = new HashSet<>(missing.sought);
+      Set<ByteString> sought = new TreeSet<>(Hash.ORDER);
+      sought.addAll(missing.sought);
       for (ModelFile file : missing.files) {
         UploadedFile hash = shared.compute(missing.revision, file, awaited);
         own.put(FileHashes.key(missing.revision, file), hash);

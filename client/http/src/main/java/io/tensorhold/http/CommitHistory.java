@@ -5,11 +5,11 @@ import io.tensorhold.http.CommitRequest.Known;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
-import java.util.HashMap;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.TreeMap;
+import java.util.TreeSet;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
@@ -58,13 +58,13 @@ final class CommitHistory {
   }
 
   private Map<ByteString, Version> search() throws IOException {
-    Set<ByteString> sought = new HashSet<>();
+    Set<ByteString> sought = new TreeSet<>(Hash.ORDER);
     for (var change : request.changes()) {
       if (change instanceof Known known && before.withSha256(known.sha256(), "") == null) {
         sought.add(known.sha256());
       }
     }
-    Map<ByteString, Version> places = new HashMap<>();
+    Map<ByteString, Version> places = new TreeMap<>(Hash.ORDER);
     for (Version version : versions.get().reversed()) {
       if (version.hasCommit() && !sought.isEmpty()) {
         request.requireAwaited();

@@ -36,6 +36,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.SortedMap;
 import java.util.TreeMap;
+import java.util.TreeSet;
 import java.util.function.BiPredicate;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
@@ -78,7 +79,7 @@ final class CommitPlan {
   private final Map<String, Spool.File> copies = new HashMap<>();
 
   /** Of files that are named by their hash, however many paths they get. */
-  private final Map<ByteString, Spool.File> copiesByHash = new HashMap<>();
+  private final Map<ByteString, Spool.File> copiesByHash = new TreeMap<>(Hash.ORDER);
 
   private final Map<String, AliasSpec> formerAliases = new HashMap<>();
   private final ModelSpec.Builder spec;
@@ -319,7 +320,7 @@ final class CommitPlan {
   /** Asks for the hashes of all changes at once, before any file is copied in vain. */
   private void requireHashes() throws IOException {
     SortedMap<String, ModelFile> missing = new TreeMap<>();
-    Set<ByteString> sought = new HashSet<>();
+    Set<ByteString> sought = new TreeSet<>(Hash.ORDER);
     for (Change change : request.changes()) {
       if (change instanceof Known known && unhashedWith(known) == null) {
         List<ModelFile> files =

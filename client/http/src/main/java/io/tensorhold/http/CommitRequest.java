@@ -7,6 +7,7 @@ import com.fasterxml.jackson.core.StreamReadConstraints;
 import com.google.protobuf.ByteString;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.proto.v1.Commit;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.wire.VisibleText;
 import java.io.IOException;
 import java.io.InputStream;
@@ -27,7 +28,7 @@ final class CommitRequest implements AutoCloseable {
   private static final int MAX_CHANGES = 10_000;
 
   private static final int MAX_SIZE_DIGITS = 18;
-  private static final int MAX_PATH_BYTES = io.tensorhold.server.base.Limits.NAME_BYTES;
+  private static final int MAX_PATH_BYTES = Limits.NAME_BYTES;
 
   private static final Set<String> FIELDS =
       Set.of("summary", "description", "parentCommit", "path", "encoding", "oid", "size");
@@ -106,6 +107,13 @@ final class CommitRequest implements AutoCloseable {
     }
     if (commit.getTitle().isEmpty()) {
       throw invalid("it has no line \"header\" with a summary");
+    }
+    int chars = commit.getTitle().length() + commit.getDescription().length();
+    if (chars > Limits.COMMIT_CHARS) { // as the seal would, but before anything is written
+      throw new TensorholdException(
+          "LIMIT",
+          "characters of a commit's title and description: value=%d limit=%d"
+              .formatted(chars, Limits.COMMIT_CHARS));
     }
   }
 

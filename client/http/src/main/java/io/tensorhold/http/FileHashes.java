@@ -45,12 +45,12 @@ final class FileHashes implements AutoCloseable {
       Executors.newSingleThreadExecutor(Thread.ofPlatform().daemon().name("http-hashes").factory());
 
   /** By commit and path. Not by ETag, which for some states consists of checksums alone. */
-  private final Map<List<String>, UploadedFile> known = new LinkedHashMap<>(16, 0.75f, true);
+  private final Map<String, UploadedFile> known = new LinkedHashMap<>(16, 0.75f, true);
 
   /** Those that read much hold their turns for seconds: an address has two, the rest don't wait. */
   private final Shares longListings = new Shares(4);
 
-  private final Set<List<String>> queued = new HashSet<>();
+  private final Set<String> queued = new HashSet<>();
 
   private final HeldDescriptions descriptions;
 
@@ -158,8 +158,13 @@ final class FileHashes implements AutoCloseable {
     return all;
   }
 
-  static List<String> key(Revision revision, ModelFile file) {
-    return List.of(revision.commit(), file.name());
+  static String key(Revision revision, ModelFile file) {
+    return key(revision.commit(), file.name());
+  }
+
+  /** One text, which hash maps can order: see {@link Hash#ORDER}. */
+  static String key(String commit, String path) {
+    return commit + "/" + path;
   }
 
   /** The stored or cached hash of a file; none if it has to be computed. */
@@ -194,7 +199,7 @@ final class FileHashes implements AutoCloseable {
     };
   }
 
-  private synchronized void cache(List<String> key, UploadedFile hashes) {
+  private synchronized void cache(String key, UploadedFile hashes) {
     known.put(key, hashes);
     if (known.size() > KEPT) {
       known.remove(known.keySet().iterator().next());
@@ -207,7 +212,7 @@ final class FileHashes implements AutoCloseable {
   }
 
   private synchronized void readLater(Revision revision, ModelFile file) {
-    List<String> key = key(revision, file);
+    String key = key(revision, file);
     if (queued.size() >= MAX_QUEUED || queued.contains(key)) {
       return;
     }

@@ -7,10 +7,17 @@ import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
+import java.util.Comparator;
 import java.util.HexFormat;
 
 /** SHA-256 of several things in a row. */
 final class Hash {
+  /**
+   * For maps of hashes that callers list. They can choose many of one hash code, with which a hash
+   * map of keys that it can't order takes quadratic time.
+   */
+  static final Comparator<ByteString> ORDER = ByteString.unsignedLexicographicalComparator();
+
   private final MessageDigest digest;
 
   Hash() {

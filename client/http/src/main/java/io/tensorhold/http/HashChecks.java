@@ -11,7 +11,6 @@ import java.security.DigestOutputStream;
 import java.security.MessageDigest;
 import java.util.Collection;
 import java.util.LinkedHashMap;
-import java.util.List;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
 
@@ -29,7 +28,7 @@ final class HashChecks {
   private static final int KEPT = 16_384;
 
   /** Whether the listed hash is right, by commit and path; least recently used first. */
-  private final Map<List<String>, Boolean> verdicts = new LinkedHashMap<>(16, 0.75f, true);
+  private final Map<String, Boolean> verdicts = new LinkedHashMap<>(16, 0.75f, true);
 
   /** The check of one download. Not thread-safe. */
   final class Check {
@@ -101,7 +100,7 @@ final class HashChecks {
    * @param awaited throws if the answer is needed no longer
    */
   boolean isTrue(Revision revision, ModelFile file, CommitGate.Check awaited) throws IOException {
-    List<String> key = FileHashes.key(revision, file);
+    String key = FileHashes.key(revision, file);
     Boolean right = verdict(key);
     if (right == null) {
       UploadedFile listed = revision.hashes(file);
@@ -126,14 +125,14 @@ final class HashChecks {
 
   /** Notes the files of a new commit that it has kept, and that were found true before. */
   void trust(String commit, Collection<String> paths) {
-    paths.forEach(path -> keep(List.of(commit, path), true));
+    paths.forEach(path -> keep(FileHashes.key(commit, path), true));
   }
 
-  private synchronized @Nullable Boolean verdict(List<String> key) {
+  private synchronized @Nullable Boolean verdict(String key) {
     return verdicts.get(key);
   }
 
-  private synchronized void keep(List<String> key, boolean right) {
+  private synchronized void keep(String key, boolean right) {
     verdicts.put(key, right);
     if (verdicts.size() > KEPT) {
       verdicts.remove(verdicts.keySet().iterator().next());

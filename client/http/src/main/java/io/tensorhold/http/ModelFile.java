@@ -16,6 +16,8 @@ import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
 import java.util.ArrayList;
+import java.util.Comparator;
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -192,7 +194,10 @@ record ModelFile(String name, List<Own> own, List<Part> parts, long bytes) {
   private static ModelFile gguf(
       ModelHandle model, ByteBuffer content, Part entries, Map<String, Parameter> tensors)
       throws IOException {
-    Map<TensorSpec, Codec> stored = new LinkedHashMap<>();
+    Map<String, Integer> places = new HashMap<>();
+    tensors.keySet().forEach(name -> places.put(name, places.size()));
+    Map<TensorSpec, Codec> stored = // see Hash.ORDER
+        new TreeMap<>(Comparator.comparingInt(spec -> places.getOrDefault(spec.name(), -1)));
     tensors.forEach(
         (name, tensor) ->
             stored.put(

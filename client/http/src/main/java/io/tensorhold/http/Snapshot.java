@@ -81,7 +81,7 @@ final class Snapshot {
   private final Map<String, UploadedFile> uploaded = new HashMap<>();
 
   /** The first file that was uploaded with each SHA-256. */
-  private final Map<ByteString, ModelFile> bySha256 = new HashMap<>();
+  private final Map<ByteString, ModelFile> bySha256 = new TreeMap<>(Hash.ORDER);
 
   private final Map<Encoded, BlockStamps> sums = new ConcurrentHashMap<>();
 
@@ -92,8 +92,7 @@ final class Snapshot {
   private final boolean withWrites;
 
   /** Of files with many blocks, by path and whether they have last writes. */
-  private final Map<List<Object>, CompletableFuture<String>> fingerprints =
-      new ConcurrentHashMap<>();
+  private final Map<String, CompletableFuture<String>> fingerprints = new ConcurrentHashMap<>();
 
   /** Tensors whose {@link #sums} are complete. */
   private final Set<Encoded> measured = ConcurrentHashMap.newKeySet();
@@ -262,7 +261,7 @@ final class Snapshot {
     return blocks(file) > QUICK_BLOCKS
         ? fingerprints
             .computeIfAbsent(
-                List.of(file.name(), writes),
+                writes + "/" + file.name(),
                 _ -> PlatformThreads.start("http-etag", () -> hash(file, writes)))
             .join()
         : hash(file, writes);

@@ -27,7 +27,7 @@ public final class NextEdition implements AutoCloseable {
         model.model().getSpec().getParametersList().stream()
             .filter(one -> one.getParentsCount() > 0 && one.getParents(0).getVersion() == base)
             .map(ParameterSpec::getId)
-            .collect(Collectors.toUnmodifiableSet());
+            .collect(Collectors.toSet()); // an unmodifiable one is slow with equal hash codes
   }
 
   /** What takes the pushes. */

@@ -108,14 +108,16 @@ public final class ModelHyper {
    * @param changed since, as {@link #groups} gives them
    */
   public static ModelHyper of(ModelSpec spec, List<HyperGroup> changed) {
-    Map<OptimizerSpec, Optional<UpdateRule>> rules = new HashMap<>();
+    Map<String, Optional<UpdateRule>> rules = new HashMap<>();
+    String common = OptimizerCheck.key(spec.getOptimizer());
     List<Optional<UpdateRule>> created = new ArrayList<>(spec.getParametersCount());
     for (int i = 0; i < spec.getParametersCount(); i++) {
       boolean computable = Codec.ofId(spec.getParameters(i).getCodecValue()).computable();
+      OptimizerSpec one = optimizer(spec, i);
+      String key = spec.getParameters(i).hasOptimizer() ? OptimizerCheck.key(one) : common;
       created.add(
           computable
-              ? rules.computeIfAbsent(
-                  optimizer(spec, i), one -> Optional.ofNullable(OptimizerCheck.rule(one)))
+              ? rules.computeIfAbsent(key, _ -> Optional.ofNullable(OptimizerCheck.rule(one)))
               : Optional.empty());
     }
     List<Map<String, Double>> none = Collections.nCopies(created.size(), Map.of());
@@ -365,12 +367,13 @@ public final class ModelHyper {
   ModelSpec applied() {
     Map<String, Double> shared = shared();
     ModelSpec.Builder applied = spec.toBuilder().setOptimizer(with(spec.getOptimizer(), shared));
-    Map<List<Object>, OptimizerSpec> made = new HashMap<>();
+    Map<String, OptimizerSpec> made = new HashMap<>();
     for (int i = 0; i < created.size(); i++) {
       if (differs(i, shared)) {
         OptimizerSpec before = optimizer(spec, i);
         Map<String, Double> own = changes.get(i);
-        OptimizerSpec changed = made.computeIfAbsent(List.of(before, own), _ -> with(before, own));
+        OptimizerSpec changed =
+            made.computeIfAbsent(own + OptimizerCheck.key(before), _ -> with(before, own));
         applied.setParameters(i, spec.getParameters(i).toBuilder().setOptimizer(changed).build());
       }
     }

@@ -12,6 +12,7 @@ import io.tensorhold.proto.v1.OptimizerSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import java.nio.charset.StandardCharsets;
 import org.jspecify.annotations.Nullable;
 
 /** Validation of the optimizers of a model and its parameters, which also sets the defaults. */
@@ -130,5 +131,10 @@ public final class OptimizerCheck {
 
   private static Refusal refusal(String message) {
     return new Refusal(Reason.OPTIMIZER_INVALID, message);
+  }
+
+  /** A key for hash maps. They can order texts, so equal hash codes take no quadratic time. */
+  public static String key(OptimizerSpec spec) {
+    return spec.toByteString().toString(StandardCharsets.ISO_8859_1);
   }
 }

@@ -19,11 +19,11 @@ import io.tensorhold.server.catalog.log.CatalogModel;
 import io.tensorhold.wire.VisibleText;
 import java.util.BitSet;
 import java.util.Collection;
-import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.TreeSet;
 import java.util.function.Function;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
@@ -96,7 +96,7 @@ public final class StoredModel {
     }
 
     private static int rules(ModelSpec spec) {
-      Set<ByteString> distinct = new HashSet<>();
+      Set<ByteString> distinct = new TreeSet<>(ByteString.unsignedLexicographicalComparator());
       for (ParameterSpec parameter : spec.getParametersList()) {
         if (parameter.hasOptimizer()) {
           distinct.add(parameter.getOptimizer().toByteString());

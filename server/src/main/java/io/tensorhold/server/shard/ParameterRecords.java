@@ -36,18 +36,22 @@ public final class ParameterRecords {
   /** The records of all parameters by id, in the order of the specification. */
   public static Map<Long, ParameterRecord> of(Model model) {
     Map<Long, ParameterRecord> records = new LinkedHashMap<>();
-    Map<OptimizerSpec, Optional<UpdateRule>> rules = new HashMap<>();
+    Map<String, Optional<UpdateRule>> rules = new HashMap<>();
     Function<OptimizerSpec, Optional<UpdateRule>> rule =
         spec ->
             Optional.ofNullable(
                 StaleGradientCheck.rule(model.getSpec(), OptimizerCheck.rule(spec)));
+    String common = OptimizerCheck.key(model.getSpec().getOptimizer());
     RoundRule rounds = rounds(model.getSpec());
     for (ParameterSpec spec : model.getSpec().getParametersList()) {
       Codec codec = Codec.ofId(spec.getCodecValue());
       OptimizerSpec optimizer =
           spec.hasOptimizer() ? spec.getOptimizer() : model.getSpec().getOptimizer();
+      String key = spec.hasOptimizer() ? OptimizerCheck.key(optimizer) : common;
       UpdateRule updates =
-          codec.computable() ? rules.computeIfAbsent(optimizer, rule).orElse(null) : null;
+          codec.computable()
+              ? rules.computeIfAbsent(key, _ -> rule.apply(optimizer)).orElse(null)
+              : null;
       records.put(
           spec.getId(),
           new ParameterRecord(

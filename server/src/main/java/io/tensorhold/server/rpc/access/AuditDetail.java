@@ -10,6 +10,7 @@ import io.tensorhold.proto.v1.PauseEvictionRequest;
 import io.tensorhold.proto.v1.RenameModelRequest;
 import io.tensorhold.proto.v1.SealVersionRequest;
 import io.tensorhold.proto.v1.TagVersionRequest;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.catalog.AccessTable;
 import java.util.HexFormat;
 
@@ -58,7 +59,8 @@ final class AuditDetail {
         .formatted(fork.getBase().getVersion(), fork.getBase().getModelId());
   }
 
-  private static String quoted(String name) {
+  private static String quoted(String unchecked) {
+    String name = unchecked.substring(0, Math.min(unchecked.length(), Limits.NAME_BYTES));
     return '"' + name.replace("\\", "\\\\").replace("\"", "\\\"") + '"';
   }
 }
