@@ -67,7 +67,18 @@ print(session.core.closed)
     assert (client.pull(name)["w"] == 1).all()
 
 
-def test_a_failure_of_such_a_close_is_logged(run):
+def test_a_close_waits_in_the_thread_that_runs_hooks(run):
+    said = run("""
+def hook():
+    push = session.push(model, ones)
+    session.close()
+    print(push.done(), session.core.closed)
+client._loop.run(tensorhold._loop.in_thread(hook))
+""")
+    assert said == "True True\n"
+
+
+def test_a_failure_of_a_close_in_the_loop_is_logged(run):
     said = run("""
 bad = {"w": np.full(4, np.nan, np.float32)}
 run_in("loop", lambda: (session.push(model, bad), session.close()))

@@ -34,6 +34,20 @@ def test_later_optimizers_keep_a_frozen_layer_before_rank_0_sends_it(client, nam
         assert net.teacher.weight.equal(net.a.weight)
 
 
+@pytest.mark.parametrize("replaced", [False, True])
+def test_a_replaced_layer_is_kept_whole_and_a_converted_one_refreshed(client, name, replaced):
+    net = nn.Sequential(nn.Linear(1, 1), nn.BatchNorm1d(1).requires_grad_(False))
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    with client.join(name, 1, 2) as worker:
+        RemoteOptimizer(net, worker)
+        net[1] = copy.deepcopy(net[1]) if replaced else net[1].double()
+        client.push(
+            name, dict.fromkeys(("1.weight", "1.running_var"), torch.full([1], 7.0).numpy())
+        )
+        RemoteOptimizer(net, worker)
+        assert net[1].weight == net[1].running_var == (1 if replaced else 7)
+
+
 def test_an_overflow_is_an_empty_step_that_other_ssp_ranks_can_count_on(client, name):
     net = nn.Linear(1, 1, bias=False)
     nn.init.zeros_(net.weight)

@@ -20,7 +20,7 @@ from multiprocessing import util
 from types import FrameType
 from typing import Any, ClassVar, Protocol, TypeVar
 
-from tensorhold._threads import IoThread, OwnThread, require_free_to_wait, runs_in
+from tensorhold._threads import IoThread, in_io_thread, require_free_to_wait
 
 T = TypeVar("T")
 
@@ -97,7 +97,7 @@ class Started(concurrent.futures.Future[T]):
         if not self.done():
             self._thread.require_process()
             self._thread.loop.call_soon_threadsafe(self._cancel_task)
-            if not runs_in(IoThread):
+            if not in_io_thread():
                 concurrent.futures.wait([self])
         return self.cancelled()
 
@@ -453,7 +453,7 @@ async def in_thread(work: Callable[[], T]) -> T:
         except BaseException as failure:
             result.set_exception(failure)
 
-    OwnThread(target=run, name="tensorhold-work", daemon=True).start()
+    threading.Thread(target=run, name="tensorhold-work", daemon=True).start()
     return await uninterrupted(asyncio.wrap_future(result))
 
 

@@ -20,19 +20,15 @@ logger = logging.getLogger("tensorhold")
 _own = threading.local()
 
 
-class OwnThread(threading.Thread):
-    """A thread that some call of the client waits for."""
+class IoThread(threading.Thread):
+    """A thread that any call may wait for: that of the loop, or of a stream."""
 
 
-class IoThread(OwnThread):
-    """One that any call may wait for: that of the loop, or of a stream."""
-
-
-def runs_in(kind: type[OwnThread]) -> bool:
+def in_io_thread() -> bool:
     """Whether the caller runs in such a thread, or in one that `Thread.start` may wait for."""
     current = threading.current_thread()
     if not isinstance(current, threading._DummyThread):
-        return isinstance(current, kind)
+        return isinstance(current, IoThread)
     frame = sys._getframe()  # a thread is registered only once it has started
     while frame.f_back is not None:
         frame = frame.f_back
@@ -41,7 +37,7 @@ def runs_in(kind: type[OwnThread]) -> bool:
 
 def require_free_to_wait() -> None:
     """Raises in a thread that the awaited work may need."""
-    if runs_in(IoThread):
+    if in_io_thread():
         raise RuntimeError(
             "a synchronous call in the client's own thread would wait for itself: make it outside "
             "of callbacks and finalizers"
@@ -56,11 +52,11 @@ def wait_for(futures: Iterable[concurrent.futures.Future[Any]]) -> None:
 
 
 def closes(close: Callable[P, None]) -> Callable[P, None]:
-    """Has a method run in the background, and log its failure, if an OwnThread calls it."""
+    """Has a method run in the background, and log its failure, if an IoThread calls it."""
 
     @functools.wraps(close)
     def anywhere(*args: P.args, **kwargs: P.kwargs) -> None:
-        if runs_in(OwnThread):
+        if in_io_thread():
             _close_later(close.__qualname__, lambda: close(*args, **kwargs))
         else:
             close(*args, **kwargs)

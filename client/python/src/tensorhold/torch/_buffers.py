@@ -156,8 +156,8 @@ class Buffers:
         if worker.rank > 0 and worker.model.consistency in ("bsp", "ssp"):
             self._writes = {}
             self._note_writes(self.held())
-            for key in by_hand.keys() & self._writes.keys() - taken.keys():
-                self._writes[key] = by_hand[key], -1  # for the next optimizer, too
+        self._kept = by_hand.keys() - taken.keys()
+        """What further optimizers keep too, until a step: rank 0 has sent its own by then."""
         edits.buffers = self
         if self._may_count:
             self._settle(self._changed())
@@ -196,17 +196,13 @@ class Buffers:
         if not self._writes:
             return {}
         held = {name: one for name, one in self.held().items() if has_elements(one)}
-        names = self._set_by_hand(held)
-        frozen = {
-            name
-            for name, one in held.items()
-            if isinstance(one, Parameter) and not one.requires_grad and not self._is_trained(name)
-        }
-        for name in frozen & self._writes.keys():
-            if held[name].data_ptr() != self._writes[name][0]:  # its layer was replaced
-                names.add(name)
+        written = self._set_by_hand(held)
+        untrained = {k for k, one in held.items() if not (one.requires_grad or self._is_trained(k))}
         if self._edits.diloco is not None:  # inner steps write to the others
-            names &= frozen
+            written = {name for name in written & untrained if isinstance(held[name], Parameter)}
+        owners = _owners(self._modules)
+        replaced = {name for name in untrained if owners.get(name) != self._first_owners.get(name)}
+        names = written | replaced | (self._kept & held.keys())
         return {name: held[name].data_ptr() for name in names}
 
     def before_step(self) -> None:
@@ -308,6 +304,7 @@ class Buffers:
             latest.stepped()
             return
         self.viewed.clear()
+        self._kept.clear()
         self._note_writes(self._edits.tensors)
         idle = self._sending is None or self._sending.done()
         if self._may_count and idle and time.monotonic() >= self._next:
