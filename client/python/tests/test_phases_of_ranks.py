@@ -48,6 +48,22 @@ def test_a_replaced_layer_is_kept_whole_and_a_converted_one_refreshed(client, na
         assert net[1].weight == net[1].running_var == (1 if replaced else 7)
 
 
+@pytest.mark.parametrize("stale", [False, True])
+def test_the_first_step_warns_of_frozen_weights_that_were_stored_since(
+    client, name, stale, recwarn
+):
+    nets = [nn.Sequential(nn.Linear(1, 1), nn.Linear(1, 1).requires_grad_(False)) for _ in "ab"]
+    options = {"consistency": "ssp", "workers": 2, "staleness": 5}
+    create_from_module(client, name, nets[0], optimizer=PLAIN, **options)
+    with client.join(name, 1, 2) as worker:
+        optimizer = RemoteOptimizer(nets[1].bfloat16(), worker)
+        if stale:
+            client.push(name, {"1.bias": torch.full([1], 7.0).numpy()})
+        optimizer.step()
+    said = [str(one.message) for one in recwarn if "of the frozen" in str(one.message)]
+    assert ["1.bias" in one for one in said] == [True] * stale
+
+
 def test_an_overflow_is_an_empty_step_that_other_ssp_ranks_can_count_on(client, name):
     net = nn.Linear(1, 1, bias=False)
     nn.init.zeros_(net.weight)

@@ -24,16 +24,19 @@ from tensorhold import aio
 from tensorhold._catalog import Catalog
 from tensorhold._copy import differing
 from tensorhold._loop import Started, in_thread
+from tensorhold._threads import in_io_thread
 from tensorhold._waits import training_status
 from tensorhold.errors import (
     InvalidError,
     SessionExpiredError,
     StaleError,
+    TensorholdError,
     UnavailableError,
     UnknownError,
     error,
 )
 from tensorhold.model import Model
+from tensorhold.torch._bulk import same
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled, writes
 from tensorhold.torch._loading import has_post_hooks, load_copies, state_of, warn_of_transformed
@@ -126,6 +129,7 @@ class Buffers:
             self.overwritten = self._take_over(taken)
             """Names of the tensors that had other values than the model."""
         self._taken: Iterable[str] = self.overwritten
+        self._unconfirmed = set(self.overwritten)
         if module is not None and self.overwritten:
             filled = {key for key in state if names.get(key, key) in worker.model}
             tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))
@@ -228,6 +232,27 @@ class Buffers:
                 stacklevel=3,
             )
 
+    def _warn_of_stale(self) -> None:
+        """Tells after the first step of frozen tensors that rank 0 has stored since their pull."""
+        if not self._unconfirmed or self._writes is None or in_io_thread():
+            return
+        names, self._unconfirmed, held = self._unconfirmed, set(), self.held()
+        for name in sorted(names & held.keys() - self._set_by_hand(held)):
+            own = held[name]
+            if isinstance(own, Parameter) and not own.requires_grad and has_elements(own):
+                stored = own.detach().to("cpu", copy=True)
+                try:
+                    self._take_over({name: stored})
+                except TensorholdError:  # the step is made all the same
+                    return
+                if not self._is_trained(name) and not same(stored, own.cpu()):
+                    warnings.warn(
+                        f"this rank has other values of the frozen {name} than rank 0 has stored: "
+                        f"call pull_state_dict, and put a barrier before workers join again",
+                        stacklevel=1,
+                    )
+                    return
+
     def held(self) -> dict[str, torch.Tensor]:
         """All tensors of the worker, by their names in the model."""
         if _IN_STATE_DICT.get():  # a hook of the module asks, which this would call again
@@ -305,6 +330,7 @@ class Buffers:
             return
         self.viewed.clear()
         self._kept.clear()
+        self._warn_of_stale()
         self._note_writes(self._edits.tensors)
         idle = self._sending is None or self._sending.done()
         if self._may_count and idle and time.monotonic() >= self._next:
