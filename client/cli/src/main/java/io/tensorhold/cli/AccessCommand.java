@@ -109,6 +109,14 @@ final class AccessCommand implements Callable<Integer> {
     }
   }
 
+  /** Refuses a token as a name, which would stand in the audit log and in the metrics. */
+  static void requireIdentity(String name) {
+    if (Main.TOKEN.matcher(name).find()) {
+      throw new CliFailure(
+          "NAME is a token: give its identity, which `access whoami` shows with it");
+    }
+  }
+
   private static Grant grant(Permission permission, String models) {
     return Grant.newBuilder().setPermission(permission).setModels(models).build();
   }
@@ -221,6 +229,7 @@ final class AccessCommand implements Callable<Integer> {
 
     @Override
     public Integer call() {
+      requireIdentity(name);
       if (days < 0) {
         throw new CliFailure("--days: value=%d allowed=0 or more".formatted(days));
       }
@@ -266,6 +275,7 @@ final class AccessCommand implements Callable<Integer> {
 
     @Override
     public Integer call() {
+      requireIdentity(what.name);
       return change(
           globals,
           "%s may %s".formatted(what.name, what.text()),
@@ -288,6 +298,7 @@ final class AccessCommand implements Callable<Integer> {
 
     @Override
     public Integer call() {
+      requireIdentity(what.name);
       String left;
       List<Server> unconfirmed = new ArrayList<>();
       try (TensorholdClient client = globals.connect()) {

@@ -57,6 +57,7 @@ final class AccessLimitCommand implements Callable<Integer> {
 
   @Override
   public Integer call() {
+    AccessCommand.requireIdentity(name);
     IdentityLimits.Builder limits = IdentityLimits.newBuilder();
     if (models != null) {
       limits.setModels(models);

@@ -102,9 +102,19 @@ class ScriptedCommandsTest {
   @Test
   void aTokenInPlaceOfANameOrAFileIsNeitherSentNorPrinted() {
     String token = BearerToken.random();
-    assertThat(RanCommand.of("access", "revoke", token, server).err())
-        .contains("is a token")
-        .doesNotContain(token);
+    for (String command :
+        new String[] {
+          "revoke T",
+          "grant T operate",
+          "withdraw T operate",
+          "limit T --models=1",
+          "token create T"
+        }) {
+      String line = "access " + command.replace("T", token) + " " + server;
+      assertThat(RanCommand.of(line.split(" ", -1)).err())
+          .contains("is a token")
+          .doesNotContain(token);
+    }
     assertThat(RanCommand.of("ls", "--token-file=" + token, server).err())
         .contains("is a token")
         .doesNotContain(token);

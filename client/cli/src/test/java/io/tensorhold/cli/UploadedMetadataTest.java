@@ -79,4 +79,12 @@ class UploadedMetadataTest extends Uploading {
     done("load", folder.toString(), "--name=named-loaded");
     assertThat(hub.download("named-loaded", "main")).containsOnlyKeys(WEIGHTS);
   }
+
+  @Test
+  void anEmptyKeyTiesNothing() throws Exception {
+    String name = created("tied/nameless");
+    Map<String, byte[]> files = Map.of(WEIGHTS, weights("{\"\": \"embedding\"}"));
+    hub.commit(name, files).json();
+    assertSame("download", hub.download(name, "main"), files);
+  }
 }

@@ -74,6 +74,7 @@ final class TiedWeights {
     }
     spec.getAliasesList().forEach(alias -> metadata.remove(alias.getName()));
     spec.getFilesList().forEach(file -> metadata.remove(file.getName()));
+    metadata.remove(""); // no tensor can have that name
     requireFew(spec.getAliasesCount() + metadata.size());
     List<String> keys = List.copyOf(metadata.keySet());
     try {

@@ -39,7 +39,7 @@ public final class MetricsEndpoint implements AutoCloseable {
   private static final long ACCEPT_PAUSE_NANOS = TimeUnit.MILLISECONDS.toNanos(100);
 
   private final StatusPages pages;
-  private final PrometheusScrapeHandler metrics;
+  private final Scrapes scrapes;
   private final @Nullable ServerSocket server;
   private final @Nullable Thread accepting;
   private final Set<Socket> open = ConcurrentHashMap.newKeySet();
@@ -52,7 +52,7 @@ public final class MetricsEndpoint implements AutoCloseable {
    */
   public MetricsEndpoint(@Nullable InetSocketAddress listen, StatusPages pages) throws IOException {
     this.pages = pages;
-    this.metrics = new PrometheusScrapeHandler(pages.registry());
+    this.scrapes = new Scrapes(new PrometheusScrapeHandler(pages.registry()));
     if (listen == null) {
       server = null;
       accepting = null;
@@ -119,11 +119,11 @@ public final class MetricsEndpoint implements AutoCloseable {
       inTime = closeAfter(client, ANSWER_SECONDS);
       String path = exchange.getRequestPath();
       if (path.equals("/metrics")) {
-        metrics.handleRequest(exchange); // in the format that is asked for
+        scrapes.answer(exchange, client);
       } else {
         exchange.answer(Objects.requireNonNullElseGet(pages.page(path), StatusPages::notFound));
+        exchange.writeTo(client.getOutputStream());
       }
-      exchange.writeTo(client.getOutputStream());
     } catch (IOException | IllegalArgumentException e) {
       log.debug("metrics.listen: the request of {} ends", client.getInetAddress(), e);
     } catch (RuntimeException e) {
@@ -168,5 +168,6 @@ public final class MetricsEndpoint implements AutoCloseable {
       }
       open.forEach(MetricsEndpoint::close);
     }
+    scrapes.close();
   }
 }

@@ -70,6 +70,10 @@ final class MetricsExchange
     body.writeBytes(page.text().getBytes(StandardCharsets.UTF_8));
   }
 
+  int bodyBytes() {
+    return body.size();
+  }
+
   void writeTo(OutputStream out) throws IOException {
     String reason =
         switch (status) {
