@@ -46,4 +46,17 @@ class WorkerWarningsTest {
     }
     assertThat(client.pullFloats(model.parameter("w"))).containsExactly(-2);
   }
+
+  @Test
+  void stepsThatTheRankHadMadeBefore() {
+    ModelHandle model =
+        client.create(new NewModel("from one").tensor("w", 1).optimizer("sgd", Map.of("lr", 1.0)));
+    var ones = Map.of(model.parameter("w"), MemorySegment.ofArray(new float[] {1}));
+    for (int epoch = 0; epoch < 2; epoch++) {
+      try (Worker worker = client.joinModel(model.name(), 0, 0)) {
+        assertThat(warnings(Worker.class, () -> worker.step(1, ones).join())).isEqualTo(epoch);
+        assertThat(warnings(Worker.class, () -> worker.step(2, ones).join())).isZero();
+      }
+    }
+  }
 }
