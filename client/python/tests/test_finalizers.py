@@ -70,6 +70,7 @@ print(session.core.closed)
 def test_a_close_waits_in_the_thread_that_runs_hooks(run):
     said = run("""
 def hook():
+    tensorhold._threads.IN_STATE_DICT.set(True)
     push = session.push(model, ones)
     session.close()
     print(push.done(), session.core.closed)

@@ -9,7 +9,7 @@ import torch
 from test_habits import PLAIN
 from torch import nn
 
-from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
+from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module, pull_state_dict
 
 pytestmark = pytest.mark.long
 
@@ -46,6 +46,10 @@ def test_a_replaced_layer_is_kept_whole_and_a_converted_one_refreshed(client, na
         )
         RemoteOptimizer(net, worker)
         assert net[1].weight == net[1].running_var == (1 if replaced else 7)
+        pull_state_dict(client, name, net)
+        client.push(name, {"1.weight": torch.full([1], 9.0).numpy()})
+        RemoteOptimizer(net, worker)
+        assert net[1].weight == 9
 
 
 @pytest.mark.parametrize("stale", [False, True])

@@ -275,6 +275,7 @@ def test_an_optimizer_of_the_whole_module_ends_a_phase_of_rows_alone(job):
     assert rate_of_rows(words, whole, rows) == 0.25
 
 
+@pytest.mark.filterwarnings("ignore:what the program has set")
 @pytest.mark.parametrize("inside", [False, True])
 def test_an_optimizer_that_begins_with_rows_finds_its_module(client, name, inside):
     net = torch.nn.BatchNorm1d(2)

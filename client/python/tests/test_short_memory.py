@@ -49,7 +49,7 @@ def test_ranks_step_though_their_gradients_do_not_fit(short_server, clip_norm):
 
 
 def test_ranks_are_told_of_other_tensors_that_do_not_fit(short_server, name):
-    values = np.ones(1 << 22, np.float32)
+    values = np.ones(12 << 20, np.float32)  # no shard's part fits
     with tensorhold.connect(short_server.address, deadline=60) as client:
         shapes = dict.fromkeys("xy", values.shape)
         client.create_model(name, shapes, optimizer="sgd", consistency="bsp", workers=2)

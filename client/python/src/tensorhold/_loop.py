@@ -20,7 +20,7 @@ from multiprocessing import util
 from types import FrameType
 from typing import Any, ClassVar, Protocol, TypeVar
 
-from tensorhold._threads import IoThread, in_io_thread, require_free_to_wait
+from tensorhold._threads import IoThread, WorkThread, in_io_thread, require_free_to_wait
 
 T = TypeVar("T")
 
@@ -453,7 +453,7 @@ async def in_thread(work: Callable[[], T]) -> T:
         except BaseException as failure:
             result.set_exception(failure)
 
-    threading.Thread(target=run, name="tensorhold-work", daemon=True).start()
+    WorkThread(target=run, name="tensorhold-work", daemon=True).start()
     return await uninterrupted(asyncio.wrap_future(result))
 
 

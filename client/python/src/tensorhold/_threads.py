@@ -12,6 +12,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from typing import Any, ParamSpec
 
 P = ParamSpec("P")
@@ -19,9 +20,16 @@ P = ParamSpec("P")
 logger = logging.getLogger("tensorhold")
 _own = threading.local()
 
+IN_STATE_DICT = ContextVar("in_state_dict", default=False)
+"""Set for calls of the client from a module's `state_dict()`, while buffers are compared."""
+
 
 class IoThread(threading.Thread):
     """A thread that any call may wait for: that of the loop, or of a stream."""
+
+
+class WorkThread(threading.Thread):
+    """One that a single call waits for. It also runs hooks of modules, which may use the client."""
 
 
 def in_io_thread() -> bool:
@@ -52,11 +60,12 @@ def wait_for(futures: Iterable[concurrent.futures.Future[Any]]) -> None:
 
 
 def closes(close: Callable[P, None]) -> Callable[P, None]:
-    """Has a method run in the background, and log its failure, if an IoThread calls it."""
+    """Has a method run in the background, and log its failure, in a callback or finalizer."""
 
     @functools.wraps(close)
     def anywhere(*args: P.args, **kwargs: P.kwargs) -> None:
-        if in_io_thread():
+        works = isinstance(threading.current_thread(), WorkThread)
+        if in_io_thread() or (works and not IN_STATE_DICT.get()):
             _close_later(close.__qualname__, lambda: close(*args, **kwargs))
         else:
             close(*args, **kwargs)

@@ -12,7 +12,7 @@ import time
 import warnings
 import weakref
 from collections.abc import Awaitable, Container, Iterable, Mapping
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 from functools import partial
 from typing import NamedTuple
 
@@ -24,7 +24,7 @@ from tensorhold import aio
 from tensorhold._catalog import Catalog
 from tensorhold._copy import differing
 from tensorhold._loop import Started, in_thread
-from tensorhold._threads import in_io_thread
+from tensorhold._threads import IN_STATE_DICT, in_io_thread
 from tensorhold._waits import training_status
 from tensorhold.errors import (
     InvalidError,
@@ -62,9 +62,8 @@ EXACT_BYTES = 64 << 20
 """Of parameters that such a look compares whole, in turns; it samples the others."""
 SLOWEST_RATE = 10 << 20
 """Bytes a second. A push that is slower has waited for a server, which is no cost of the look."""
-
-_IN_STATE_DICT = ContextVar("in_state_dict", default=False)
-"""Set for calls of the client from a module's `state_dict()`, while buffers are compared."""
+COMPARED_FROZEN = 16
+"""Tensors that a rank compares with the store after its first step, while the others wait."""
 
 
 class _Change(NamedTuple):
@@ -148,6 +147,8 @@ class Buffers:
         """Names that the module has got since the model was created of it."""
         self._trained_first = trained
         self._first_owners = _owners(self._modules)
+        self._pulled_into = dict(self._first_owners)
+        """The layer that had each tensor when the store gave its values."""
         self._left_out = edits.told
         """Names of what the model has no place for, and the program was told of."""
         self._turn = asyncio.Lock()
@@ -161,7 +162,7 @@ class Buffers:
             self._writes = {}
             self._note_writes(self.held())
         self._kept = by_hand.keys() - taken.keys()
-        """What further optimizers keep too, until a step: rank 0 has sent its own by then."""
+        """What further optimizers keep too, until a step or a pull."""
         edits.buffers = self
         if self._may_count:
             self._settle(self._changed())
@@ -179,7 +180,10 @@ class Buffers:
     def note_pulled(self, filled: Filled) -> None:
         """Keeps a pull from counting as written by the program, on ranks that send nothing."""
         if self._writes is not None:
-            self._note_writes({name: one for name, one in self.held().items() if filled(one)})
+            pulled = {name: one for name, one in self.held().items() if filled(one)}
+            self._note_writes(pulled)
+            self._kept.difference_update(pulled)
+            self._pulled_into |= {k: v for k, v in _owners(self._modules).items() if k in pulled}
 
     def _set_by_hand(self, tensors: Mapping[str, torch.Tensor]) -> set[str]:
         """Names of those that the program has written to since the store gave their values.
@@ -205,7 +209,7 @@ class Buffers:
         if self._edits.diloco is not None:  # inner steps write to the others
             written = {name for name in written & untrained if isinstance(held[name], Parameter)}
         owners = _owners(self._modules)
-        replaced = {name for name in untrained if owners.get(name) != self._first_owners.get(name)}
+        replaced = {name for name in untrained if owners.get(name) != self._pulled_into.get(name)}
         names = written | replaced | (self._kept & held.keys())
         return {name: held[name].data_ptr() for name in names}
 
@@ -237,25 +241,30 @@ class Buffers:
         if not self._unconfirmed or self._writes is None or in_io_thread():
             return
         names, self._unconfirmed, held = self._unconfirmed, set(), self.held()
-        for name in sorted(names & held.keys() - self._set_by_hand(held)):
-            own = held[name]
-            if isinstance(own, Parameter) and not own.requires_grad and has_elements(own):
-                stored = own.detach().to("cpu", copy=True)
-                try:
-                    self._take_over({name: stored})
-                except TensorholdError:  # the step is made all the same
-                    return
-                if not self._is_trained(name) and not same(stored, own.cpu()):
-                    warnings.warn(
-                        f"this rank has other values of the frozen {name} than rank 0 has stored: "
-                        f"call pull_state_dict, and put a barrier before workers join again",
-                        stacklevel=1,
-                    )
-                    return
+        frozen = [
+            name
+            for name in sorted(names & held.keys() - self._set_by_hand(held))
+            if isinstance(one := held[name], Parameter)
+            and has_elements(one)
+            and not (one.requires_grad or self._is_trained(name))
+        ]
+        for name in frozen[:: 1 + len(frozen) // COMPARED_FROZEN]:
+            stored = held[name].detach().to("cpu", copy=True)
+            try:
+                self._take_over({name: stored})
+            except TensorholdError:  # the step is made all the same
+                return
+            if not same(stored, held[name].cpu()):
+                warnings.warn(
+                    f"this rank has other values of the frozen {name} than rank 0 has stored: "
+                    f"call pull_state_dict, and put a barrier before workers join again",
+                    stacklevel=1,
+                )
+                return
 
     def held(self) -> dict[str, torch.Tensor]:
         """All tensors of the worker, by their names in the model."""
-        if _IN_STATE_DICT.get():  # a hook of the module asks, which this would call again
+        if IN_STATE_DICT.get():  # a hook of the module asks, which this would call again
             return {}
         edits, model = self._edits, self._core.model
         state = {key: one for key, one in _state(self._modules).items() if _fits(model, key, one)}
@@ -345,7 +354,7 @@ class Buffers:
         Raises:
             TensorholdError: why it does not have it.
         """
-        if _IN_STATE_DICT.get():  # sending would call that hook again
+        if IN_STATE_DICT.get():  # sending would call that hook again
             return
         async with self._turn:  # after what is under way, which may fail
             # Not in the loop, which hooks of the module may wait for.
@@ -669,7 +678,7 @@ def _fits(model: Model, name: str, tensor: torch.Tensor) -> bool:
 def _state(modules: Iterable[Named]) -> dict[str, torch.Tensor]:
     """Tensors by their names in the model; the last module that has a name counts."""
     context = copy_context()
-    context.run(_IN_STATE_DICT.set, True)
+    context.run(IN_STATE_DICT.set, True)
     return {
         names.get(key, key): one
         for module, names in modules
