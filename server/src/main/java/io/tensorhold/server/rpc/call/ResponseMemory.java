@@ -31,7 +31,7 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>A client that reads nothing blocks only itself, by the bound of its connection. If several
  * such clients use up the total, the unread responses of the connection with the most are ended
- * after seconds instead of minutes.
+ * after seconds instead of minutes. Clients that read slowly take turns with those that wait.
  */
 public final class ResponseMemory {
   /**
@@ -125,9 +125,10 @@ public final class ResponseMemory {
    * Claims memory for a window that has nothing unsent; false: the claim is queued, and {@link
    * SendWindow#granted} is called later.
    *
-   * @param former its smaller claim, which ends either way; 0: none
+   * @param former its claim so far, which ends either way; 0: none
+   * @param turnOver whether other connections come first; in its own it keeps its place
    */
-  synchronized boolean claim(SendWindow<?> window, long bytes, long former) {
+  synchronized boolean claim(SendWindow<?> window, long bytes, long former, boolean turnOver) {
     Share share = window.share();
     take(window, -former);
     if (share.waiting.isEmpty()
@@ -139,7 +140,12 @@ public final class ResponseMemory {
     }
     if (former > 0) {
       share.waiting.addFirst(new Waiter(window, bytes));
-      contending.addFirst(share);
+      if (turnOver) { // it yields memory of the total, and none of its connection
+        long beyond = Math.min(bounds.connection, share.bytes + former - bounds.connection);
+        share.grown = Math.max(share.grown, beyond);
+      } else {
+        contending.addFirst(share);
+      }
     } else {
       share.waiting.add(new Waiter(window, bytes));
     }
@@ -227,6 +233,9 @@ public final class ResponseMemory {
     for (SendWindow<?> window : windows) {
       boolean largestContested = window.share() == largest;
       window.endIfUnread(largestContested ? bounds.contested : bounds.unread, largestContested);
+      if (largest != null) {
+        window.endTurn();
+      }
     }
   }
 

@@ -50,6 +50,9 @@ public class SendWindow<M> {
 
   private long claimed;
 
+  /** Whether others have waited for memory beside its claim, which then admits no more. */
+  private boolean turnOver;
+
   /** Whether a claim is in the memory's queue. */
   private boolean queued;
 
@@ -159,7 +162,7 @@ public class SendWindow<M> {
 
   private boolean fits(long bytes) {
     long after = unsent + bytes;
-    if (after <= Math.max(claimed, READY_BYTES)) {
+    if (after <= Math.max(turnOver ? 0 : claimed, READY_BYTES)) {
       return true;
     }
     if (queued || unsent >= AHEAD_BYTES) {
@@ -167,9 +170,10 @@ public class SendWindow<M> {
     }
     boolean granted;
     if (unsent > 0) { // something will be released, and call for the next message
-      granted = memory.claimAhead(this, after - claimed);
+      granted = !turnOver && memory.claimAhead(this, after - claimed);
     } else {
-      granted = memory.claim(this, after, claimed);
+      granted = memory.claim(this, after, claimed, turnOver);
+      turnOver = false;
       claimed = 0;
       queued = !granted;
     }
@@ -286,9 +290,15 @@ public class SendWindow<M> {
     freeClaim();
   }
 
+  /** Has the next message wait behind other connections. */
+  synchronized void endTurn() {
+    turnOver = claimed > 0;
+  }
+
   private void freeClaim() {
     if (claimed > 0 && (unsent <= READY_BYTES || closed)) {
       memory.free(this, claimed);
+      turnOver = false;
       claimed = 0;
     }
   }

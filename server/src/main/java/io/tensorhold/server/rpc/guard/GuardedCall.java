@@ -136,7 +136,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
   }
 
   private final class Requests extends ServerCall.Listener<ReceivedRequest<Q>> {
-    private final ServerCall.Listener<Q> plain;
+    private ServerCall.Listener<Q> plain;
     private @Nullable ReceivedRequest<Q> held;
     private boolean over;
 
@@ -180,8 +180,7 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
 
     private void refuseAll(Refusal why) {
       refuse(why);
-      end();
-      plain.onCancel();
+      end().onCancel();
     }
 
     private void pass(Q message, ReceivedRequest<Q> request) {
@@ -204,7 +203,8 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
       }
     }
 
-    private void end() {
+    /** Releases the method's listener: the transport keeps this while the client's side is open. */
+    private ServerCall.Listener<Q> end() {
       over = true;
       access.over();
       if (held != null) {
@@ -212,6 +212,9 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
         held = null;
       }
       heap.done();
+      ServerCall.Listener<Q> ended = plain;
+      plain = new ServerCall.Listener<>() {};
+      return ended;
     }
 
     @Override
@@ -224,19 +227,18 @@ final class GuardedCall<Q, A> extends SimpleForwardingServerCall<Q, A> {
     @Override
     public void onCancel() {
       if (!over) {
-        end();
-        plain.onCancel();
+        end().onCancel();
       }
     }
 
     @Override
     public void onComplete() {
       if (!over) {
-        end();
+        ServerCall.Listener<Q> ended = end();
         if (refused) { // it was ended while its method was at work
-          plain.onCancel();
+          ended.onCancel();
         } else {
-          plain.onComplete();
+          ended.onComplete();
         }
       }
     }

@@ -112,8 +112,13 @@ public final class PullStream<Q, H extends Message> implements StreamObserver<Q>
     return stream;
   }
 
-  private synchronized void end() {
-    ended = true;
+  private void end() {
+    synchronized (this) {
+      ended = true;
+    }
+    synchronized (waiting) {
+      waiting.clear(); // they count no more, and the client may keep its side of the stream open
+    }
   }
 
   private void resume() {
@@ -208,7 +213,9 @@ public final class PullStream<Q, H extends Message> implements StreamObserver<Q>
     long bytes = pull.bytes();
     synchronized (waiting) { // the window can't call for the next before it is there
       if (!waiting.isEmpty() || !window.reserve(bytes)) {
-        waiting.add(pull);
+        if (!window.ended()) {
+          waiting.add(pull);
+        }
         return;
       }
     }
@@ -248,13 +255,13 @@ public final class PullStream<Q, H extends Message> implements StreamObserver<Q>
   private void send(Pull<H> pull, Response<H> answer, long reserved) {
     durations.recordSince(pull.begun());
     window.send(answer, reserved);
-    boolean idle;
     synchronized (this) {
       inFlight--;
-      idle = inFlight == 0;
     }
-    if (idle) {
-      window.rest();
+    synchronized (waiting) { // other requests in flight may wait for anything, and for long
+      if (waiting.isEmpty()) {
+        window.rest();
+      }
     }
     completeIfOver();
     requestNext();

@@ -9,6 +9,8 @@ import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.lookup.CachedModel;
+import io.tensorhold.server.rpc.call.CallHeap;
+import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.FrameWindow;
 import io.tensorhold.server.rpc.call.FrameWindow.Response;
 import io.tensorhold.server.rpc.call.SendWindow;
@@ -25,6 +27,7 @@ import io.tensorhold.wire.frame.Frame;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -33,6 +36,12 @@ import org.jspecify.annotations.Nullable;
  * only then, from the replica that applied the push: one that has replaced it may be older.
  */
 public final class PushPullStream extends PushStream<PushHeader> {
+  /** Estimated heap of a queued acknowledgement, without its texts and blocks. */
+  private static final long QUEUED_HEAP = 512;
+
+  private static final long HEAP_UNIT = 6 << 10;
+
+  private final CallHeap heap = Call.current().heap();
   private final ServiceContext server;
   private final FrameWindow<PushPullHeader> window;
   private final Queue<Queued> queue = new ConcurrentLinkedQueue<>();
@@ -40,9 +49,16 @@ public final class PushPullStream extends PushStream<PushHeader> {
   /** Queued or being sent. The only sender starts when this leaves 0, and stops when it is 0. */
   private final AtomicInteger unsent = new AtomicInteger();
 
+  private long queuedHeap;
+  private long countedHeap;
+
   /** An acknowledgement to be sent; without blocks if {@code source} is null. */
   private record Queued(
-      PushResponse ack, @Nullable Source source, PushHeader push, long inFlightBytes) {}
+      PushResponse ack,
+      @Nullable Source source,
+      Supplier<PushHeader> push,
+      long heapBytes,
+      long inFlightBytes) {}
 
   /** Where blocks are read. A replica refuses that once it is closed. */
   private record Source(CachedModel model, ShardState replica) {}
@@ -51,7 +67,8 @@ public final class PushPullStream extends PushStream<PushHeader> {
       ServiceContext server, BlockChecks checks, StreamObserver<Frame<PushPullHeader>> out) {
     super(server, checks, DataMethods.PUSH_PULL);
     this.server = server;
-    window = new FrameWindow<>(out, server.responses(), server.errors(), this::resume, () -> {});
+    window =
+        new FrameWindow<>(out, server.responses(), server.errors(), this::resume, queue::clear);
   }
 
   /** Begins a stream. */
@@ -89,17 +106,44 @@ public final class PushPullStream extends PushStream<PushHeader> {
 
   @Override
   void acknowledge(PushResponse ack, PushHeader push, @Nullable ClientPush checked, long bytes) {
+    Queued next;
     try {
       Source source =
           checked == null || ack.hasSums()
               ? null
               : new Source(checked.model(), server.node().shard(push.getShard()).state());
-      queue.add(new Queued(ack, source, push, bytes));
+      next = queued(ack, source, push, bytes);
     } catch (RuntimeException noReplica) {
-      queue.add(new Queued(failed(ack, noReplica), null, push, bytes));
+      next = queued(failed(ack, noReplica), null, push, bytes);
     }
-    if (unsent.getAndIncrement() == 0) {
+    try {
+      count(next.heapBytes);
+    } catch (Refusal tooMany) {
+      window.fail(tooMany);
+    }
+    queue.add(next);
+    if (window.ended()) {
+      queue.clear();
+    } else if (unsent.getAndIncrement() == 0) {
       resume();
+    }
+  }
+
+  private static Queued queued(
+      PushResponse ack, @Nullable Source source, PushHeader push, long inFlightBytes) {
+    PushHeader kept = source == null ? PushHeader.getDefaultInstance() : push;
+    long heapBytes = QUEUED_HEAP + 4L * ack.getSerializedSize() + 12L * kept.getBlocksCount();
+    return new Queued(ack, source, compact(kept), heapBytes, inFlightBytes);
+  }
+
+  /** Counts the queue for the call, in whole units; only a growth can be refused. */
+  private synchronized void count(long more) {
+    queuedHeap += more;
+    for (; more > 0 && countedHeap + HEAP_UNIT <= queuedHeap; countedHeap += HEAP_UNIT) {
+      heap.keep(HEAP_UNIT);
+    }
+    for (; countedHeap > queuedHeap; countedHeap -= HEAP_UNIT) {
+      heap.release(HEAP_UNIT);
     }
   }
 
@@ -119,12 +163,18 @@ public final class PushPullStream extends PushStream<PushHeader> {
 
   /** Sends the next acknowledgement; false: it was the last, or the window is full. */
   private boolean step() {
-    Queued next = queue.element();
-    long bytes = next.source == null ? 0 : bytes(next.source.model, next.push, codec(next.push));
+    Queued next = queue.peek();
+    if (next == null) { // the call has ended
+      return false;
+    }
+    PushHeader push = next.push.get();
+    long bytes = next.source == null ? 0 : bytes(next.source.model, push, codec(push));
     if (!window.reserve(bytes)) {
       return false;
     }
-    window.send(answer(queue.remove()), bytes);
+    queue.poll();
+    count(-next.heapBytes);
+    window.send(answer(next, push), bytes);
     acknowledged(next.inFlightBytes);
     if (queue.isEmpty()) {
       window.rest();
@@ -132,15 +182,15 @@ public final class PushPullStream extends PushStream<PushHeader> {
     return unsent.decrementAndGet() > 0;
   }
 
-  private Response<PushPullHeader> answer(Queued next) {
+  private Response<PushPullHeader> answer(Queued next, PushHeader push) {
     PushPullHeader.Builder header = PushPullHeader.newBuilder().setAck(next.ack);
     if (next.source == null) {
       return Response.of(header.build());
     }
     BlockBatch blocks = new BlockBatch(PullRequest.getDefaultInstance());
     try {
-      Codec codec = codec(next.push);
-      for (BlockHeader block : next.push.getBlocksList()) {
+      Codec codec = codec(push);
+      for (BlockHeader block : push.getBlocksList()) {
         ParameterRecord parameter = next.source.model.record(block.getParameterId());
         blocks.add(next.source.replica, parameter, block.getBlock(), codec);
       }

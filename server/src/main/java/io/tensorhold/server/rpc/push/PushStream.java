@@ -195,7 +195,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   }
 
   /** The fields of a header that its acknowledgement needs, kept in 12 bytes for each block. */
-  private static Supplier<PushHeader> compact(PushHeader push) {
+  static Supplier<PushHeader> compact(PushHeader push) {
     PushHeader bare =
         PushHeader.newBuilder()
             .setSession(push.getSession())

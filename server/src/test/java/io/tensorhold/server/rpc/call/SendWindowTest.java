@@ -324,4 +324,16 @@ class SendWindowTest {
     }
     assertThat(reader.readAll().isOk()).isTrue();
   }
+
+  @Test
+  void busyWindowsTakeTurnsWithOneThatWaits() throws Exception {
+    List<SendWindow<?>> busy = claimAll();
+    SendWindow<?> later = window();
+    assertThat(later.hasSpace(3 * MIB)).isFalse();
+    pass(Duration.ofSeconds(1));
+    assertThat(busy.getFirst().hasSpace(3 * MIB)).isFalse();
+    until("the one that has waited", () -> later.hasSpace(3 * MIB));
+    later.rest();
+    until("the first again", () -> busy.getFirst().hasSpace(3 * MIB));
+  }
 }

@@ -34,10 +34,11 @@ class PullStreamTest {
   private final List<Long> inOneThread = new ArrayList<>();
   private final CompletableFuture<Void> news = new CompletableFuture<>();
   private final DurationHistogram durations = new DurationHistogram();
+  private final ResponseMemory memory = new ResponseMemory(new ManualExecutor(others));
   private final PullStream<Long, PullHeader> stream =
       new PullStream<>(
           new Errors("", id -> null, new TrafficCounters()),
-          new ResponseMemory(new ManualExecutor(others)),
+          memory,
           (id, alone) -> new TestPull(id),
           durations,
           new ReadyCall<>(answer -> answered.add(answer.header().getId())));
@@ -72,6 +73,15 @@ class PullStreamTest {
     assertThat(answered).containsExactly(2L, EARLY);
     stream.onNext(4L);
     assertThat(answered).containsExactly(2L, EARLY, 4L);
+  }
+
+  @Test
+  void aRequestThatWaitsForTheCatalogKeepsNoMemoryOfAnotherAnswer() {
+    stream.onNext(EARLY);
+    stream.onNext(LARGE + 2);
+    others.remove().run();
+    assertThat(answered).containsExactly(LARGE + 2);
+    assertThat(memory.claimed()).isZero();
   }
 
   /** Answers in shared memory do, those to pulls of rows that don't exist, and refusals. */

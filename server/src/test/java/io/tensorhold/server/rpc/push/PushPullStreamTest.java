@@ -27,6 +27,7 @@ import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.StepNeeds;
+import java.lang.ref.WeakReference;
 import java.nio.file.Path;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -43,7 +44,7 @@ class PushPullStreamTest {
   private final List<PushPullHeader> answers = new ArrayList<>();
   private ShardState replica;
 
-  private void acknowledge() {
+  private WeakReference<PushHeader> acknowledge() {
     ClusterLogs node = LeadingNode.of(() -> replica, () -> 0);
     var traffic = new TrafficCounters();
     var errors = new Errors("", id -> null, traffic);
@@ -56,12 +57,23 @@ class PushPullStreamTest {
     var records = Map.of(1L, new ParameterRecord(1, DType.F32, Codec.F32, 4, 256, null));
     var model =
         new CachedModel(Model.getDefaultInstance(), records, StepNeeds.NONE, ModelHyper.NONE);
+    var push =
+        PushHeader.newBuilder().addBlocks(BlockHeader.newBuilder().setParameterId(1)).build();
     ((PushPullStream) stream)
         .acknowledge(
             PushResponse.getDefaultInstance(),
-            PushHeader.newBuilder().addBlocks(BlockHeader.newBuilder().setParameterId(1)).build(),
+            push,
             new ClientPush(model, 0, null, Set.of(), null, 0, 0, null),
             0);
+    return new WeakReference<>(push);
+  }
+
+  @Test
+  void aQueuedAcknowledgementDoesNotKeepTheHeaderOfItsPush() {
+    WeakReference<PushHeader> push = acknowledge();
+    System.gc();
+    assertThat(push.get()).isNull();
+    assertThat(tasks).hasSize(1);
   }
 
   @Test
