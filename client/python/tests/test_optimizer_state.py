@@ -59,7 +59,8 @@ def test_distributed_checkpoints_go_from_torch_optim_to_the_store_and_back(
     train(net, first, 0)
     weights = copy.deepcopy(net.state_dict())
     with client.join(name, 0, 1) as worker:
-        remote = RemoteOptimizer(net, worker)
+        with pytest.warns(UserWarning, match="since create_from_module is replaced"):
+            remote = RemoteOptimizer(net, worker)
         net.load_state_dict(weights)
         hand_over(net, first, remote)
         train(net, remote, 2)
