@@ -14,18 +14,21 @@ from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module, pull_s
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("replaced", [False, True])
+@pytest.mark.parametrize("way", ["load", "assign", "parameter", "layer"])
 @pytest.mark.parametrize("later", ["one", "two", "diloco"])
-def test_later_optimizers_keep_a_frozen_layer_before_rank_0_sends_it(client, name, later, replaced):
+def test_later_optimizers_keep_a_frozen_layer_before_rank_0_sends_it(client, name, later, way):
     net = nn.ModuleDict({one: nn.Linear(2, 2) for one in ("a", "b", "teacher")})
     net.teacher.requires_grad_(False)
     create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
     with client.join(name, 1, 2) as worker:
         RemoteOptimizer(net, worker)
-        if replaced:
-            net["teacher"] = copy.deepcopy(net.a).requires_grad_(False)
+        other = copy.deepcopy(net.a).requires_grad_(False)
+        if way == "layer":
+            net["teacher"] = other
+        elif way == "parameter":
+            net.teacher.weight = other.weight
         else:
-            net.teacher.load_state_dict(net.a.state_dict())
+            net.teacher.load_state_dict(other.state_dict(), assign=way == "assign")
         if later == "diloco":
             DiLoCo(net, torch.optim.SGD(net.parameters()), worker, 2)
         else:

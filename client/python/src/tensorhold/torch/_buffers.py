@@ -10,9 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 import warnings
-import weakref
 from collections.abc import Awaitable, Container, Iterable, Mapping
-from contextvars import copy_context
 from functools import partial
 from typing import NamedTuple
 
@@ -40,9 +38,10 @@ from tensorhold.torch._bulk import same
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled, writes
 from tensorhold.torch._loading import has_post_hooks, load_copies, state_of, warn_of_transformed
-from tensorhold.torch._marks import Mark, checksum
+from tensorhold.torch._marks import Mark
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._sources import source_of, warning_of_undone_writes
+from tensorhold.torch._structure import Structure, fits, origins_of, tensors_by_name
 from tensorhold.torch.state import (
     Array,
     _check_assignment,
@@ -134,23 +133,20 @@ class Buffers:
             tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))
             if has_post_hooks(module):  # steps begin at the model's values, whatever they have done
                 self._take_over({k: v for k, v in known.items() if k in trained and k not in kept})
-        others = [one for one in edits.modules if not _state([one]).keys() <= known.keys()]
+        others = [one for one in edits.modules if not tensors_by_name([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
         self._marks: dict[str, Mark | None] = {}
         self._pushed = Pushed()
         self._dtypes: dict[str, torch.dtype] = {}
         """The first that each tensor had."""
         self._sent: set[str] = set()
-        self._first = frozenset(_state(self._modules))
         is_source = module is not None and module is source_of(worker.model)
-        self._added = {key for key in known if is_source and key not in worker.model}
-        """Names that the module has got since the model was created of it."""
+        added = {key for key in known if is_source and key not in worker.model}
+        self._structure = Structure(worker, self._modules, added)
+        self._is_trained = self._structure.is_trained
         self._trained_first = trained
-        self._first_owners = _owners(self._modules)
-        self._pulled_into = dict(self._first_owners)
-        """The layer that had each tensor when the store gave its values."""
-        self._left_out = edits.told
-        """Names of what the model has no place for, and the program was told of."""
+        self._pulled_into = origins_of(self._modules)
+        """The origin of each tensor when the store gave its values."""
         self._turn = asyncio.Lock()
         self._next = 0.0
         self._sending: Started[None] | None = None
@@ -183,7 +179,7 @@ class Buffers:
             pulled = {name: one for name, one in self.held().items() if filled(one)}
             self._note_writes(pulled)
             self._kept.difference_update(pulled)
-            self._pulled_into |= {k: v for k, v in _owners(self._modules).items() if k in pulled}
+            self._pulled_into |= {k: v for k, v in origins_of(self._modules).items() if k in pulled}
 
     def _set_by_hand(self, tensors: Mapping[str, torch.Tensor]) -> set[str]:
         """Names of those that the program has written to since the store gave their values.
@@ -208,8 +204,8 @@ class Buffers:
         untrained = {k for k, one in held.items() if not (one.requires_grad or self._is_trained(k))}
         if self._edits.diloco is not None:  # inner steps write to the others
             written = {name for name in written & untrained if isinstance(held[name], Parameter)}
-        owners = _owners(self._modules)
-        replaced = {name for name in untrained if owners.get(name) != self._pulled_into.get(name)}
+        origins = origins_of(self._modules)
+        replaced = {name for name in untrained if origins.get(name) != self._pulled_into.get(name)}
         names = written | replaced | (self._kept & held.keys())
         return {name: held[name].data_ptr() for name in names}
 
@@ -267,7 +263,9 @@ class Buffers:
         if IN_STATE_DICT.get():  # a hook of the module asks, which this would call again
             return {}
         edits, model = self._edits, self._core.model
-        state = {key: one for key, one in _state(self._modules).items() if _fits(model, key, one)}
+        state = {
+            key: one for key, one in tensors_by_name(self._modules).items() if fits(model, key, one)
+        }
         return state | (edits.diloco.tensors() if edits.diloco else {}) | edits.tensors
 
     def end_round(self) -> None:
@@ -275,9 +273,6 @@ class Buffers:
         core = self._core
         if core.before_leaving is not None:
             self._loop.run(_ended(core.before_leaving()))
-
-    def _is_trained(self, name: str) -> bool:
-        return name in self._edits.tensors or name in self._edits.outer
 
     def trains(self, names: Iterable[str]) -> None:
         """Ends earlier DiLoCos of these tensors, which would send their steps a second time."""
@@ -305,8 +300,8 @@ class Buffers:
     def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
         model = self._core.model
-        for stored, tensor in _state(self._modules).items():
-            kept = _fits(model, stored, tensor) and not self._is_trained(model[stored].name)
+        for stored, tensor in tensors_by_name(self._modules).items():
+            kept = fits(model, stored, tensor) and not self._is_trained(model[stored].name)
             if kept and filled(tensor):
                 self._marks[model[stored].name] = self._mark(model[stored].name, tensor)
                 self._pushed.forget(model[stored].name)
@@ -491,25 +486,25 @@ class Buffers:
         """
         model = self._core.model
         changed: Changes = {}
-        state = _state(self._modules)
-        self._warn_of_left_out(state, exactly)
-        self._warn_of_truncated(state)
+        state = tensors_by_name(self._modules)
+        self._structure.warn_of_left_out(state, exactly)
+        self._structure.warn_of_truncated(state, self._dtypes.copy())
         if exactly:
-            self._warn_of_removed(state)
+            self._structure.warn_of_removed(state)
         self._marks.update(dict.fromkeys(self._pushed.take_written()))
-        moved, due = self._moved(state), self._due(state)
+        moved, due = self._structure.moved(state), self._due(state)
         for stored, tensor in state.items():
-            if not _fits(model, stored, tensor) or self._is_trained(model[stored].name):
+            if not fits(model, stored, tensor) or self._is_trained(model[stored].name):
                 continue
             if model.aliases.get(stored) in state:  # the tensor of its first name counts
                 continue
             if stored in moved:
-                self._warn_of_moved(moved[stored], stored)
+                self._structure.warn_of_moved(moved[stored], stored)
                 continue
             key = model[stored].name
             converted = self._dtypes.setdefault(key, tensor.dtype) != tensor.dtype
             # A layer that is added may have the name of one that another process trains.
-            is_new = stored not in self._first and not model[stored]._trainable
+            is_new = stored not in self._structure.first and not model[stored]._trainable
             if key not in self._marks and not converted and not is_new:
                 self._marks[key] = self._mark(key, tensor)
                 continue
@@ -543,107 +538,6 @@ class Buffers:
                 break
         return due
 
-    def _moved(self, state: Mapping[str, torch.Tensor]) -> dict[str, str]:
-        """Former names of the tensors whose layers were renumbered, by their present names.
-
-        Untrained tensors that only swap their names are stored under the new ones.
-        """
-        first, now = self._first_owners, _owners(self._modules)
-        renumbered = state.keys() != self._first
-        former = {
-            owner: name
-            for name, owner in first.items()
-            if owner[0]() is not None
-            and now.get(name) != owner
-            and (renumbered or self._is_trained(name))
-        }
-        return {
-            name: former[one]
-            for name, one in now.items()
-            if one in former and first.get(name) != one
-        }
-
-    def _warn_of_moved(self, former: str, name: str) -> None:
-        if name not in self._left_out:
-            self._left_out.add(name)
-            warnings.warn(
-                f'{former} is called {name} now, and model "{self._core.model.name}" keeps the '
-                f"former {name}: to store the module as it is now, push its state_dict() under a "
-                f"new name",
-                stacklevel=2,
-            )
-
-    def _warn_of_truncated(self, state: Mapping[str, torch.Tensor]) -> None:
-        """Tells once of a buffer that began as integers, and has values that these can't hold."""
-        for name, first in self._dtypes.copy().items():
-            now = state.get(name)
-            if now is None or now.dtype == first or first.is_floating_point or first.is_complex:
-                continue
-            if name not in self._left_out and not now.to(first).to(now.dtype).equal(now):
-                self._left_out.add(name)
-                warnings.warn(
-                    f'{name} is {now.dtype} now, and model "{self._core.model.name}" stores it '
-                    f"truncated to {first}: register it as {now.dtype} before the model is created",
-                    stacklevel=2,
-                )
-
-    def _warn_of_removed(self, state: Mapping[str, torch.Tensor]) -> None:
-        """Tells once of untrained tensors that the module has dropped, such as a pruning mask."""
-        model = self._core.model
-        absent = [one for one in self._first - state.keys() - self._left_out if one in model]
-        if gone := sorted(one for one in absent if not self._is_trained(model[one].name)):
-            self._left_out.update(gone)
-            warnings.warn(
-                f"the module no longer has {', '.join(gone[:5])} ({len(gone)} in all), and model "
-                f'"{model.name}" keeps their earlier values: to store the module as it is now, '
-                f"push its state_dict() under a new name",
-                stacklevel=2,
-            )
-
-    def _warn_of_left_out(self, state: Mapping[str, torch.Tensor], replaced: bool) -> None:
-        """Tells once of tensors that have grown, or appeared, since the model was created.
-
-        Args:
-            replaced: also of those that stand in the place of a trained one. A step tells of them
-                itself, but they may come after the last, as by `load_state_dict(assign=True)`.
-        """
-        model, edits = self._core.model, self._edits
-        tensors = edits.tensors | (edits.diloco.tensors() if edits.diloco else {})
-        trained = {id(one) for one in tensors.values()}
-        present = {id(one) for module, _ in self._modules for one in module.parameters()}
-        reasons: dict[str, str] = {}
-        for name, tensor in state.items():
-            if name in self._left_out or not isinstance(tensor, torch.Tensor):
-                continue
-            shape = f'{name} has the shape {list(tensor.shape)} now, and model "{model.name}" has'
-            if name not in model:
-                is_new = name not in self._first or (replaced and name in self._added)
-                if is_new and id(tensor) not in trained:  # else it was renamed
-                    reasons[name] = f"{shape} none"
-                elif replaced and name not in self._first and "parametrizations" in name.split("."):
-                    reasons[name] = f'the parametrization of {name} is newer than "{model.name}"'
-            elif not has_elements(tensor):
-                reasons[name] = f"{name} is sparse or on the meta device now"
-            elif not _fits(model, name, tensor):
-                reasons[name] = f"{shape} {list(model[name].shape)}, with earlier values"
-            elif replaced and _is_untied(tensor, state.get(model.aliases.get(name, name))):
-                reasons[name] = f'{name} differs from {model[name].name}, its tie in "{model.name}"'
-            elif (
-                replaced
-                and tensors.get(name, tensor) is not tensor
-                and (id(tensors[name]) not in present or id(tensor) in trained)
-            ):
-                reasons[name] = f'{name} has replaced the tensor that "{model.name}" trains'
-        if reasons:
-            self._left_out.update(reasons)
-            first, *others = reasons
-            more = f", nor are {', '.join(others[:5])} ({len(others)} more)" if others else ""
-            warnings.warn(
-                f"{reasons[first]}: it is not stored{more}; a tensor that keeps its shape and is "
-                f"changed in place is",
-                stacklevel=2,
-            )
-
 
 def _merged(model: Model, name: str, stored: Array, tensor: torch.Tensor) -> Array | None:
     """Stored values, with those of a tensor that are not these rounded; None if there are none."""
@@ -664,37 +558,6 @@ def _is_valid(model: Model, name: str, values: Array) -> bool:
     except InvalidError:
         return False
     return True
-
-
-def _is_untied(tensor: torch.Tensor, first: torch.Tensor | None) -> bool:
-    """Whether a tensor has other values than the one that is stored for both."""
-    return first is not None and first is not tensor and checksum(first) != checksum(tensor)
-
-
-def _fits(model: Model, name: str, tensor: torch.Tensor) -> bool:
-    return name in model and tuple(tensor.shape) == model[name].shape and has_elements(tensor)
-
-
-def _state(modules: Iterable[Named]) -> dict[str, torch.Tensor]:
-    """Tensors by their names in the model; the last module that has a name counts."""
-    context = copy_context()
-    context.run(IN_STATE_DICT.set, True)
-    return {
-        names.get(key, key): one
-        for module, names in modules
-        for key, one in context.run(state_of, module).items()
-    }
-
-
-def _owners(modules: Iterable[Named]) -> dict[str, tuple[weakref.ref[torch.nn.Module], str]]:
-    """The layer that has each tensor, and its attribute there, by the name in the model."""
-    owners = {}
-    for module, names in modules:
-        for path, layer in module.named_modules(remove_duplicate=False):
-            for attribute in [*layer._parameters.keys(), *layer._buffers.keys()]:  # also of scripts
-                key = f"{path}.{attribute}" if path else attribute
-                owners[names.get(key, key)] = weakref.ref(layer), attribute
-    return owners
 
 
 async def _ended(work: Awaitable[None]) -> None:
