@@ -116,12 +116,13 @@ public final class OffHeap {
 
   /**
    * A buffer of zeros that begins with a page and takes memory only where it has been written. It
-   * goes when nobody refers to it; neither {@link #allocated} nor the JVM count it.
+   * has huge pages if its size is a multiple of theirs, and goes when nobody refers to it; neither
+   * {@link #allocated} nor the JVM count it.
    */
   public static ByteBuffer lazyBuffer(int bytes) {
     try {
-      long start = mmap(bytes);
-      if (start == -1) {
+      long start = map(bytes);
+      if (start == 0) {
         throw new OutOfMemoryError("no memory outside the heap: value=%d bytes".formatted(bytes));
       }
       return MemorySegment.ofAddress(start)

@@ -27,8 +27,11 @@ final class PayloadSegmentWriter implements AutoCloseable {
   /** Small enough to stay in the processor's cache between the two copies. */
   private static final int BUFFERED_BYTES = 256 << 10;
 
-  /** Each write waits for the disk, so it is larger. */
-  private static final int DIRECT_BYTES = 1 << 20;
+  /**
+   * One huge page. The disk gets a list of physical pieces for a direct write, and a virtual one
+   * can take twice as long for a list of small pages.
+   */
+  private static final int DIRECT_BYTES = OffHeap.HUGE_PAGE_BYTES;
 
   private final boolean directIo;
   private final PayloadLog.Forcer forcer;
