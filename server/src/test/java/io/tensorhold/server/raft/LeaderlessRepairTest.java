@@ -75,6 +75,29 @@ class LeaderlessRepairTest {
     }
   }
 
+  @Test
+  void startWithAManifestThatEndsEarlyDeletesNoTableFile() throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      Path database = database("a");
+      write(nodes, 200);
+      Path manifest = database.resolve(Files.readString(database.resolve("CURRENT")).strip());
+      byte[] early = Files.readAllBytes(manifest);
+      nodes.node("a").deleteSpares();
+      nodes.node("a").flush();
+      until("a purge", () -> logStart("a") > 0);
+      stopAll(nodes);
+      List<Path> files = FileUtil.list(database);
+      Files.write(manifest, early);
+
+      ShardReplica replica = (ShardReplica) nodes.start("a").shard(0);
+
+      assertThat(replica.stateMachine().damage()).contains("the log begins at");
+      assertThat(FileUtil.list(database))
+          .containsAll(files)
+          .anyMatch(file -> file.toString().endsWith(".sst"));
+    }
+  }
+
   /** Logs entries on all replicas, too small for a flush, and returns the last index. */
   private static long write(LocalNodes nodes, int entries) {
     ShardLog leader = nodes.node("a").shard(0);

@@ -12,6 +12,8 @@ import io.tensorhold.server.raft.log.HeldTransactions;
 import io.tensorhold.server.raft.log.LogHeap;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
+import io.tensorhold.server.shard.metadata.ShardMetadata;
+import io.tensorhold.server.store.ClosedDatabase;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreException;
@@ -23,6 +25,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
+import java.util.OptionalLong;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.function.Predicate;
@@ -161,12 +164,12 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   public TermIndex inspect(long logStart) throws IOException {
     snapshots().clear();
     replacement.run();
-    // Without this file RocksDB would create an empty database, and delete the table files.
-    if (logStart <= 0 || !Files.notExists(files().database().resolve("CURRENT"))) {
+    long found = logStart <= 0 ? -1 : storedIndex().orElse(logStart);
+    if (logStart <= found + 1) { // opening one that ends early would delete table files
       openStore();
     }
     ShardState opened = state;
-    long index = opened == null ? -1 : opened.appliedIndex();
+    long index = opened == null ? found : opened.appliedIndex();
     if (opened == null || logStart > index + 1) {
       String fault =
           "the database in %s ends at index %d, the log begins at %d"
@@ -176,6 +179,13 @@ public final class ShardStateMachine extends ReplicaStateMachine {
       throw new StoreException(fault);
     }
     return TermIndex.valueOf(opened.appliedTerm(), index);
+  }
+
+  /** Index at which the closed database ends; empty if it can't be read. */
+  private OptionalLong storedIndex() {
+    return Files.notExists(files().database().resolve("CURRENT"))
+        ? OptionalLong.of(-1)
+        : ClosedDatabase.flushedIndex(files().database(), rocks, ShardMetadata::indexOf);
   }
 
   private boolean damageFound(String what) {
