@@ -29,6 +29,9 @@ public final class ClusterSurvey {
   /** Detail of a refusal by {@link #requireReplaceable}: the id of the server, which it keeps. */
   public static final String IRREPLACEABLE = "irreplaceable";
 
+  /** Further detail of such a refusal, if it may end once other servers answer. */
+  public static final String UNDECIDED = "undecided";
+
   /** Polls another server. */
   public interface Poll {
     /**
@@ -159,7 +162,8 @@ public final class ClusterSurvey {
                     held.leads(),
                     held.members(),
                     done(held.shard(), chores),
-                    node.replicaBytes(held.shard())))
+                    node.replicaBytes(held.shard()),
+                    held.joining()))
         .toList();
   }
 
@@ -258,12 +262,13 @@ public final class ClusterSurvey {
       List<ShardStatus> voting =
           held.stream().filter(one -> one.leads() || !one.members().isEmpty()).toList();
       Optional<String> loss =
-          onlyCopyOf(serverId, map, responding, voting)
+          withoutVoter(map, voting)
               // The catalog itself refuses to remove the only server of a shard.
               .filter(shard -> !shard.getReplicasList().equals(List.of(serverId)))
               .map(
                   shard ->
-                      "no other server has a replica of shard %d yet".formatted(shard.getShard()))
+                      "no other server that answers has a replica of shard %d"
+                          .formatted(shard.getShard()))
               .findFirst()
               .or(() -> lostMajority(serverId, map, held));
       if (loss.isPresent()) {
@@ -317,9 +322,12 @@ public final class ClusterSurvey {
     Map<String, PeerStatus> reports = polls.pollAllNow(map.getServersList());
     List<ShardStatus> held =
         reports.values().stream().flatMap(report -> report.shards().stream()).toList();
-    // Any replica counts: one that has just been restarted names no voters until there is a leader.
     Optional<String> loss =
-        onlyCopyOf(serverId, map, reports.keySet(), held)
+        withoutVoter(map, held)
+            .filter(
+                shard ->
+                    shard.getReplicasList().stream()
+                        .allMatch(id -> id.equals(serverId) || reports.containsKey(id)))
             .map(shard -> "it has the only replica of shard " + shard.getShard())
             .findFirst()
             .or(() -> lostMajority(serverId, map, held));
@@ -330,21 +338,26 @@ public final class ClusterSurvey {
                   .formatted(serverId, loss.get()))
           .with(IRREPLACEABLE, serverId);
     }
+    Optional<Shard> unseen = withoutVoter(map, held).findFirst();
+    if (unseen.isPresent()) {
+      throw new Refusal(
+              Reason.REQUEST_INVALID,
+              "server %s has no logs, and can't be replaced yet: no server that answers has shard %d; start the others of %s"
+                  .formatted(serverId, unseen.get().getShard(), unseen.get().getReplicasList()))
+          .with(UNDECIDED, serverId)
+          .with(IRREPLACEABLE, serverId);
+    }
   }
 
   /**
-   * Shards that only a silent server can have. The catalog places a shard on servers before they
-   * have a copy: if all of them respond and none has one, it is still where it moves from, which
-   * the catalog does not record.
+   * Shards of which no voter has answered. Any silent server may have the only copy: the catalog
+   * places a shard on servers before they have one, and does not record where it moves from.
    */
-  private static Stream<Shard> onlyCopyOf(
-      String serverId, ClusterMap map, Set<String> responding, List<ShardStatus> copies) {
+  private static Stream<Shard> withoutVoter(ClusterMap map, List<ShardStatus> held) {
     return map.getShardsList().stream()
         .filter(
             shard ->
-                shard.getReplicasList().stream()
-                    .allMatch(id -> id.equals(serverId) || responding.contains(id)))
-        .filter(shard -> copies.stream().noneMatch(copy -> copy.shard() == shard.getShard()));
+                held.stream().noneMatch(one -> one.shard() == shard.getShard() && !one.joining()));
   }
 
   /** A shard needs a majority to change its voters, and removed servers still count among them. */

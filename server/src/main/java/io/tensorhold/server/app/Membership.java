@@ -219,6 +219,9 @@ final class Membership {
    */
   private ClusterMap join(Identity joiner, @Nullable Identity before) {
     String former = String.valueOf(joiner.joining());
+    if (!former.isEmpty()) {
+      data.identify(joiner); // the attempt before may have stored the former id
+    }
     try {
       return far.join(serverOf.apply(joiner.serverId()), joiner.clusterId(), former);
     } catch (Refusal e) {
@@ -229,7 +232,9 @@ final class Membership {
                 : new Identity(
                     former, joiner.clusterId(), joiner.shardCount(), false, false, null));
       }
-      throw e;
+      throw e.details().containsKey(ClusterSurvey.UNDECIDED)
+          ? new Refusal(Reason.UNAVAILABLE, e.text())
+          : e;
     }
   }
 

@@ -419,7 +419,8 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
                     shard.leadership().leads(),
                     raft.groups().committedMembers(shard.group()),
                     List.of(),
-                    0))
+                    0,
+                    !shard.members().contains(raft.self().toString())))
         .toList();
   }
 

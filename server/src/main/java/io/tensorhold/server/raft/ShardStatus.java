@@ -8,6 +8,12 @@ import java.util.List;
  * @param members ids of its voters; empty while they are being changed
  * @param done names of the tasks for all shards that are done on this one
  * @param bytes that the replica takes on disk, with its log
+ * @param joining whether its own log does not name it as a voter yet, so that it may lack data
  */
 public record ShardStatus(
-    int shard, boolean leads, List<String> members, List<String> done, long bytes) {}
+    int shard,
+    boolean leads,
+    List<String> members,
+    List<String> done,
+    long bytes,
+    boolean joining) {}

@@ -45,7 +45,7 @@ class ClusterSurveyTest {
   }
 
   private static List<ShardStatus> shardOn(String... members) {
-    return List.of(new ShardStatus(0, false, List.of(members), List.of(), 0));
+    return List.of(new ShardStatus(0, false, List.of(members), List.of(), 0, false));
   }
 
   /** The catalog is on s1, s2 and s3, the shard on s1, s2 and s4. */
@@ -130,19 +130,29 @@ class ClusterSurveyTest {
   }
 
   @Test
-  void majorityIsKeptOfAShardWhoseServersAreAllDown() {
+  void noSilentServerGoesWhileNoVoterOfAShardAnswers() {
     catalog.append(CatalogCommand.newBuilder().setJoin(server("s5")).build()).join();
     CatalogCommand.Builder place = CatalogCommand.newBuilder();
     place.getPlaceBuilder().addAllReplicas(List.of("s1", "s2", "s3"));
     place.getPlaceBuilder().addShardsBuilder().addAllServers(List.of("s3", "s4", "s5"));
     catalog.append(place.build()).join();
-    down.addAll(List.of("s3", "s4", "s5"));
-    survey.requireMajorityWithout("s5");
-    CatalogCommand.Builder remove = CatalogCommand.newBuilder();
-    remove.getRemoveBuilder().setServerId("s5");
-    catalog.append(remove.build()).join();
-    assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
-        .hasMessageContaining("shard 0 would never have a majority again");
+    down.addAll(List.of("s2", "s3", "s4", "s5"));
+
+    for (String id : List.of("s2", "s5")) { // it may still be moving from s2
+      assertThatThrownBy(() -> survey.requireMajorityWithout(id))
+          .hasMessageContaining("no other server that answers has a replica of shard 0");
+      assertThatThrownBy(() -> survey.requireReplaceable(id))
+          .hasMessageContaining("can't be replaced yet");
+    }
+  }
+
+  @Test
+  void serverIsNotReplacedWhileTheOthersCopyFromIt() {
+    held = List.of(new ShardStatus(0, false, List.of(), List.of(), 0, true));
+    down.add("s4");
+
+    assertThatThrownBy(() -> survey.requireReplaceable("s4"))
+        .hasMessageContaining("only replica of shard 0");
   }
 
   /** The shard has only been on s4, and s1 and s2 are to get their first copies. */
@@ -151,7 +161,7 @@ class ClusterSurveyTest {
     held = shardOn();
     down.add("s4");
     assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
-        .hasMessageContaining("no other server has a replica of shard 0");
+        .hasMessageContaining("no other server that answers has a replica of shard 0");
     held = shardOn("s1", "s2", "s4");
     survey.requireMajorityWithout("s4");
   }
@@ -164,7 +174,7 @@ class ClusterSurveyTest {
     catalog.append(place.build()).join();
     down.add("s4");
     assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
-        .hasMessageContaining("no other server has a replica of shard 0");
+        .hasMessageContaining("no other server that answers has a replica of shard 0");
     held = shardOn("s2");
     survey.requireMajorityWithout("s4");
   }
@@ -189,7 +199,7 @@ class ClusterSurveyTest {
   /** The shard has a leader, which is busy with the copy for a third voter. */
   @Test
   void oneOfTwoVotersIsNeitherRemovedNorReplaced() {
-    held = List.of(new ShardStatus(0, true, List.of("s2", "s4"), List.of(), 0));
+    held = List.of(new ShardStatus(0, true, List.of("s2", "s4"), List.of(), 0, false));
     assertThatThrownBy(() -> survey.requireMajorityWithout("s4")).hasMessageContaining("drain it");
     survey.requireMajorityWithout("s3");
 

@@ -34,7 +34,7 @@ class ReplicaPlacerTest {
   }
 
   private static ShardStatus replica(boolean leads, String... members) {
-    return new ShardStatus(0, leads, List.of(members), List.of(), 100);
+    return new ShardStatus(0, leads, List.of(members), List.of(), 100, false);
   }
 
   private void report(String id, boolean diskFull, ReplicaSpace space, ShardStatus... shards) {

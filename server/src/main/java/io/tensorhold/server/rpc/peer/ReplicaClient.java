@@ -183,7 +183,8 @@ public final class ReplicaClient implements PeerReplicas {
                         held.getLeads(),
                         held.getMembersList(),
                         held.getDoneList(),
-                        held.getBytes()))
+                        held.getBytes(),
+                        held.getJoining()))
             .toList(),
         level,
         answer.getDiskFull(),

@@ -116,6 +116,7 @@ public final class ReplicationService extends ReplicationGrpc.ReplicationImplBas
                 .addAllMembers(held.members())
                 .addAllDone(held.done())
                 .setBytes(held.bytes())
+                .setJoining(held.joining())
                 .setCopyBytes(node.copyBytes(held.shard()));
           }
           return answer.build();
