@@ -92,6 +92,9 @@ public final class SegmentChannel extends FileChannel {
 
   @Override
   public int write(ByteBuffer records) throws IOException {
+    if (failed) { // Ratis ignores the failure of an fsync that it does not wait for
+      throw new IOException("an earlier write or fsync has failed in " + segments);
+    }
     try {
       int bytes = file.write(records);
       if (!records.hasRemaining()) {

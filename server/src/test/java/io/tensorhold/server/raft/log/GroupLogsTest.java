@@ -7,6 +7,7 @@ import io.tensorhold.server.base.DataFiles;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.nio.ByteBuffer;
+import java.nio.channels.FileChannel;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.NoSuchFileException;
@@ -25,6 +26,8 @@ import org.apache.ratis.thirdparty.com.google.protobuf.ByteString;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.condition.EnabledOnOs;
+import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -279,5 +282,18 @@ class GroupLogsTest {
     Files.delete(open);
     SegmentChannel.open(open.toFile(), StandardOpenOption.CREATE, StandardOpenOption.WRITE).close();
     assertThat(mark.read()).isZero();
+  }
+
+  @Test
+  @EnabledOnOs(OS.LINUX) // where /dev/null takes writes and no fsync
+  void segmentTakesNoRecordAfterAFailedFsync() throws IOException {
+    Path open =
+        Files.createSymbolicLink(current.resolve("log_inprogress_77"), Path.of("/dev/null"));
+    try (FileChannel segment = SegmentChannel.open(open.toFile(), StandardOpenOption.WRITE)) {
+      assertThat(segment.write(ByteBuffer.allocate(1))).isOne();
+      assertThatThrownBy(() -> segment.force(false)).isInstanceOf(IOException.class);
+      assertThatThrownBy(() -> segment.write(ByteBuffer.allocate(1)))
+          .hasMessageContaining("fsync has failed");
+    }
   }
 }
