@@ -27,15 +27,18 @@ final class PayloadSegmentWriter implements AutoCloseable {
   /** Small enough to stay in the processor's cache between the two copies. */
   private static final int BUFFERED_BYTES = 256 << 10;
 
+  /** Each write waits for the disk, so it is larger. */
+  private static final int DIRECT_BYTES = 1 << 20;
+
   /**
-   * One huge page. The disk gets a list of physical pieces for a direct write, and a virtual one
-   * can take twice as long for a list of small pages.
+   * One huge page, once a record is larger still. The disk gets a list of physical pieces for a
+   * direct write, and a virtual one can take twice as long for a list of small pages.
    */
-  private static final int DIRECT_BYTES = OffHeap.HUGE_PAGE_BYTES;
+  private static final int LARGE_BYTES = OffHeap.HUGE_PAGE_BYTES;
 
   private final boolean directIo;
   private final PayloadLog.Forcer forcer;
-  private final ByteBuffer buffer;
+  private ByteBuffer buffer;
   private @Nullable FileChannel channel;
   private long written;
   private boolean dirty;
@@ -44,8 +47,9 @@ final class PayloadSegmentWriter implements AutoCloseable {
   PayloadSegmentWriter(FsyncPolicy fsync, PayloadLog.Forcer forcer) {
     this.directIo = fsync == FsyncPolicy.ALWAYS;
     this.forcer = forcer;
-    int bytes = directIo ? DIRECT_BYTES : BUFFERED_BYTES;
-    this.buffer = OffHeap.lazyBuffer(bytes); // begins with a page, as direct I/O requires
+    this.buffer =
+        OffHeap.lazyBuffer(
+            directIo ? DIRECT_BYTES : BUFFERED_BYTES); // begins with a page, as direct I/O requires
   }
 
   /** Begins a segment; {@link #close} ends the one before. */
@@ -93,6 +97,10 @@ final class PayloadSegmentWriter implements AutoCloseable {
 
   /** Adds a record; {@link #flush} writes it. */
   void append(PayloadRecord head, ByteString payload) throws IOException {
+    if (directIo && head.length() > buffer.capacity() && buffer.capacity() < LARGE_BYTES) {
+      flush();
+      buffer = OffHeap.lazyBuffer(LARGE_BYTES);
+    }
     if (buffer.remaining() < PayloadRecord.HEADER_BYTES) {
       flush();
     }
