@@ -337,3 +337,13 @@ def test_a_bad_value_anywhere_in_a_large_gradient_is_refused(client, name, codec
             with pytest.raises(tensorhold.InvalidError, match=f"value {at} of the gradient of w"):
                 worker.step({"w": gradient})
     assert not client.pull(name)["w"].any()
+
+
+def test_a_push_with_a_nan_through_the_handle_of_a_load_changes_nothing(client, name):
+    values = np.ones(1 << 21, np.float32)
+    values[0] = np.nan
+    loading = client.create_model(name, {"w": values.shape}, loading=True)
+    client.publish(loading)
+    with pytest.raises(tensorhold.InvalidError, match="NaN"):
+        client.push(loading, {"w": values}, "add")
+    assert not client.pull(name)["w"].any()

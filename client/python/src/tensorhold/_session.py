@@ -161,7 +161,7 @@ class SessionCore:
         # A small window would hold too few large messages to keep all shards busy, or none.
         most = PUSH_BYTES if self._window >= 8 * PUSH_BYTES else PAYLOAD_BYTES
         cut = messages(parts, model.shard_count, most)
-        if len(cut) > 1 and not model.loading:  # nobody sees a part of a model that is loading
+        if len(cut) > 1:
             check_blocks(operation, (block for one in cut for block in one.blocks))
         pushes = [BlockPush(one, header, updated) for one in cut]
         await self.send(model, pushes)

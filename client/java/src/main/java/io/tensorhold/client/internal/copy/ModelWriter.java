@@ -184,7 +184,12 @@ public final class ModelWriter implements AutoCloseable {
 
   /** Waits until all is stored. Nothing is written afterwards. */
   public void finish() {
-    open.forEach(this::send);
+    for (OpenBatch batch : open) {
+      if (inFlight.size() >= batches && !batch.blocks.isEmpty()) {
+        var _ = awaitOldest(); // a push has its deadline, also behind others on a slow link
+      }
+      send(batch);
+    }
     session.flush();
   }
 
