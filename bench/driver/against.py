@@ -22,6 +22,7 @@ WORK = {
     "rows-pull": "RowsBench - - 200000 0 0 0 pull-4",
     "rows-push": "RowsBench - - 200000 0 0 0 push-4",
     "rows-logged": "RowsBench - - 200000 0 0 0 push-logged-4",
+    "rows-spread": "RowsBench - - 200000 0 0 0 push-logged-all-shards-4",
 }
 
 

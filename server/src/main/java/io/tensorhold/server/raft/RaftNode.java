@@ -3,12 +3,14 @@ package io.tensorhold.server.raft;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.raft.log.EntryMessage;
 import io.tensorhold.server.raft.ratis.AtomicFiles;
 import io.tensorhold.server.raft.ratis.CloseDeadlockBreaker;
 import io.tensorhold.server.raft.ratis.LeaderFailureDetector;
 import io.tensorhold.server.raft.ratis.LogFormatting;
 import io.tensorhold.server.raft.ratis.LogPurger;
 import io.tensorhold.server.raft.ratis.LogTruncation;
+import io.tensorhold.server.raft.ratis.ReadConfirmation;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor.Misaddressed;
 import io.tensorhold.server.raft.ratis.SegmentMarking;
@@ -37,6 +39,7 @@ import org.apache.ratis.grpc.server.GrpcServices;
 import org.apache.ratis.proto.RaftProtos.RoleInfoProto;
 import org.apache.ratis.protocol.ClientId;
 import org.apache.ratis.protocol.Message;
+import org.apache.ratis.protocol.RaftClientAsynchronousProtocol;
 import org.apache.ratis.protocol.RaftClientReply;
 import org.apache.ratis.protocol.RaftClientRequest;
 import org.apache.ratis.protocol.RaftGroup;
@@ -51,6 +54,7 @@ import org.apache.ratis.statemachine.StateMachine;
 import org.apache.ratis.thirdparty.io.grpc.netty.NettyServerBuilder;
 import org.apache.ratis.thirdparty.io.netty.handler.ssl.OpenSsl;
 import org.apache.ratis.thirdparty.io.netty.handler.ssl.SslProvider;
+import org.apache.ratis.util.Daemon;
 import org.apache.ratis.util.LifeCycle;
 import org.jspecify.annotations.Nullable;
 
@@ -75,6 +79,7 @@ final class RaftNode implements AutoCloseable {
   private volatile @Nullable RaftServer server;
   private final RaftProperties properties;
   private final StateMachine.Registry machines;
+  private final PendingWrites writes = new PendingWrites();
   private final RaftPeerId self;
   private final ClientId client = ClientId.randomId();
   private final AtomicLong calls = new AtomicLong();
@@ -104,6 +109,7 @@ final class RaftNode implements AutoCloseable {
     LogTruncation.correct();
     LogFormatting.correct();
     SegmentMarking.correct();
+    ReadConfirmation.correct();
     recipients = new RecipientInterceptor(self, () -> server, ofCluster);
     detector = new LeaderFailureDetector(self, () -> server);
     List<GrpcServices.Customizer> parts =
@@ -262,12 +268,18 @@ final class RaftNode implements AutoCloseable {
   /** The same, with the reply as the state machine made it. */
   CompletableFuture<RaftClientReply> write(
       RaftGroupId group, Message entry, Supplier<Leadership> leadership) {
-    return submit(group, entry, RaftClientRequest.writeRequestType())
+    return writes
+        .watch(submit(group, entry, RaftClientRequest.writeRequestType()), () -> leadership(group))
         .thenApply(
             reply -> {
               requireSuccess(reply, leadership);
               return reply;
             });
+  }
+
+  /** See {@link PendingWrites#sweep}; to be called periodically. */
+  void failLostWrites() {
+    writes.sweep();
   }
 
   /**
@@ -320,13 +332,30 @@ final class RaftNode implements AutoCloseable {
             .setMessage(message)
             .setType(type)
             .build();
+    RaftServer started = server();
     try {
-      return server()
+      return recipient(started, request)
           .submitClientRequestAsync(request)
           .exceptionallyCompose(e -> CompletableFuture.failedFuture(unavailable(e)));
-    } catch (IOException e) {
+    } catch (IOException | RuntimeException e) {
       return CompletableFuture.failedFuture(unavailable(e));
     }
+  }
+
+  /**
+   * Ratis's server hands a request to a thread of its own, and waits for it. Pushes save those two
+   * switches: they come in virtual threads, or in Ratis's own after the entry before them. Other
+   * threads may be interrupted, upon which a group would close itself.
+   */
+  private static RaftClientAsynchronousProtocol recipient(
+      RaftServer server, RaftClientRequest request) throws IOException {
+    Thread caller = Thread.currentThread();
+    boolean direct =
+        request.getMessage() instanceof EntryMessage
+            && (caller.isVirtual() || caller instanceof Daemon);
+    return direct
+        ? (RaftClientAsynchronousProtocol) server.getDivision(request.getRaftGroupId())
+        : server;
   }
 
   private static void requireSuccess(RaftClientReply reply, Supplier<Leadership> leadership) {

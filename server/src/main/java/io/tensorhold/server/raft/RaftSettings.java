@@ -70,6 +70,15 @@ public record RaftSettings(
    */
   private static final int RECORD_BYTES = 16;
 
+  /** Part of an election timeout that a lease lasts; the rest is for clocks that drift. */
+  private static final double LEASE_RATIO = 0.9;
+
+  /**
+   * The default of {@code raft.election-timeout-min}. Followers elect by their own timeouts, so a
+   * leader with a longer one gets no longer lease.
+   */
+  private static final double OTHERS_TIMEOUT_MILLIS = 400;
+
   private static final Duration NO_LEADER_MIN = Duration.ofSeconds(10);
 
   /** A server that just started asks for votes early; it gets none if there is a leader. */
@@ -171,6 +180,8 @@ public record RaftSettings(
     RaftServerConfigKeys.Snapshot.setTriggerWhenStopEnabled(p, false);
     RaftServerConfigKeys.Read.setOption(p, RaftServerConfigKeys.Read.Option.LINEARIZABLE);
     RaftServerConfigKeys.Read.setLeaderLeaseEnabled(p, true);
+    RaftServerConfigKeys.Read.setLeaderLeaseTimeoutRatio(
+        p, LEASE_RATIO * Math.min(1, OTHERS_TIMEOUT_MILLIS / electionTimeoutMin.toMillis()));
     return p;
   }
 

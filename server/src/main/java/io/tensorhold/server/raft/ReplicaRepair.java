@@ -268,6 +268,7 @@ final class ReplicaRepair implements AutoCloseable {
     if (raft.hasEnded()) {
       return; // no replica is at fault, and none can be restarted in this process
     }
+    raft.failLostWrites();
     boolean asks = checks.incrementAndGet() % ASKING_CHECKS == 0;
     for (ShardReplica shard : shards) {
       if (!busy.contains(shard)) {
@@ -444,10 +445,17 @@ final class ReplicaRepair implements AutoCloseable {
     }
   }
 
-  /** The other servers on which a shard is placed; without any, the voters that it moves from. */
+  /** The other servers on which a shard is placed, and the voters that it moves from. */
   private List<String> peersOf(ShardReplica shard) throws IOException {
     Set<String> peers = new LinkedHashSet<>(catalog.peersOf(shard.shard()));
-    MembershipFile members = peers.isEmpty() ? MembershipFile.last(logs.of(shard.group())) : null;
+    MembershipFile members = null;
+    try {
+      members = MembershipFile.last(logs.of(shard.group()));
+    } catch (IOException unreadable) {
+      if (peers.isEmpty()) {
+        throw unreadable;
+      }
+    }
     if (members != null) {
       peers.addAll(members.voters());
     }

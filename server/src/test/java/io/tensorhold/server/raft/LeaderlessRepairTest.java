@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
+import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
@@ -95,6 +96,26 @@ class LeaderlessRepairTest {
       assertThat(FileUtil.list(database))
           .containsAll(files)
           .anyMatch(file -> file.toString().endsWith(".sst"));
+    }
+  }
+
+  @Test
+  void voterThatTheShardMovesFromRepairsAnother() throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      long last = write(nodes, 1);
+      nodes.join("d");
+      CatalogCommand.Builder place = CatalogCommand.newBuilder();
+      place
+          .getPlaceBuilder()
+          .addAllReplicas(ALL)
+          .addShardsBuilder()
+          .addAllServers(List.of("a", "b", "d"));
+      nodes.node("a").catalog().append(place.build()).join();
+      nodes.stop("b");
+
+      ((ShardReplica) nodes.node("a").shard(0)).stateMachine().markDamaged("a flipped bit");
+
+      awaitServed(nodes, List.of("a", "c"), last);
     }
   }
 

@@ -55,4 +55,12 @@ class RaftSettingsTest {
       assertThat(action.getSleepTime()).isLessThan(heartbeats.multiply(0.5));
     }
   }
+
+  @ParameterizedTest
+  @ValueSource(ints = {100, 400, 5000})
+  void leaseEndsBeforeFollowersWithTheDefaultTimeoutElect(int timeout) {
+    double ratio =
+        RaftServerConfigKeys.Read.leaderLeaseTimeoutRatio(properties(Duration.ofMillis(timeout)));
+    assertThat(ratio * timeout).isLessThan(timeout).isLessThan(400);
+  }
 }

@@ -3,18 +3,12 @@ package io.tensorhold.server.raft.ratis;
 import java.io.File;
 import java.io.FilterOutputStream;
 import java.io.IOException;
-import java.io.InputStream;
 import java.io.OutputStream;
-import java.lang.classfile.ClassFile;
 import java.lang.classfile.ClassTransform;
 import java.lang.classfile.instruction.InvokeInstruction;
 import java.lang.constant.ClassDesc;
-import java.lang.invoke.MethodHandles;
 import java.nio.file.OpenOption;
-import java.util.Objects;
 import org.apache.ratis.util.FileUtils;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /**
  * A correction of Ratis' {@code AtomicFileOutputStream}, which writes the files with a group's
@@ -27,33 +21,16 @@ import org.slf4j.LoggerFactory;
  * is one whose {@code close} fails after a failed write. Ratis then deletes that file.
  */
 public final class AtomicFiles {
-  private static final Logger log = LoggerFactory.getLogger(AtomicFiles.class);
   private static final String CLASS_FILE = "AtomicFileOutputStream.class";
   private static final String OPEN = "newOutputStreamForceAtClose";
-
-  private static boolean corrected;
 
   private AtomicFiles() {}
 
   /** Corrects the class, once in a process. To be called before Ratis opens a log. */
-  public static synchronized void correct() {
-    if (corrected) {
-      return;
-    }
-    corrected = true;
-    try (InputStream original = FileUtils.class.getResourceAsStream(CLASS_FILE)) {
-      var _ =
-          MethodHandles.privateLookupIn(FileUtils.class, MethodHandles.lookup())
-              .defineClass(corrected(Objects.requireNonNull(original).readAllBytes()));
-    } catch (IOException | IllegalAccessException | LinkageError e) {
-      log.warn("a full disk can damage the files with this server's votes: {}", e.toString());
-    }
-  }
-
-  private static byte[] corrected(byte[] original) {
-    ClassFile format = ClassFile.of();
-    return format.transformClass(
-        format.parse(original),
+  public static void correct() {
+    ClassCorrection.apply(
+        FileUtils.class,
+        CLASS_FILE,
         ClassTransform.transformingMethodBodies(
             (code, element) -> {
               if (element instanceof InvokeInstruction call && call.name().equalsString(OPEN)) {
@@ -62,7 +39,8 @@ public final class AtomicFiles {
               } else {
                 code.with(element);
               }
-            }));
+            }),
+        "a full disk can damage the files with this server's votes");
   }
 
   /** Opens a temporary file; called by the corrected class. */

@@ -2,20 +2,14 @@ package io.tensorhold.server.raft.ratis;
 
 import java.io.File;
 import java.io.IOException;
-import java.io.InputStream;
 import java.lang.classfile.ClassBuilder;
 import java.lang.classfile.ClassElement;
-import java.lang.classfile.ClassFile;
 import java.lang.classfile.MethodModel;
 import java.lang.constant.ClassDesc;
-import java.lang.invoke.MethodHandles;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.util.Objects;
 import java.util.stream.Stream;
 import org.apache.ratis.server.storage.StorageImplUtils;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /**
  * A correction of how Ratis formats the directory of a new group.
@@ -27,32 +21,18 @@ import org.slf4j.LoggerFactory;
  * <p>The class is changed before Ratis loads it, as in {@link AtomicFiles}.
  */
 public final class LogFormatting {
-  private static final Logger log = LoggerFactory.getLogger(LogFormatting.class);
   private static final String CLASS_FILE = "RaftStorageDirectoryImpl.class";
   private static final ClassDesc SELF = ClassDesc.of(LogFormatting.class.getName());
-
-  private static boolean corrected;
 
   private LogFormatting() {}
 
   /** Corrects the class, once in a process. To be called before Ratis opens a log. */
-  public static synchronized void correct() {
-    if (corrected) {
-      return;
-    }
-    corrected = true;
-    ClassFile format = ClassFile.of();
-    try (InputStream original = StorageImplUtils.class.getResourceAsStream(CLASS_FILE)) {
-      byte[] changed =
-          format.transformClass(
-              format.parse(Objects.requireNonNull(original).readAllBytes()),
-              LogFormatting::redirect);
-      var _ =
-          MethodHandles.privateLookupIn(StorageImplUtils.class, MethodHandles.lookup())
-              .defineClass(changed);
-    } catch (IOException | IllegalAccessException | LinkageError e) {
-      log.warn("a lack of file descriptors can delete a log as it is opened: {}", e.toString());
-    }
+  public static void correct() {
+    ClassCorrection.apply(
+        StorageImplUtils.class,
+        CLASS_FILE,
+        LogFormatting::redirect,
+        "a lack of file descriptors can delete a log as it is opened");
   }
 
   private static void redirect(ClassBuilder type, ClassElement element) {

@@ -5,26 +5,20 @@ import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.raft.log.SegmentMark;
 import java.io.File;
 import java.io.IOException;
-import java.io.InputStream;
 import java.io.UncheckedIOException;
-import java.lang.classfile.ClassFile;
 import java.lang.classfile.ClassTransform;
 import java.lang.classfile.CodeBuilder;
 import java.lang.classfile.CodeElement;
 import java.lang.classfile.instruction.InvokeInstruction;
 import java.lang.constant.ClassDesc;
-import java.lang.invoke.MethodHandles;
 import java.nio.channels.FileChannel;
 import java.nio.file.CopyOption;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
-import java.util.Objects;
 import java.util.regex.Matcher;
 import org.apache.ratis.server.raftlog.segmented.SegmentedRaftLog;
 import org.apache.ratis.util.FileUtils;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /**
  * A correction of how Ratis truncates the files of a log, whose end a new leader replaces.
@@ -39,34 +33,20 @@ import org.slf4j.LoggerFactory;
  * public methods.
  */
 public final class LogTruncation {
-  private static final Logger log = LoggerFactory.getLogger(LogTruncation.class);
   private static final String CLASS_FILE = "SegmentedRaftLogWorker$TruncateLog.class";
   private static final ClassDesc SELF = ClassDesc.of(LogTruncation.class.getName());
   private static final ClassDesc FILES = ClassDesc.of(FileUtils.class.getName());
 
-  private static boolean corrected;
-
   private LogTruncation() {}
 
   /** Corrects the class, once in a process. To be called before Ratis opens a log. */
-  public static synchronized void correct() {
-    if (corrected) {
-      return;
-    }
-    corrected = true;
-    ClassFile format = ClassFile.of();
-    try (InputStream original = SegmentedRaftLog.class.getResourceAsStream(CLASS_FILE)) {
-      byte[] changed =
-          format.transformClass(
-              format.parse(Objects.requireNonNull(original).readAllBytes()),
-              ClassTransform.transformingMethodBodies(
-                  method -> method.methodName().equalsString("execute"), LogTruncation::redirect));
-      var _ =
-          MethodHandles.privateLookupIn(SegmentedRaftLog.class, MethodHandles.lookup())
-              .defineClass(changed);
-    } catch (IOException | IllegalAccessException | LinkageError e) {
-      log.warn("a failing disk or a kill can damage a log as it is truncated: {}", e.toString());
-    }
+  public static void correct() {
+    ClassCorrection.apply(
+        SegmentedRaftLog.class,
+        CLASS_FILE,
+        ClassTransform.transformingMethodBodies(
+            method -> method.methodName().equalsString("execute"), LogTruncation::redirect),
+        "a failing disk or a kill can damage a log as it is truncated");
   }
 
   private static void redirect(CodeBuilder code, CodeElement element) {

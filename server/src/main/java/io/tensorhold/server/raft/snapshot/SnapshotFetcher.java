@@ -78,6 +78,11 @@ public final class SnapshotFetcher implements AutoCloseable {
       Executors.newFixedThreadPool(
           CONCURRENT, Thread.ofPlatform().name("fetch-", 0).daemon().factory());
 
+  /** Copies of shards can take hours, and the catalog needs this server's vote. */
+  private final ExecutorService catalogThread =
+      Executors.newSingleThreadExecutor(
+          Thread.ofPlatform().name("fetch-catalog").daemon().factory());
+
   /** A fetcher to a disk that has space for everything. */
   public SnapshotFetcher(
       PeerReplicas peers, Function<String, @Nullable String> addressOf, Duration stallTimeout) {
@@ -158,7 +163,7 @@ public final class SnapshotFetcher implements AutoCloseable {
                 scope.leave();
               }
             },
-            threads)
+            shard == ReplicaSnapshot.CATALOG ? catalogThread : threads)
         .whenComplete(
             (snapshot, failure) -> {
               // A lack of space is logged once.
@@ -546,5 +551,6 @@ public final class SnapshotFetcher implements AutoCloseable {
   @Override
   public void close() {
     threads.shutdownNow();
+    catalogThread.shutdownNow();
   }
 }
