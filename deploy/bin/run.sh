@@ -25,13 +25,6 @@ tensorhold_environment() {
   compgen -G "/lib/ld-musl-*" >/dev/null || export ROCKSDB_MUSL_LIBC=${ROCKSDB_MUSL_LIBC:-false}
 }
 
-# tensorhold_huge_pages has glibc 2.35 and later ask for huge pages, which direct writes of flushes then come from: a
-# virtual disk can take twice as long for small ones. It asks only for what an arena begins with, so that is all of it.
-tensorhold_huge_pages() {
-  [[ ${GLIBC_TUNABLES:-} == *glibc.malloc.hugetlb=* ]] ||
-    export GLIBC_TUNABLES=${GLIBC_TUNABLES:+$GLIBC_TUNABLES:}glibc.malloc.hugetlb=1 MALLOC_TOP_PAD_=${MALLOC_TOP_PAD_:-67108864}
-}
-
 # tensorhold_run LIB ARGS... replaces this shell with the command. A source tree names the folder with the jars of the
 # examples in tensorhold_examples; they come last, or the JVM could not use the archive of classes.
 tensorhold_run() {
@@ -64,7 +57,6 @@ tensorhold_run() {
   archive=$(tensorhold_archive "$lib" "$archive")
   jars=$(tensorhold_jars "$lib")${tensorhold_examples:+$tensorhold_examples/*}
   tensorhold_environment
-  [ "${1:-}" != server ] || tensorhold_huge_pages
   # shellcheck disable=SC2086
   CLASSPATH=${jars%:} exec "$JAVA" ${archive:+"$archive"} $brief $commit "${tensorhold_flags[@]}" \
     ${CLASSPATH:+"-Dtensorhold.callers.classpath=$CLASSPATH"} -Djava.library.path="$lib" \
