@@ -85,3 +85,14 @@ def test_an_overflow_is_an_empty_step_that_other_ssp_ranks_can_count_on(client, 
             scaler.step(optimizer)
             scaler.update()
         assert (worker.last_step, scaler.get_scale(), net.weight.item()) == (3, 4, -3)
+
+
+def test_buffers_beside_a_replaced_parameter_are_refreshed(client, name):
+    net = nn.Sequential(nn.Linear(1, 1), nn.BatchNorm1d(1).requires_grad_(False))
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    with client.join(name, 1, 2) as worker:
+        RemoteOptimizer(net, worker)
+        net[1].weight = nn.Parameter(torch.full([1], 3.0), requires_grad=False)
+        client.push(name, {"1.running_var": torch.full([1], 7.0).numpy()})
+        RemoteOptimizer(net, worker)
+        assert (net[1].weight.item(), net[1].running_var.item()) == (3, 7)

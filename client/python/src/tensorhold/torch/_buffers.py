@@ -41,7 +41,7 @@ from tensorhold.torch._loading import has_post_hooks, load_copies, state_of, war
 from tensorhold.torch._marks import Mark
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._sources import source_of, warning_of_undone_writes
-from tensorhold.torch._structure import Structure, fits, origins_of, tensors_by_name
+from tensorhold.torch._structure import Origin, Structure, fits, origins_of, tensors_by_name
 from tensorhold.torch.state import (
     Array,
     _check_assignment,
@@ -205,7 +205,7 @@ class Buffers:
         if self._edits.diloco is not None:  # inner steps write to the others
             written = {name for name in written & untrained if isinstance(held[name], Parameter)}
         origins = origins_of(self._modules)
-        replaced = {name for name in untrained if origins.get(name) != self._pulled_into.get(name)}
+        replaced = {name for name in untrained if origins.get(name, Origin()).replaces(self._pulled_into.get(name, Origin()))}
         names = written | replaced | (self._kept & held.keys())
         return {name: held[name].data_ptr() for name in names}
 

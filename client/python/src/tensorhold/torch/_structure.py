@@ -6,6 +6,7 @@ import warnings
 import weakref
 from collections.abc import Iterable, Mapping, Set
 from contextvars import copy_context
+from typing import NamedTuple
 
 import torch
 
@@ -174,13 +175,26 @@ def _owners(modules: Iterable[Named]) -> dict[str, tuple[weakref.ref[torch.nn.Mo
     return owners
 
 
-def origins_of(modules: Iterable[Named]) -> dict[str, object]:
-    """By name, a value that changes when a tensor's layer or one of its parameters is replaced.
+class Origin(NamedTuple):
+    """A tensor's layer, with the ids of that layer's parameters and of the tensor."""
 
-    `load_state_dict(assign=True)` replaces parameters and buffers, a conversion only buffers.
-    """
+    owner: object = None
+    parameters: tuple[int, ...] = ()
+    tensor: int = 0
+
+    def replaces(self, former: Origin) -> bool:
+        """Whether the program has put another tensor there; a conversion replaces only buffers."""
+        return self.owner != former.owner or (
+            self.tensor != former.tensor and self.parameters != former.parameters
+        )
+
+
+def origins_of(modules: Iterable[Named]) -> dict[str, Origin]:
+    """The origin of each tensor, by its name in the model."""
     return {
-        name: (owner, [id(one) for one in layer._parameters.values()])
+        name: Origin(
+            owner, tuple(map(id, layer._parameters.values())), id(getattr(layer, owner[1], None))
+        )
         for name, owner in _owners(modules).items()
         if (layer := owner[0]()) is not None
     }
