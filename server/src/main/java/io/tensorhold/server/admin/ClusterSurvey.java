@@ -267,14 +267,14 @@ public final class ClusterSurvey {
               .filter(shard -> !shard.getReplicasList().equals(List.of(serverId)))
               .map(
                   shard ->
-                      "no other server that answers has a replica of shard %d"
-                          .formatted(shard.getShard()))
+                      "no other server that answers has a replica of shard %d, which is placed on %s"
+                          .formatted(shard.getShard(), shard.getReplicasList()))
               .findFirst()
               .or(() -> lostMajority(serverId, map, held));
       if (loss.isPresent()) {
         throw new Refusal(
                 Reason.REQUEST_INVALID,
-                "server %s can't be removed: %s; try again if another has just started. Else start the server, or if its data are lost, restore a backup into a new cluster"
+                "server %s can't be removed: %s; try again if another has just started. Else start the servers that are down, or if their data are lost, restore a backup into a new cluster"
                     .formatted(serverId, loss.get()))
             .with("value", serverId);
       }

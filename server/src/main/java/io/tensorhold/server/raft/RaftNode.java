@@ -290,8 +290,16 @@ final class RaftNode implements AutoCloseable {
     if (isOnlyVoter(group)) {
       return CompletableFuture.completedFuture(null);
     }
-    return limited(submit(group, Message.EMPTY, RaftClientRequest.readRequestType()))
+    return detached(limited(submit(group, Message.EMPTY, RaftClientRequest.readRequestType())))
         .thenAccept(reply -> requireSuccess(reply, leadership));
+  }
+
+  /** Ratis confirms reads under a lock that further requests need, so callers go on elsewhere. */
+  private static <T> CompletableFuture<T> detached(CompletableFuture<T> reply) {
+    return reply.isDone()
+        ? reply
+        : reply.whenCompleteAsync(
+            (_, _) -> {}, task -> Thread.ofVirtual().name("fence").start(task));
   }
 
   /** A reply that comes within a time, or fails; Ratis may still complete the request. */

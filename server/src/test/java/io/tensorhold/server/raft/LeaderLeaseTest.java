@@ -2,9 +2,11 @@ package io.tensorhold.server.raft;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import com.google.common.util.concurrent.Uninterruptibles;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -31,6 +33,24 @@ class LeaderLeaseTest {
       Thread.sleep(BEYOND_THE_LEASE);
 
       assertThat(leader.fence()).failsWithin(Duration.ofSeconds(1));
+    }
+  }
+
+  @Test
+  void whatFollowsAReadCanWaitForAnother() throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ShardLog leader = nodes.node("a").shard(0);
+      CompletableFuture<Void> reads = CompletableFuture.completedFuture(null);
+      for (int read = 0; read < 4; read++) {
+        reads =
+            reads.thenCompose(
+                _ -> {
+                  Uninterruptibles.sleepUninterruptibly(BEYOND_THE_LEASE);
+                  return leader.fence();
+                });
+      }
+
+      assertThat(reads).succeedsWithin(Duration.ofSeconds(30));
     }
   }
 }

@@ -5,6 +5,7 @@ import java.io.IOException;
 import java.lang.reflect.Field;
 import java.lang.reflect.Method;
 import java.time.Duration;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.LongSupplier;
 import org.apache.ratis.conf.Parameters;
@@ -94,6 +95,11 @@ public final class GrpcReplication implements RpcType {
 
     private int refusals;
 
+    /** The first call whose answer confirms the latest read, and the last one that was made. */
+    private final AtomicLong wantedCall = new AtomicLong(-1);
+
+    private volatile long lastCall = -1;
+
     Appender(RaftServer.Division server, LeaderState leader, FollowerInfo follower) {
       super(server, leader, follower);
       // The follower is taken to have as much heap as this server, and as many shards.
@@ -174,9 +180,30 @@ public final class GrpcReplication implements RpcType {
       return new LinkageError("Ratis is not of the release that this is written for", e);
     }
 
+    /** Ratis forgets a heartbeat that is asked for while it makes an earlier call. */
+    @Override
+    public void triggerHeartbeat() {
+      wantedCall.accumulateAndGet(getCallId(), Math::max);
+      notifyLogAppender();
+    }
+
+    @Override
+    public long getHeartbeatWaitTimeMs() {
+      return lastCall < wantedCall.get() ? 0 : super.getHeartbeatWaitTimeMs();
+    }
+
     @Override
     public @Nullable AppendEntriesRequestProto newAppendEntriesRequest(
         long callId, boolean heartbeat) throws RaftLogIOException {
+      AppendEntriesRequestProto request = nextRequest(callId, heartbeat);
+      if (request != null) {
+        lastCall = callId;
+      }
+      return request;
+    }
+
+    private @Nullable AppendEntriesRequestProto nextRequest(long callId, boolean heartbeat)
+        throws RaftLogIOException {
       long next = getFollower().getNextIndex();
       if (!heartbeat && !pausesAt(next)) {
         try {
