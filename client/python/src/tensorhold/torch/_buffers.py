@@ -205,7 +205,11 @@ class Buffers:
         if self._edits.diloco is not None:  # inner steps write to the others
             written = {name for name in written & untrained if isinstance(held[name], Parameter)}
         origins = origins_of(self._modules)
-        replaced = {name for name in untrained if origins.get(name, Origin()).replaces(self._pulled_into.get(name, Origin()))}
+        replaced = {
+            name
+            for name in untrained
+            if origins.get(name, Origin()).replaces(self._pulled_into.get(name, Origin()))
+        }
         names = written | replaced | (self._kept & held.keys())
         return {name: held[name].data_ptr() for name in names}
 

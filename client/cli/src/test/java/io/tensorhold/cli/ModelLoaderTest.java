@@ -156,4 +156,30 @@ class ModelLoaderTest {
     client.pull(client.publish(model).parameter("w"), null, MemorySegment.ofArray(stored));
     assertThat(Arrays.mismatch(stored, values)).isEqualTo(-1);
   }
+
+  /** On a slow link, more at once would miss their deadlines. */
+  @Test
+  void lastBatchesWaitForTheWindow() throws Exception {
+    int shards = client.map().getShardCount();
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("window");
+    spec.addParametersBuilder()
+        .setName("w")
+        .setDtypeValue(DType.F32.id())
+        .setBlockElements(4096)
+        .addDims(shards * (1L << 18));
+    ModelHandle model = client.recreateLoading(spec.build());
+    Parameter w = model.parameter("w");
+
+    try (Session session = client.openSession("window");
+        ModelWriter writer = new ModelWriter(session, model, shards, 1, 4 << 20, _ -> {})) {
+      // The first batch is refused, so no other may leave.
+      writer.write(
+          w, (at, block) -> block.fill((byte) (w.shard(at, shards) == 0 ? -1 : 1)).byteSize());
+      assertThatThrownBy(writer::finish).hasMessageContaining("NaN");
+    }
+
+    byte[] stored = new byte[shards << 20];
+    client.pull(client.publish(model).parameter("w"), null, MemorySegment.ofArray(stored));
+    assertThat(Arrays.mismatch(stored, new byte[stored.length])).isEqualTo(-1);
+  }
 }
