@@ -18,7 +18,7 @@ tensorhold_sizes() { (LC_ALL=C && cd "$1" && wc -c ./*.jar); }
 tensorhold_environment() {
   # Two arenas: the C allocator of a process with many threads would otherwise hold memory in each.
   # They keep the pages that RocksDB takes and gives back with every block that it reads: fresh ones cost more than the
-  # read. A server's own blocks are not in them.
+  # read. A server's blocks below 512 KiB are in them too; it trims them when many are freed.
   export MALLOC_ARENA_MAX=${MALLOC_ARENA_MAX:-2} MALLOC_MMAP_THRESHOLD_=${MALLOC_MMAP_THRESHOLD_:-33554432} \
     MALLOC_TRIM_THRESHOLD_=${MALLOC_TRIM_THRESHOLD_:-16777216}
   # RocksDB would start three processes to learn which C library this is.

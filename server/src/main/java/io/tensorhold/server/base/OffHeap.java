@@ -65,6 +65,7 @@ public final class OffHeap {
   /** Minimum size of mapped pieces. */
   private static final int MAPPED_BYTES = 512 << 10;
 
+  private static final MallocTrim TRIM = new MallocTrim();
   private static final AtomicLong ALLOCATED = new AtomicLong();
   private static final long KEPT_BYTES = 64 << 20;
   private static final int KEPT_PIECE_BYTES = 64 << 10;
@@ -109,6 +110,9 @@ public final class OffHeap {
     }
     if (memory.address() == 0) {
       throw new OutOfMemoryError("no memory outside the heap: value=%d bytes".formatted(bytes));
+    }
+    if (bytes < MAPPED_BYTES) {
+      TRIM.allocated(bytes);
     }
     ALLOCATED.addAndGet(bytes);
     return memory.reinterpret(bytes);
@@ -222,6 +226,7 @@ public final class OffHeap {
     try {
       if (memory.byteSize() < MAPPED_BYTES) {
         FREE.invokeExact(memory);
+        TRIM.freed(memory.byteSize());
       } else {
         unmap(memory.address(), memory.byteSize());
       }

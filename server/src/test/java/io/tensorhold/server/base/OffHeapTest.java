@@ -8,6 +8,8 @@ import java.io.RandomAccessFile;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
 import java.nio.ByteBuffer;
+import java.util.ArrayList;
+import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledOnOs;
 import org.junit.jupiter.api.condition.OS;
@@ -50,6 +52,25 @@ class OffHeapTest {
     buffer.put(new byte[100_000]);
 
     assertThat(resident(MemorySegment.ofBuffer(buffer.rewind()))).isBetween(100_000L, 200_000L);
+  }
+
+  @Test
+  @EnabledOnOs(value = OS.LINUX, architectures = "amd64")
+  void freedSmallBlocksGoBackToTheSystemThoughOthersLieBetween() throws IOException {
+    List<MemorySegment> freed = new ArrayList<>();
+    List<MemorySegment> staying = new ArrayList<>();
+    for (int i = 0; i < 4000; i++) {
+      (i % 100 == 99 ? staying : freed).add(OffHeap.allocate(60 << 10).fill((byte) 1));
+    }
+
+    freed.forEach(OffHeap::free);
+
+    long kept = 0;
+    for (MemorySegment block : freed) {
+      kept += resident(block);
+    }
+    staying.forEach(OffHeap::free);
+    assertThat(kept).as("of 232 MiB").isLessThan(128 << 20);
   }
 
   /** Bytes of the pages that the system has for some memory of this process. */
