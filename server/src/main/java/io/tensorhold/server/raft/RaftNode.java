@@ -362,7 +362,9 @@ final class RaftNode implements AutoCloseable {
         request.getMessage() instanceof EntryMessage
             && (caller.isVirtual() || caller instanceof Daemon);
     return direct
-        ? (RaftClientAsynchronousProtocol) server.getDivision(request.getRaftGroupId())
+            && server.getDivision(request.getRaftGroupId())
+                instanceof RaftClientAsynchronousProtocol group
+        ? group
         : server;
   }
 
