@@ -17,6 +17,7 @@ import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Deque;
@@ -29,8 +30,8 @@ import java.util.stream.Stream;
 /**
  * A sink that assigns whole parameters of a model, in their stored codecs.
  *
- * <p>Blocks are read straight into batches, of which a fixed number are in flight. The next batch
- * reuses the memory of the oldest, so a refused push ends the copy within one window. Several
+ * <p>Blocks are read straight into batches, of which a {@link BatchWindow} are in flight. The next
+ * batch reuses the memory of the oldest, so a refused push ends the copy within one window. Several
  * batches can be filled side by side, each for other shards, so that a batch makes few messages.
  * For one thread; the session remains the caller's.
  */
@@ -64,11 +65,12 @@ public final class ModelWriter implements AutoCloseable {
 
   private final Session session;
   private final ModelHandle model;
-  private final int batches;
+  private final BatchWindow window;
   private final int batchBytes;
   private final LongConsumer progress;
   private final Arena arena = Arena.ofShared();
   private final Deque<SentBatch> inFlight = new ArrayDeque<>();
+  private final Deque<MemorySegment> free = new ArrayDeque<>();
   private final int shards;
   private final List<OpenBatch> open;
 
@@ -76,7 +78,7 @@ public final class ModelWriter implements AutoCloseable {
    * A writer that allocates its batches when it first needs them.
    *
    * @param shards of the cluster, to fill batches by shard; 1 for a single batch at a time
-   * @param batches in flight before it waits; up to {@value #MOST_OPEN} − 1 more are being filled
+   * @param batches most in flight; up to {@value #MOST_OPEN} − 1 more are being filled
    * @param batchBytes at least 4 MiB, the largest block
    * @param progress takes what the sources have counted for a batch, when its push ends
    */
@@ -91,7 +93,7 @@ public final class ModelWriter implements AutoCloseable {
     this.model = model;
     this.shards = shards;
     this.open = Stream.generate(OpenBatch::new).limit(Math.min(shards, MOST_OPEN)).toList();
-    this.batches = batches;
+    this.window = new BatchWindow(batches);
     this.batchBytes = batchBytes;
     this.progress = progress;
   }
@@ -115,7 +117,7 @@ public final class ModelWriter implements AutoCloseable {
       OpenBatch batch = open.get(parameter.shard(block, shards) % open.size());
       if (batch.used + bytes > batch.memory.byteSize() || batch.blocks.size() == BATCH_BLOCKS) {
         send(batch);
-        batch.memory = inFlight.size() < batches ? arena.allocate(batchBytes) : awaitOldest();
+        batch.memory = free.isEmpty() ? arena.allocate(batchBytes) : free.pop();
       }
       MemorySegment target = batch.memory.asSlice(batch.used, bytes);
       batch.read += source.read(block, target);
@@ -162,12 +164,21 @@ public final class ModelWriter implements AutoCloseable {
   private void send(OpenBatch batch) {
     if (!batch.blocks.isEmpty()) {
       long bytes = batch.read;
+      long begun = System.nanoTime();
       var pushed = session.pushBlocks(model, Operation.ASSIGN, List.copyOf(batch.blocks));
       inFlight.add(new SentBatch(batch.memory, pushed));
-      var _ = pushed.whenComplete((_, _) -> progress.accept(bytes));
+      var _ =
+          pushed.whenComplete(
+              (_, _) -> {
+                window.answeredAfter(Duration.ofNanos(System.nanoTime() - begun));
+                progress.accept(bytes);
+              });
       batch.blocks.clear();
       batch.used = 0;
       batch.read = 0;
+      while (inFlight.size() >= window.batches()) {
+        free.push(awaitOldest());
+      }
     }
   }
 
@@ -184,12 +195,7 @@ public final class ModelWriter implements AutoCloseable {
 
   /** Waits until all is stored. Nothing is written afterwards. */
   public void finish() {
-    for (OpenBatch batch : open) {
-      if (inFlight.size() >= batches && !batch.blocks.isEmpty()) {
-        var _ = awaitOldest(); // a push has its deadline, also behind others on a slow link
-      }
-      send(batch);
-    }
+    open.forEach(this::send);
     session.flush();
   }
 
