@@ -95,11 +95,22 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
       ServerCall<Q, A> call, Metadata headers, ServerCallHandler<Q, A> next) {
     return new SimpleForwardingServerCallListener<>(next.startCall(call, headers)) {
       private boolean refused;
+      private RaftServer.@Nullable Division first;
+
+      // Replies keep their order, and a group that was closed may owe one for ever.
+      private boolean isRestarted(RaftRpcRequestProto request) {
+        RaftServer.Division now = started.get(ProtoUtils.toRaftGroupId(request.getRaftGroupId()));
+        first = first == null ? now : first;
+        return !Objects.equals(first, now);
+      }
 
       @Override
       public void onMessage(Q message) {
         RaftRpcRequestProto request = header(message);
         String fault = request == null ? null : fault(request, call);
+        if (fault == null && request != null && isRestarted(request)) {
+          fault = "server " + self + " has restarted its replica of this group";
+        }
         if (fault == null) {
           if (message instanceof RequestVoteRequestProto) {
             letVote(request);
