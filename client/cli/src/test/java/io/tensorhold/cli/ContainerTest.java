@@ -33,6 +33,8 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 
 /** Servers as containers run them: all by deploy/docker/entrypoint, with the same settings. */
 @Timeout(600)
@@ -245,5 +247,24 @@ class ContainerTest {
     untilLogged(1, "serves on");
     first.command(ENTRYPOINT.toString(), "health").redirectOutput(ProcessBuilder.Redirect.DISCARD);
     assertThat(first.start().waitFor()).isZero();
+  }
+
+  @ParameterizedTest
+  @CsvSource({
+    "TENSORHOLD_DATA_DIR, ~/data, has no IDENTITY",
+    "TENSORHOLD_CONFIG, ~/server.yaml, name it in TENSORHOLD_DATA_DIR"
+  })
+  void dataAreNotTakenAsLostForTheWayTheyAreNamed(String variable, String value, String said)
+      throws Exception {
+    Path home = volume(1);
+    Files.createFile(Files.createDirectories(home.resolve("data/raft/group")).resolve("log"));
+    Files.writeString(home.resolve("server.yaml"), "data-dir: ~/data\n");
+    ProcessBuilder container = container(1, "server");
+    container.environment().remove("TENSORHOLD_DATA_DIR");
+    container.environment().putAll(Map.of("HOME", home.toString(), variable, value));
+    servers[1] = container.start();
+    untilLogged(1, said);
+    assertThat(servers[1].waitFor()).isNotZero();
+    assertThat(log(1)).content().doesNotContain("no data yet");
   }
 }

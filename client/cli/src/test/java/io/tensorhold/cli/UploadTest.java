@@ -21,10 +21,12 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.Version;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.net.http.HttpResponse;
+import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
@@ -34,6 +36,7 @@ import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -441,6 +444,46 @@ class UploadTest extends Uploading {
     assertSame("pinned", hub.download(name, "commit-1"), first);
     hub.commit(name, first).json();
     assertSame("again", hub.download(name, "main"), first);
+  }
+
+  @Test
+  @Tag("long")
+  void aKeptFileThatIsPushedToDuringACommitIsNotSent() throws Exception {
+    String name = created("team/forged-meanwhile");
+    hub.commit(name, Map.of("code.py", text("first"))).json();
+    String file = "/" + name + "/resolve/main/code.py";
+    assertThat(hub.get(file).bytes()).isEqualTo(text("first"));
+    boolean pushed = false;
+    for (int attempt = 0; attempt < 10 && !pushed; attempt++) {
+      Map<String, byte[]> large = Map.of("large.bin", random(30 * MIB, attempt));
+      ModelHandle before = client.model(name);
+      FutureTask<?> commit = new FutureTask<>(() -> hub.commit(name, large).json());
+      Thread.startVirtualThread(commit);
+      while (!commit.isDone()) {
+        pushed |= pushesToNextEdition(before, text("other"));
+      }
+      commit.get();
+    }
+    assertThat(hub.get(file).said()).startsWith("400").contains("which has other bytes");
+  }
+
+  /** Assigns the first file of the edition that is being written; its ids are the next ones. */
+  private boolean pushesToNextEdition(ModelHandle before, byte[] content) {
+    long file = before.model().getSpec().getParametersList().getLast().getId() + 1;
+    try (Session session = client.openSession("edit")) {
+      PushHeader.Builder push = PushHeader.newBuilder().setSession(session.id()).setLoading(true);
+      push.setModelId(before.id() + 1).setOperation(Operation.ASSIGN);
+      push.addBlocksBuilder()
+          .setParameterId(file)
+          .setCodecValue(Codec.RAW.id())
+          .setPayloadBytes(content.length);
+      return IntStream.range(0, client.map().getShardCount())
+          .mapToObj(shard -> push.setSeq(shard + 1L).setShard(shard).build())
+          .anyMatch(
+              one ->
+                  !StepPieces.send(SharedServer.address(), one, ByteBuffer.wrap(content))
+                      .hasError());
+    }
   }
 
   /** Some clients keep a part, and complete it from any file with the same ETag. */

@@ -191,13 +191,6 @@ final class CommitPlan {
         && kept.size() == before.snapshot().files().size();
   }
 
-  /** Paths of the files that stay, and whose listed hashes are known to be true. */
-  List<String> checkedFiles() {
-    return kept.keySet().stream()
-        .filter(path -> checks.isKnownTrue(before, kept.get(path)))
-        .toList();
-  }
-
   Source source(Parameter parameter) {
     return sources.get(parameter.name());
   }

@@ -271,9 +271,7 @@ final class Committer {
         }
         fill(client, next, plan, before.reader(), tuned == null);
         String name = unusedName(versions, "commit-" + number(versions.list(), next.model()));
-        Version made = next.publish(name, request.commit(), main);
-        fileHashes.checks.trust(revisions.commit(client, made), plan.checkedFiles());
-        return made;
+        return next.publish(name, request.commit(), main);
       } catch (TensorholdException e) {
         if (!e.is(Reason.NONFINITE) || spec.getAllowNonfinite()) {
           throw e;

@@ -19,8 +19,6 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -39,10 +37,8 @@ final class FileHashes implements AutoCloseable {
 
   private static final Logger log = LoggerFactory.getLogger(FileHashes.class);
   private static final int KEPT = 8192;
-  private static final int MAX_QUEUED = 256;
 
-  private final ExecutorService background =
-      Executors.newSingleThreadExecutor(Thread.ofPlatform().daemon().name("http-hashes").factory());
+  private final ClientQueues background = new ClientQueues("http-hashes", 3, 256);
 
   /** By commit and path. Not by ETag, which for some states consists of checksums alone. */
   private final Map<String, UploadedFile> known = new LinkedHashMap<>(16, 0.75f, true);
@@ -116,7 +112,7 @@ final class FileHashes implements AutoCloseable {
             .sum();
     boolean reads = unknown > GIT_BYTES && longListings.take(client, 1);
     try {
-      return fields(revision, files, id, sha256, reads ? AWAITED_BYTES : GIT_BYTES);
+      return fields(client, revision, files, id, sha256, reads ? AWAITED_BYTES : GIT_BYTES);
     } finally {
       if (reads) {
         longListings.free(client, 1);
@@ -125,7 +121,12 @@ final class FileHashes implements AutoCloseable {
   }
 
   private Map<String, Map<String, Object>> fields(
-      Revision revision, Collection<ModelFile> files, String id, String sha256, long mostBytes)
+      Object client,
+      Revision revision,
+      Collection<ModelFile> files,
+      String id,
+      String sha256,
+      long mostBytes)
       throws IOException {
     Map<String, Map<String, Object>> all = new HashMap<>();
     List<ModelFile> smallFirst = new ArrayList<>(files);
@@ -151,20 +152,16 @@ final class FileHashes implements AutoCloseable {
         fields.put(id, oid(hashes));
       } else {
         fields.put(id, revision.etag(file));
-        readLater(revision, file);
+        readLater(client, revision, file);
       }
       all.put(file.name(), fields);
     }
     return all;
   }
 
-  static String key(Revision revision, ModelFile file) {
-    return key(revision.commit(), file.name());
-  }
-
   /** One text, which hash maps can order: see {@link Hash#ORDER}. */
-  static String key(String commit, String path) {
-    return commit + "/" + path;
+  static String key(Revision revision, ModelFile file) {
+    return revision.commit() + "/" + file.name();
   }
 
   /** The stored or cached hash of a file; none if it has to be computed. */
@@ -211,28 +208,30 @@ final class FileHashes implements AutoCloseable {
     return descriptions.hold(client, revision.snapshot());
   }
 
-  private synchronized void readLater(Revision revision, ModelFile file) {
+  private synchronized void readLater(Object client, Revision revision, ModelFile file) {
     String key = key(revision, file);
-    if (queued.size() >= MAX_QUEUED || queued.contains(key)) {
+    Exchange.Taken held = queued.contains(key) ? null : hold(this, revision);
+    if (held == null) {
       return;
     }
-    Exchange.Taken held = hold(this, revision);
-    if (held != null) {
-      queued.add(key);
-      long refusals = descriptions.refusals(revision.snapshot());
-      background.execute(
-          () -> {
-            try (held) {
-              giveWay(revision, refusals);
-              var _ = compute(revision, file, () -> giveWay(revision, refusals));
-            } catch (IOException | TensorholdException e) { // the next listing tries again
-              log.debug("{} is not hashed", file.name(), e);
-            } finally {
-              synchronized (this) {
-                queued.remove(key);
-              }
+    long refusals = descriptions.refusals(revision.snapshot());
+    Runnable hash =
+        () -> {
+          try (held) {
+            giveWay(revision, refusals);
+            var _ = compute(revision, file, () -> giveWay(revision, refusals));
+          } catch (IOException | TensorholdException e) { // the next listing tries again
+            log.debug("{} is not hashed", file.name(), e);
+          } finally {
+            synchronized (this) {
+              queued.remove(key);
             }
-          });
+          }
+        };
+    if (background.offer(client, hash)) {
+      queued.add(key);
+    } else {
+      held.close();
     }
   }
 
@@ -245,6 +244,6 @@ final class FileHashes implements AutoCloseable {
 
   @Override
   public void close() {
-    background.shutdownNow();
+    background.close();
   }
 }

@@ -9,7 +9,6 @@ import java.io.OutputStream;
 import java.nio.ByteBuffer;
 import java.security.DigestOutputStream;
 import java.security.MessageDigest;
-import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
@@ -27,7 +26,11 @@ import org.jspecify.annotations.Nullable;
 final class HashChecks {
   private static final int KEPT = 16_384;
 
-  /** Whether the listed hash is right, by commit and path; least recently used first. */
+  /**
+   * Whether the listed hash is right, by commit and path; least recently used first. No commit
+   * inherits a verdict: whoever manages the model can push to a kept file while the commit is
+   * written.
+   */
   private final Map<String, Boolean> verdicts = new LinkedHashMap<>(16, 0.75f, true);
 
   /** The check of one download. Not thread-safe. */
@@ -116,16 +119,6 @@ final class HashChecks {
   /** Whether a file's listed hash has been found false. */
   boolean isKnownFalse(Revision revision, ModelFile file) {
     return Boolean.FALSE.equals(verdict(FileHashes.key(revision, file)));
-  }
-
-  /** Whether it has been found true. */
-  boolean isKnownTrue(Revision revision, ModelFile file) {
-    return Boolean.TRUE.equals(verdict(FileHashes.key(revision, file)));
-  }
-
-  /** Notes the files of a new commit that it has kept, and that were found true before. */
-  void trust(String commit, Collection<String> paths) {
-    paths.forEach(path -> keep(FileHashes.key(commit, path), true));
   }
 
   private synchronized @Nullable Boolean verdict(String key) {
