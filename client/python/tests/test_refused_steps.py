@@ -271,3 +271,21 @@ def test_ssp_waits_for_a_rank_that_has_yet_to_join_although_it_may_proceed(serve
 
     asyncio.run(train())
     assert (client.pull(name)["w"] == -20).all()
+
+
+def test_no_bucket_is_sent_after_a_refusal(client, name):
+    sgd = PLAIN["optimizer"]
+    client.create_model(name, {"a": [2], "b": [2]}, optimizer=sgd, **FAILING)
+    ones = {"a": np.ones(2, "f4"), "b": np.ones(2, "f4")}
+    with client.join(name, 0) as worker, client.join(name, 1) as other:
+        step = worker.begin(worker.plan([[worker.model["a"]], [worker.model["b"]]]))
+        worker.send(step, 0, {"a": 100 * ones["a"]})
+        with pytest.raises(tensorhold.TensorholdError, match="OPTIMIZER_INVALID"):
+            other.step(ones, hyper={"": {"lr": 2}})
+        worker.send(step, 1, {"b": 100 * ones["b"]})
+        with pytest.raises(tensorhold.TensorholdError, match="STEP_FAILED"):
+            other.step(ones)
+        with pytest.raises(tensorhold.TensorholdError, match="OPTIMIZER_INVALID"):
+            worker.finish(step)
+        together(lambda rank: (other if rank else worker).step(ones), 2)
+    assert [one.tolist() for one in client.pull(name).values()] == [[-1, -1]] * 2

@@ -40,6 +40,9 @@ QUICK_TOPK, QUICK_ENCODED, QUICK_F32 = 1 << 14, 1 << 18, 1 << 22
 """Elements that are encoded in about a millisecond as topk, or otherwise; and that are checked, or
 sent as f32, in that time."""
 
+REFUSED_FOR_ALL = "NONFINITE", "OPTIMIZER_INVALID", "STEP_FAILED"
+"""Failures of a step for all ranks, after which other shards may still hold its gradients."""
+
 T = TypeVar("T")
 
 Gradients = Mapping[int, NDArray[np.float32]]
@@ -134,6 +137,7 @@ class StepCore:
         """Held while a bucket is encoded: they are sent in the order in which they were given."""
         self._encodes: list[asyncio.Task[None]] = []
         self._sends: list[asyncio.Task[list[data_pb2.PushResponse]]] = []
+        self._refusal: TensorholdError | None = None
         self._started = 0
         """Blocks and pieces of tables in the messages that have a position."""
         self._positions: dict[tuple[int, int], int] = {}
@@ -348,10 +352,21 @@ class StepCore:
                 self._positions[message] = self._started
                 self._started += push.contents
             push.header.position = self._positions[message]
-        task = asyncio.get_running_loop().create_task(self._send(pushes))
+        task = asyncio.get_running_loop().create_task(self._unless_refused(pushes))
         task.add_done_callback(_retrieve)  # the worker may be closed before the step is awaited
         self._sends.append(task)
         return task
+
+    async def _unless_refused(self, pushes: Sequence[Push]) -> list[data_pb2.PushResponse]:
+        """Sends no more of a failed step: it would meet the other ranks' next attempt."""
+        if self._refusal is not None:
+            raise self._refusal
+        try:
+            return await self._send(pushes)
+        except TensorholdError as failure:
+            if failure.reason in REFUSED_FOR_ALL:
+                self._refusal = failure
+            raise
 
     def _send(
         self, pushes: Sequence[Push], *, again: bool = False

@@ -21,7 +21,7 @@ from tensorhold._loop import LoopThread, is_crash, together
 from tensorhold._push_check import require_optimizer, warn_of_clipped_weights
 from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
-from tensorhold._steps import StepCore, StepRecord
+from tensorhold._steps import REFUSED_FOR_ALL, StepCore, StepRecord
 from tensorhold._two_phase import is_two_phase
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
@@ -49,8 +49,6 @@ WITHDRAW_SECONDS = 5.0
 """Timeout for withdrawing an interrupted step."""
 RECORDS = 4096
 """Limit on the records of steps that a worker keeps."""
-REFUSED_FOR_ALL = "NONFINITE", "OPTIMIZER_INVALID", "STEP_FAILED"
-"""Failures of a step for all ranks, after which other shards may still hold its gradients."""
 
 
 class WorkerCore:

@@ -14,6 +14,7 @@ import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.proto.v1.StragglerPolicy;
 import java.lang.foreign.MemorySegment;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -168,6 +169,54 @@ class StepRecoveryTest {
     // gradient.
     Set<Float> allowed = again ? Set.of(-6f) : Set.of(-5f, -6f);
     assertThat(client.pullFloats(model.parameter("a"))).matches(now -> within(now, allowed));
+  }
+
+  /** Both ranks send steps ahead of a first one that is refused. */
+  private static void failAhead(List<Worker> workers, int steps) {
+    List<CompletableFuture<PushResult>> sent = new ArrayList<>();
+    for (Worker worker : workers) {
+      for (int step = 1; step <= steps; step++) {
+        worker.setHyper(step == 1 ? Map.of("", Map.of("lr", 2.0 + worker.rank())) : Map.of());
+        sent.add(step(worker, step, 100, 100));
+      }
+    }
+    sent.forEach(step -> assertThat(step).failsWithin(Duration.ofSeconds(60)));
+  }
+
+  private static void makeTogether(List<Worker> workers, long number) {
+    workers.stream()
+        .map(worker -> step(worker, number, 1, 1))
+        .toList()
+        .forEach(step -> assertThat(step).succeedsWithin(Duration.ofSeconds(60)));
+  }
+
+  @ParameterizedTest
+  @CsvSource({"2, 1", "2, 2", "2, 3", "1100, 1"})
+  void stepsThatAllRanksHaveGivenUpNeverCount(int sent, int next) {
+    ModelHandle model = model("given-up-" + sent + next, 2, "sgd", Map.of("lr", 1.0));
+    try (Worker zero = client.joinModel(model.name(), 0, 2);
+        Worker one = client.joinModel(model.name(), 1, 2)) {
+      failAhead(List.of(zero, one), sent);
+      makeTogether(List.of(zero, one), next);
+      makeTogether(List.of(zero, one), next + 1L);
+    }
+    assertThat(client.pullFloats(model.parameter("a"))).containsOnly(-2f);
+  }
+
+  @Test
+  void noShardProceedsWithAStepThatWasGivenUp() {
+    ModelSpec.Builder spec = spec("given-up-late", 2, "sgd", Map.of("lr", 1.0));
+    ModelHandle model =
+        client.create(
+            spec.setOnStraggler(StragglerPolicy.PROCEED).setStragglerTimeoutMs(4000).build());
+    try (Worker zero = client.joinModel(model.name(), 0, 2);
+        Worker one = client.joinModel(model.name(), 1, 2)) {
+      failAhead(List.of(zero, one), 2);
+      untilStepLacks(model, "step 2");
+      Replicas.until("no waiting step", () -> client.training(model).waits(model.id()).isEmpty());
+      makeTogether(List.of(zero, one), 1);
+    }
+    assertThat(client.pullFloats(model.parameter("a"))).containsOnly(-1f);
   }
 
   private static boolean within(float[] values, Set<Float> allowed) {

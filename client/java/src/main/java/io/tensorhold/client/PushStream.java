@@ -56,6 +56,9 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
   /** Numbers of messages below it that the server has asked for again. */
   private final TreeSet<Long> askedFor = new TreeSet<>();
 
+  /** Messages that were sent on this call, and have ended without an answer. */
+  private int unanswered;
+
   private boolean connecting;
   private boolean sending;
   private int attempt;
@@ -260,6 +263,7 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
         return;
       }
       sentUpTo = 0;
+      unanswered = 0;
       askedFor.clear();
       leader = server;
       progressAt = System.nanoTime();
@@ -384,7 +388,7 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
       }
       expired.forEach(abandoned::abandon);
       updateOldest();
-      expired.forEach(this::recall);
+      expired.forEach(this::leaveUnanswered);
     }
     for (PushMessage message : expired) {
       TensorholdException late =
@@ -406,7 +410,7 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
       }
       abandoned.abandon(message);
       var _ = remove(message.seq(), false);
-      recall(message);
+      leaveUnanswered(message);
     }
     message.acknowledged.completeExceptionally(message.givenUp);
     sendBoth();
@@ -460,6 +464,14 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
           .ifPresent(this::recall);
     }
     sendBoth(); // the others again, if that has ended the call
+  }
+
+  /** The server counts such a message for the call's window until it reads a later one. */
+  private synchronized void leaveUnanswered(PushMessage message) {
+    recall(message);
+    if (call != null && message.seq() <= sentUpTo && ++unanswered >= WireLimits.STREAM_PUSHES / 2) {
+      cancelCall("its pushes were given up");
+    }
   }
 
   private synchronized void recall(PushMessage message) {

@@ -193,6 +193,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
     Arrival arrival;
     ClientPush former;
     synchronized (this) {
+      steps.noteEnded(push);
       step = steps.get(key);
       arrival = step == null ? null : step.retriedBy(push);
       if (arrival == null || (!arrival.underWay() && objection(key, push) != null)) {
@@ -328,6 +329,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
    * @param brought factors of the latest push
    */
   private void proceed(BspStep step, Collection<Arrival> some, @Nullable ScaleFactors brought) {
+    locked(() -> steps.removeGivenUp(step)).forEach(push -> refuse(push, PushRefusals.givenUp()));
     List<StepBatch> batches = new ArrayList<>();
     Map<Arrival, PushAck> measured = new LinkedHashMap<>();
     Map<Arrival, Throwable> failed = new LinkedHashMap<>();
@@ -568,6 +570,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
     buffer.release(locked(steps::removeAbandoned));
     synchronized (this) {
       memory.forget(steps.keys());
+      steps.forgetEndedSessions();
     }
     Map<Long, ClientPush> latest = locked(steps::latestPushes);
     buffer.forget(

@@ -610,7 +610,7 @@ final class BspStep {
    */
   Collection<List<Item>> ready(Arrival arrival, Set<Integer> excluded, Set<Item> seen) {
     Map<List<Arrival>, List<Item>> ready = new LinkedHashMap<>();
-    for (Item item : arrival.items) {
+    for (Item item : arrivals.contains(arrival) ? arrival.items : Set.<Item>of()) {
       if (!item.sent && seen.add(item) && complete(item, excluded)) {
         ready.computeIfAbsent(item.arrivals(), pushes -> new ArrayList<>()).add(item);
       }

@@ -14,10 +14,10 @@ import org.jspecify.annotations.Nullable;
  * A bulk synchronous step that a shard may have refused for all ranks: they give different
  * hyper-parameters here, or one has gone on without it. The lock of {@link BspBarrier} guards it.
  *
- * <p>A worker gives up all pushes of a step when one is refused, and shards are not told. What is
- * left here must neither fail the next attempt of another rank, nor be applied when that rank goes
- * on without the step. So before either, the pushes are dropped and asked for again: only those
- * come back that their workers still wait for.
+ * <p>A worker gives up all pushes of a step when one is refused, and shards learn that only from
+ * its next push. What is left here must neither fail the next attempt of another rank, nor be
+ * applied when that rank goes on without the step. So before either, the pushes are dropped and
+ * asked for again: only those come back that their workers still wait for.
  */
 final class Dispute {
   /** Delay before pushes are asked for, in which workers read the refusals of other shards. */

@@ -69,11 +69,24 @@ final class StepMemory {
       }
       return false;
     }
-    return arrivals.size() == step.spec.getWorkers()
+    boolean overtakes = overtakesFailedStep(step, arrivals);
+    return (arrivals.size() == step.spec.getWorkers() && !overtakes)
         || arrivals.getFirst().push.needs().any() // nobody brings factors for what was given up
         || sink.members(step.key.model(), step.key.number()) != null // a part of it is made
-        || !(disputes.containsKey(step.key) || goneOn.getAsBoolean())
+        || !(overtakes || disputes.containsKey(step.key) || goneOn.getAsBoolean())
         || dispute(step).isConfirmed(step, arrivals, now);
+  }
+
+  /** Whether a push was sent ahead of a step that is not made, and so may have ended with that. */
+  private boolean overtakesFailedStep(BspStep step, List<Arrival> arrivals) {
+    long before = step.key.number() - 1;
+    for (Arrival one : arrivals) {
+      long open = one.push.ofStep().open();
+      if (open != 0 && open <= before && sink.closedStep(step.key.model()) < open) {
+        return true;
+      }
+    }
+    return false;
   }
 
   private Dispute dispute(BspStep step) {

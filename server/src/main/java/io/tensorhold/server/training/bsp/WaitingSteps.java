@@ -12,6 +12,7 @@ import io.tensorhold.server.training.worker.RankSet;
 import io.tensorhold.server.training.worker.Roster;
 import java.util.ArrayList;
 import java.util.Collection;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -38,6 +39,9 @@ final class WaitingSteps {
    */
   private List<ClientPush> dropped = List.of();
 
+  /** By session, the highest {@code acked_below} of its gradients. */
+  private final Map<Long, Long> endedBelow = new HashMap<>();
+
   WaitingSteps(PushSink sink, Roster roster) {
     this.sink = sink;
     this.roster = roster;
@@ -49,6 +53,36 @@ final class WaitingSteps {
 
   void add(BspStep step) {
     steps.put(step.key, step);
+  }
+
+  /** Notes which pushes of its session a push says have ended. */
+  void noteEnded(ClientPush push) {
+    endedBelow.merge(push.session(), push.tag().ackedBelow(), Math::max);
+  }
+
+  void forgetEndedSessions() {
+    endedBelow.keySet().removeIf(roster::ended);
+  }
+
+  /**
+   * Removes and returns the pushes of a step that have ended for their workers without an answer.
+   * They would count in place of what the workers send next.
+   */
+  List<ClientPush> removeGivenUp(BspStep step) {
+    List<Arrival> givenUp = new ArrayList<>();
+    for (Arrival one : step.arrivals) {
+      if (one.push.tag().seq() < endedBelow.getOrDefault(one.push.session(), 0L)
+          && !one.push.done().isDone()
+          && !one.underWay()) {
+        givenUp.add(one);
+      }
+    }
+    if (givenUp.isEmpty()) {
+      return List.of();
+    }
+    givenUp.forEach(step::remove);
+    removeIfEmpty(step);
+    return givenUp.stream().map(one -> one.push).toList();
   }
 
   /** A copy, in order. */

@@ -94,4 +94,13 @@ public final class PushRefusals {
                   + " its other blocks are updated; write the damaged one whole again");
     };
   }
+
+  /**
+   * Of a push that its worker no longer waits for. This one doesn't make a client open a new call.
+   */
+  public static Refusal givenUp() {
+    return new Refusal(
+            Reason.UNAVAILABLE, "a later push of the session says that this one was given up")
+        .with(ClientPush.SEND_AGAIN, true);
+  }
 }
