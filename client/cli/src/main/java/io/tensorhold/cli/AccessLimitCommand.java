@@ -108,6 +108,9 @@ final class AccessLimitCommand implements Callable<Integer> {
             limit -> {
               String option = limit.getKey().getName().replace('_', '-');
               long value = (Long) limit.getValue();
+              if (value == 0) {
+                return option + " unlimited";
+              }
               return option + " " + (option.contains("bytes") ? Output.bytes(value) : value);
             })
         .toList();

@@ -72,8 +72,17 @@ final class ArchivedModelOptions {
       if (model.startsWith(other.model() + "@")) {
         Output.error(
             "%s is a model of its own here, and no version of %s".formatted(model, other.model()));
+      } else if (model.startsWith(other.model() + "/")
+          && find(archive, in, other.model(), text).named().isInModel()) {
+        throw new CliFailure(
+            "%s names something of the models %s and %s: restore the one that is meant"
+                .formatted(text, model, other.model()));
       }
     }
+    return find(archive, in, model, text);
+  }
+
+  private Found find(Archive archive, String in, String model, String text) throws IOException {
     String rest = text.substring(model.length());
     String version = rest.startsWith("@") ? rest.substring(1).split("/", 2)[0] : null;
     ModelSource source = archive.source(in, model, version, lanes());

@@ -21,7 +21,9 @@ record ModelAt(ModelHandle model, @Nullable String version) {
   static ModelAt of(TensorholdClient client, String text) {
     int at = text.lastIndexOf('@');
     if (at <= 0 || client.list(text, false).stream().anyMatch(m -> m.getName().equals(text))) {
-      sayHidden(client, text);
+      if (hidesVersion(client, text)) {
+        reportHidden(client, text, "the version " + text.substring(at + 1), text.substring(0, at));
+      }
       return new ModelAt(client.model(text), null);
     }
     return at(client, client.model(text.substring(0, at)), text.substring(at + 1));
@@ -36,21 +38,39 @@ record ModelAt(ModelHandle model, @Nullable String version) {
     return exists ? model : null;
   }
 
-  /** Warns if the name of a model is also that of another one's version or tag. */
-  static void sayHidden(TensorholdClient client, String name) {
+  /** Whether the name of a model is also that of another one's version or tag. */
+  static boolean hidesVersion(TensorholdClient client, String name) {
     String other = lookalike(client, name);
-    if (other == null) {
-      return;
+    return other != null
+        && new ModelAt(client.model(other), name.substring(other.length() + 1)).exists(client);
+  }
+
+  /**
+   * Tells that a model's name hides something of another model.
+   *
+   * @throws CliFailure with access control: its creator may have no grant on the other model
+   */
+  static void reportHidden(TensorholdClient client, String name, String what, String other) {
+    String text =
+        "%s is a model of its own, which hides %s of %s: rename one with tensorhold mv"
+            .formatted(name, what, other);
+    if (client.access().whoAmI().getEnforced()) {
+      throw new CliFailure(text);
     }
-    String version = name.substring(other.length() + 1);
+    Output.error(text);
+  }
+
+  /** Whether the model has the version or tag, if one is named. */
+  boolean exists(TensorholdClient client) {
     try {
-      var _ = client.versions(client.model(other)).get(version);
-    } catch (TensorholdException none) { // or not for this user to see
-      return;
+      var _ = fixed(client);
+      return true;
+    } catch (TensorholdException e) {
+      if (!e.is(Reason.VERSION_UNKNOWN)) {
+        throw e;
+      }
+      return false;
     }
-    Output.error(
-        "%s is a model of its own, which hides the version %s of %s: rename it with tensorhold mv"
-            .formatted(name, version, other));
   }
 
   /** A model with the parameters that a version or tag has, if there is such by now. */

@@ -76,6 +76,10 @@ final class RmCommand implements Callable<Integer> {
       for (String name : names) {
         ModelAt named = loading ? null : ModelAt.of(client, name);
         if (named != null) {
+          if (named.version() == null && ModelAt.hidesVersion(client, name)) {
+            throw new CliFailure(
+                "%s names a model and a version: neither is deleted".formatted(name));
+          }
           look(client, named, name, versions, forks);
           copied += flatten ? copied(client, forks.getOrDefault(name, List.of())) : 0;
         }

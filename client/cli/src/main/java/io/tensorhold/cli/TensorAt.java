@@ -25,8 +25,13 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
   /** Names may have slashes and brackets: of those that there are, the longest counts. */
   static TensorAt of(TensorholdClient client, String text) {
     ModelHandle model = model(client, text);
-    ModelAt.sayHidden(client, model.name());
-    sayHidden(client, model.name(), text);
+    if (model.name().contains("/") || model.name().contains("@")) {
+      checkShorterNames(client, model.name(), text);
+    }
+    return of(client, model, text);
+  }
+
+  private static TensorAt of(TensorholdClient client, ModelHandle model, String text) {
     String rest = text.substring(model.name().length());
     String version = null;
     if (rest.startsWith("@")) {
@@ -41,24 +46,25 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
     return in(at, rest);
   }
 
-  /** Warns if a text also names a tensor or table of a model with a shorter name. */
-  private static void sayHidden(TensorholdClient client, String name, String text) {
-    if (!name.contains("/")) {
-      return;
-    }
-    for (String other : models(client, name.substring(0, name.indexOf('/')))) {
-      if (name.startsWith(other + "/")) {
-        ModelHandle model = client.model(other);
-        String hidden = in(new ModelAt(model, null), text.substring(other.length())).name();
-        if (model.aliases().containsKey(String.valueOf(hidden))
-            || model.parameters().stream().anyMatch(one -> one.name().equals(hidden))
-            || model.tables().stream().anyMatch(one -> one.name().equals(hidden))) {
-          Output.error(
-              "%s is a model of its own, which hides %s of %s: rename it with tensorhold mv"
-                  .formatted(name, hidden, other));
+  /** Reports a text that also names something of a model with a shorter name. */
+  private static void checkShorterNames(TensorholdClient client, String name, String text) {
+    for (String other : models(client, name.split("[/@]", 2)[0])) {
+      if (name.startsWith(other + "/") || name.startsWith(other + "@")) {
+        TensorAt hidden = of(client, client.model(other), text);
+        if (hidden.at.exists(client) && hidden.isInModel()) {
+          ModelAt.reportHidden(client, name, text.substring(other.length() + 1), other);
         }
       }
     }
+  }
+
+  /** Whether the model has the tensor or table, if one is named. */
+  boolean isInModel() {
+    return name == null
+        || at.model().aliases().containsKey(name)
+        || at.model().attachments().containsKey(name)
+        || at.model().parameters().stream().anyMatch(one -> one.name().equals(name))
+        || isTable();
   }
 
   /** What the text behind {@code MODEL[@VERSION]} names. */

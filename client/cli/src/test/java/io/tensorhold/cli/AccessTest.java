@@ -433,6 +433,19 @@ class AccessTest {
       String servers = "--servers=" + server.address();
       assertThat(RanCommand.of("stat", "store/w", servers).err()).contains("hides w of store");
       assertThat(RanCommand.of("stat", "store/other", servers).err()).isEmpty();
+      String archive = data.resolve("archive").toString();
+      assertThat(RanCommand.of("checkpoint", "--all", archive, servers).status()).isZero();
+      assertThat(RanCommand.of("stat", "store/w", "--archive", archive).err())
+          .contains("restore the one");
+      assertThat(RanCommand.of("stat", "store/other", "--archive", archive).status()).isZero();
+      String token =
+          "--token-file=" + Files.writeString(data.resolve("token"), open.access().init(false));
+      assertThat(RanCommand.of("stat", "store/w", servers, token).status()).isNotZero();
+      assertThat(RanCommand.of("stat", "store/other", servers, token).status()).isZero();
+      assertThat(
+              RanCommand.of("access", "limit", "operator", "--stored-bytes=0", servers, token)
+                  .out())
+          .contains("stored-bytes unlimited");
     }
   }
 }

@@ -228,7 +228,10 @@ class NextVersionTest extends NextVersionFixture {
     assertThat(done("export", "hidden@v2", copy).err()).contains("hides");
     done("mv", "hidden@v2", "hidden@main");
     assertThat(done("stat", "hidden@main/t0").err()).contains("hides");
-    assertThat(done("rm", "hidden@main", "--dry-run").err()).contains("hides");
+    assertThat(RanCommand.of("rm", "hidden@main", "--servers=" + SharedServer.address()).err())
+        .contains("neither is deleted");
+    done("mv", "hidden@main", "hidden@v1/t0");
+    assertThat(done("stat", "hidden@v1/t0").err()).contains("hides v1/t0 of hidden");
   }
 
   @Test

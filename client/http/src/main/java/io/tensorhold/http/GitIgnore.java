@@ -8,7 +8,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.BiPredicate;
-import java.util.regex.MatchResult;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
@@ -97,13 +96,18 @@ final class GitIgnore {
     String path = line.substring(negated ? 1 : 0).replaceFirst("/\\z", "");
     String anchored = path.contains("/") ? path.replaceFirst("^/", "") : "**/" + path;
     List<List<String>> parts = new ArrayList<>();
-    for (String part :
-        anchored
-            .replaceAll("(?<![^/])\\*{3,}+(?![^/])", "**")
-            .replaceFirst("/\\*\\*$", "/*/**")
-            .split("/", -1)) {
-      parts.add(TOKEN.matcher(withRanges(part)).results().map(MatchResult::group).toList());
+    String pattern =
+        anchored.replaceAll("(?<![^/])\\*{3,}+(?![^/])", "**").replaceFirst("/\\*\\*$", "/*/**");
+    List<String> part = new ArrayList<>();
+    for (Matcher token = TOKEN.matcher(withRanges(pattern)); token.find(); ) {
+      if (token.group().equals("/")) { // not one in a set
+        parts.add(List.copyOf(part));
+        part.clear();
+      } else {
+        part.add(token.group());
+      }
     }
+    parts.add(List.copyOf(part));
     return new Rule(parts, negated, line.endsWith("/"));
   }
 

@@ -17,6 +17,7 @@ class GitIgnoreTest {
   void patternsMatchAtAnyDepthUnlessTheyHaveASlash() {
     check(".env  |#a||\\#b", ".env a/.env .env/x #b", "a.env #a");
     check("/top|a/b", "top top/x a/b a/b/c", "x/top x/a/b");
+    check("[^/]*.key", "a.key", "x/a.key .key");
     check("checkpoint-*/", "checkpoint-5/a x/checkpoint-/a", "checkpoint-5");
   }
 
