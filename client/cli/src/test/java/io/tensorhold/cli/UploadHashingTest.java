@@ -3,9 +3,14 @@ package io.tensorhold.cli;
 import static io.tensorhold.cli.UploadedFiles.safetensors;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.cli.UploadedFiles.Tensor;
+import io.tensorhold.client.NextEdition;
+import io.tensorhold.proto.v1.Commit;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
+import java.security.MessageDigest;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutorService;
@@ -41,20 +46,52 @@ class UploadHashingTest extends Uploading {
   @Test
   void hashingHoldsUpNoOtherLargeCommit() throws Exception {
     create("team/unhashed", 256 * MIB);
-    String other = created("team/beside-hashing");
+    commitBeside("team/unhashed");
+  }
+
+  @Test
+  void checkingAKeptFileHoldsUpNoOtherLargeCommit() throws Exception {
+    String name = created("team/listed");
+    String path = "x.bin";
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName(name);
+    byte[] sha256 = MessageDigest.getInstance("SHA-256").digest(new byte[1]);
+    spec.addParametersBuilder()
+        .setName(path)
+        .setDtype(DType.U8)
+        .addDims(500_000L * MIB)
+        .setAttachment(true);
+    spec.addFilesBuilder().setName(path).setSha256(ByteString.copyFrom(sha256));
+    for (int i = 0; i < TENSORS; i++) {
+      spec.addParametersBuilder()
+          .setName(tensor(i))
+          .setDtype(DType.U8)
+          .addDims(1)
+          .setAttachment(true);
+      spec.addFilesBuilder().setName(tensor(i));
+    }
+    try (NextEdition next =
+        client.versions(client.model(name)).nextHashedEdition(spec.build(), null)) {
+      var _ = next.publish("declared", Commit.getDefaultInstance(), null);
+    }
+    commitBeside(name);
+  }
+
+  /** Makes a large commit while one of another model reads a file. */
+  private void commitBeside(String name) throws Exception {
+    String other = created(name + "-beside");
     byte[] weights =
         safetensors(
             IntStream.range(0, TENSORS).mapToObj(i -> new Tensor(tensor(i), "F32", 1, i)).toList());
     try (ExecutorService threads = Executors.newCachedThreadPool()) {
       long before = pulledBytes();
-      Future<?> hashing = threads.submit(() -> copy("team/unhashed", new byte[1]));
+      Future<?> hashing = threads.submit(() -> copy(name, new byte[1]));
       try {
         Replicas.until("hashing", () -> pulledBytes() > before + 8 * MIB);
         var commit = threads.submit(() -> hub.commit(other, Map.of(WEIGHTS, weights)));
         assertThat(commit.get(1, TimeUnit.MINUTES).said()).isEqualTo("200");
         assertThat(hashing).isNotDone();
       } finally {
-        done("rm", "team/unhashed");
+        done("rm", name);
       }
     }
   }
@@ -82,5 +119,16 @@ class UploadHashingTest extends Uploading {
 
   private long pulledBytes() {
     return client.status(false).values().iterator().next().getPulledBytes();
+  }
+
+  @Test
+  void fileThatIsTooLargeForAnAttemptIsCopiedBetweenTwo() throws Exception {
+    String name = created("team/copied-large");
+    byte[] content = new byte[65 * MIB];
+    content[content.length - 1] = 1;
+    hub.commit(name, Map.of("first.bin", content)).json();
+    assertThat(copy(name, content).said()).isEqualTo("200");
+    assertThat(Arrays.mismatch(hub.get("/" + name + "/resolve/main/x.bin").bytes(), content))
+        .isNegative();
   }
 }

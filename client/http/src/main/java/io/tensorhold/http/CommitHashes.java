@@ -11,29 +11,41 @@ import java.util.Set;
 import java.util.TreeSet;
 
 /**
- * The hashes of stored files that one commit needs, across its attempts.
+ * What one commit learns by reading stored files, across its attempts.
  *
- * <p>Hashing can take minutes, so no attempt does it: that may hold the turn of the {@link
- * CommitGate}. It ends with {@link Missing} instead, and the next one finds the hashes here,
- * whatever the shared cache has evicted. Only the commit's thread uses it.
+ * <p>Reading can take minutes, so an attempt does little of it: that may hold the turn of the
+ * {@link CommitGate}. It ends with {@link Missing} instead, and the next one finds the results
+ * here, whatever the shared cache has evicted. Only the commit's thread uses it.
  */
 final class CommitHashes {
-  /** Ends an attempt that needs files of a revision to be hashed. */
+  /** What an attempt reads itself, and what the smallest file counts for in that. */
+  private static final long ATTEMPT_BYTES = 64 << 20;
+
+  private static final long FILE_BYTES = 64 << 10;
+
+  /** Reads files, and keeps the result for the next attempt. */
+  interface Reading {
+    void run() throws IOException;
+  }
+
+  /** Ends an attempt that needs files of a revision to be read. */
   static final class Missing extends RuntimeException {
     private static final long serialVersionUID = 1L;
 
     private final transient Revision revision;
-    private final transient List<ModelFile> files;
-    private final transient Set<ByteString> sought;
+    private final transient Reading reading;
 
-    /** Hashing stops early once all of {@code sought} are found, unless that is empty. */
-    Missing(Revision revision, List<ModelFile> files, Set<ByteString> sought) {
+    private Missing(Revision revision, Reading reading) {
       this.revision = revision;
-      this.files = files;
-      this.sought = sought;
+      this.reading = reading;
     }
   }
 
+  private final CommitRequest request;
+  private final Spool spool;
+  private final Map<String, Boolean> verdicts = new HashMap<>();
+  private final Map<String, Spool.File> copies = new HashMap<>();
+  private long readBytes;
   private final FileHashes shared;
 
   /**
@@ -42,7 +54,9 @@ final class CommitHashes {
    */
   private final Map<String, UploadedFile> own = new HashMap<>();
 
-  CommitHashes(FileHashes shared) {
+  CommitHashes(FileHashes shared, Spool spool, CommitRequest request) {
+    this.spool = spool;
+    this.request = request;
     this.shared = shared;
   }
 
@@ -51,28 +65,75 @@ final class CommitHashes {
     return own.computeIfAbsent(FileHashes.key(revision, file), _ -> shared.known(revision, file));
   }
 
+  /** Asks for hashes. That stops early once all of {@code sought} are found, unless it is empty. */
+  Missing missing(Revision revision, List<ModelFile> files, Set<ByteString> sought) {
+    return new Missing(
+        revision,
+        () -> {
+          Set<ByteString> left = new TreeSet<>(Hash.ORDER);
+          left.addAll(sought);
+          for (ModelFile file : files) {
+            UploadedFile hash = shared.compute(revision, file, request::requireAwaited);
+            own.put(FileHashes.key(revision, file), hash);
+            if (left.remove(hash.getSha256()) && left.isEmpty()) {
+              break;
+            }
+          }
+        });
+  }
+
+  /** Whether a file has the bytes of its listed hash. May throw {@link Missing}. */
+  boolean isTrue(Revision revision, ModelFile file) throws IOException {
+    String key = FileHashes.key(revision, file);
+    if (!verdicts.containsKey(key)) {
+      read(
+          revision,
+          file,
+          () -> verdicts.put(key, shared.checks.isTrue(revision, file, request::requireAwaited)));
+    }
+    return verdicts.get(key);
+  }
+
+  /** A stored file as if it had been sent, for another name or form. May throw {@link Missing}. */
+  Spool.File copy(Revision revision, ModelFile file) throws IOException {
+    String key = FileHashes.key(revision, file);
+    if (!copies.containsKey(key)) {
+      spool.requireSpace(file.bytes());
+      Spool.Content content =
+          out -> revision.writeTo(file, FileHashes.checking(request::requireAwaited, out));
+      read(revision, file, () -> copies.put(key, spool.write(content)));
+    }
+    return copies.get(key);
+  }
+
+  private void read(Revision revision, ModelFile file, Reading reading) throws IOException {
+    long bytes = Math.max(FILE_BYTES, Math.max(file.bytes(), file.pulledBytes()));
+    if (bytes > ATTEMPT_BYTES - readBytes) {
+      throw new Missing(revision, reading);
+    }
+    readBytes += bytes;
+    reading.run();
+  }
+
   /**
-   * Computes what an attempt has missed.
+   * Reads what an attempt has missed.
    *
    * @param client whose share of the heap holds the revision meanwhile
-   * @param awaited throws if the hashes are needed no longer
    * @return false if that share is used up, and nothing was done
    */
-  boolean compute(Missing missing, Object client, CommitGate.Check awaited) throws IOException {
+  boolean compute(Missing missing, Object client) throws IOException {
+    readBytes = 0;
     try (Exchange.Taken held = shared.hold(client, missing.revision)) {
-      if (held == null) {
-        return false;
+      if (held != null) {
+        missing.reading.run();
       }
-      Set<ByteString> sought = new TreeSet<>(Hash.ORDER);
-      sought.addAll(missing.sought);
-      for (ModelFile file : missing.files) {
-        UploadedFile hash = shared.compute(missing.revision, file, awaited);
-        own.put(FileHashes.key(missing.revision, file), hash);
-        if (sought.remove(hash.getSha256()) && sought.isEmpty()) {
-          break;
-        }
-      }
-      return true;
+      return held != null;
     }
+  }
+
+  /** Deletes the copies. */
+  void dropCopies() {
+    copies.values().forEach(Spool.File::close);
+    copies.clear();
   }
 }

@@ -64,8 +64,6 @@ final class CommitPlan {
   private final CommitHistory history;
   private final CommitRequest request;
   private final CommitHashes hashes;
-  private final HashChecks checks;
-  private final Spool spool;
 
   /** Files that stay, and those that come; no path is in both. */
   private final Map<String, ModelFile> kept;
@@ -74,9 +72,6 @@ final class CommitPlan {
 
   /** The revision's large files that were stored without a hash. */
   private final List<ModelFile> unhashed;
-
-  /** Of files that stay and have to be read. */
-  private final Map<String, Spool.File> copies = new HashMap<>();
 
   /** Of files that are named by their hash, however many paths they get. */
   private final Map<ByteString, Spool.File> copiesByHash = new TreeMap<>(Hash.ORDER);
@@ -89,23 +84,19 @@ final class CommitPlan {
    * Applies the changes of a request to a revision.
    *
    * @throws TensorholdException if one can't be made, or the weights are damaged
-   * @throws CommitHashes.Missing if a file is named by a hash that a stored one may have
+   * @throws CommitHashes.Missing if stored files have to be read first
    */
   CommitPlan(
       Revision before,
       CommitHistory history,
       CommitRequest request,
       CommitHashes hashes,
-      HashChecks checks,
-      Spool spool,
       String name)
       throws IOException {
     this.before = before;
     this.history = history;
     this.request = request;
     this.hashes = hashes;
-    this.checks = checks;
-    this.spool = spool;
     this.kept = new HashMap<>(before.snapshot().files());
     this.unhashed =
         before.snapshot().files().values().stream()
@@ -179,7 +170,7 @@ final class CommitPlan {
       }
     }
     if (!missing.isEmpty()) {
-      throw new CommitHashes.Missing(before, missing, Set.of());
+      throw hashes.missing(before, missing, Set.of());
     }
     return spec.build();
   }
@@ -246,7 +237,7 @@ final class CommitPlan {
                   .formatted(VisibleText.quote(path)));
         }
         if (from.equals(before) && same.name().equals(path)) {
-          if (!unhashed.contains(same) && !checks.isTrue(before, same, request::requireAwaited)) {
+          if (!unhashed.contains(same) && !hashes.isTrue(before, same)) {
             throw new TensorholdException(
                 "CHECKSUM",
                 "the stored %s has other bytes than its listed hash, by which it was not sent: upload it once more"
@@ -257,7 +248,7 @@ final class CommitPlan {
         } else {
           kept.remove(path);
           if (!copiesByHash.containsKey(sha256)) {
-            copiesByHash.put(sha256, checked(copy(from, same), known, same));
+            copiesByHash.put(sha256, checked(hashes.copy(from, same), known, same));
           }
           sent.put(path, copiesByHash.get(sha256));
         }
@@ -295,7 +286,7 @@ final class CommitPlan {
   private boolean isSame(ModelFile former, Spool.File file) throws IOException {
     return former.bytes() == file.bytes()
         && FileHashes.oid(before.hashes(former)).equals(FileHashes.oid(FileHashes.of(file)))
-        && checks.isTrue(before, former, request::requireAwaited);
+        && hashes.isTrue(before, former);
   }
 
   /** Finds a large file that was loaded or forked: listings have its hash, the catalog has not. */
@@ -329,7 +320,7 @@ final class CommitPlan {
       }
     }
     if (!missing.isEmpty()) {
-      throw new CommitHashes.Missing(before, List.copyOf(missing.values()), sought);
+      throw hashes.missing(before, List.copyOf(missing.values()), sought);
     }
   }
 
@@ -529,10 +520,7 @@ final class CommitPlan {
   }
 
   private Spool.File spooled(String path) throws IOException {
-    if (!sent.containsKey(path) && !copies.containsKey(path)) {
-      copies.put(path, copy(before, kept.get(path)));
-    }
-    return sent.getOrDefault(path, copies.get(path));
+    return sent.containsKey(path) ? sent.get(path) : hashes.copy(before, kept.get(path));
   }
 
   /**
@@ -567,11 +555,5 @@ final class CommitPlan {
           "bytes of the headers of all weights: value=%d limit=%d; tensorhold load takes more"
               .formatted(bytes, HEAD_BYTES));
     }
-  }
-
-  /** Takes a stored file as if it had been sent, since it gets another name or form. */
-  private Spool.File copy(Revision from, ModelFile file) throws IOException {
-    spool.requireSpace(file.bytes());
-    return request.keepCopy(spool.write(out -> from.writeTo(file, out)));
   }
 }

@@ -74,7 +74,6 @@ final class CommitRequest implements AutoCloseable {
   private final String repository;
   private final List<Change> changes = new ArrayList<>();
   private final List<Spool.File> files = new ArrayList<>();
-  private final List<Spool.File> copies = new ArrayList<>();
   private Commit commit = Commit.getDefaultInstance();
   private String parent = "";
 
@@ -206,12 +205,6 @@ final class CommitRequest implements AutoCloseable {
     return file;
   }
 
-  /** The same for the copy of a stored file, which only one attempt at the commit needs. */
-  Spool.File keepCopy(Spool.File copy) {
-    copies.add(copy);
-    return copy;
-  }
-
   /** Has {@link #requireAwaited} ask whether the client is still there. */
   void awaitedWhile(BooleanSupplier connected) {
     awaited = connected;
@@ -222,12 +215,6 @@ final class CommitRequest implements AutoCloseable {
     if (!awaited.getAsBoolean()) {
       throw new IOException("the client has gone");
     }
-  }
-
-  /** Closes the copies of earlier attempts. */
-  void dropCopies() {
-    copies.forEach(Spool.File::close);
-    copies.clear();
   }
 
   private static String path(Map<String, String> value) {
@@ -266,7 +253,6 @@ final class CommitRequest implements AutoCloseable {
 
   @Override
   public void close() {
-    dropCopies();
     files.forEach(Spool.File::close);
   }
 }

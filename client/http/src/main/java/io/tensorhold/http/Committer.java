@@ -94,8 +94,8 @@ final class Committer {
         committing.wait(PAUSE.toMillis());
       }
     }
+    CommitHashes hashes = new CommitHashes(fileHashes, spool, request);
     try {
-      CommitHashes hashes = new CommitHashes(fileHashes);
       long end = System.nanoTime() + PATIENCE.toNanos();
       while (true) {
         try {
@@ -105,7 +105,7 @@ final class Committer {
               () -> attempt(client, model(client, name), request, hashes));
         } catch (CommitHashes.Missing missing) {
           long began = System.nanoTime();
-          if (hashes.compute(missing, client, request::requireAwaited)) {
+          if (hashes.compute(missing, client)) {
             end += System.nanoTime() - began;
             continue;
           }
@@ -114,6 +114,7 @@ final class Committer {
           if (!overtaken || System.nanoTime() - end > 0) {
             throw e;
           }
+          hashes.dropCopies();
         }
         Thread.sleep(PAUSE);
       }
@@ -122,6 +123,7 @@ final class Committer {
         committing.remove(name);
         committing.notifyAll();
       }
+      hashes.dropCopies();
     }
   }
 
@@ -134,7 +136,6 @@ final class Committer {
   private Version attempt(
       TensorholdClient client, ModelHandle model, CommitRequest request, CommitHashes hashes)
       throws IOException {
-    request.dropCopies();
     requireFiles(model);
     ModelVersions versions = client.versions(model);
     Version main = versions.tags().get(Revisions.MAIN);
@@ -167,7 +168,9 @@ final class Committer {
         throw new TensorholdException(
             "RANK_TAKEN", "\"%s\" has workers: wait until they have left".formatted(model.name()));
       }
-      present = versions.seal(unusedName(versions, "before-commit-1"));
+      var _ = versions.seal(unusedName(versions, "before-commit-1"));
+      // After a change the gate admits any answer, so the rest is another attempt.
+      throw new TensorholdException("VERSION_EXISTS", "the model was sealed: commit again");
     }
     return publish(client, model, main == null ? present : main, main, request, hashes, present);
   }
@@ -186,7 +189,7 @@ final class Committer {
             before,
             () -> client.versions(model).list(),
             version -> revisions.of(client, model, version));
-    return new CommitPlan(before, history, request, hashes, fileHashes.checks, spool, model.name());
+    return new CommitPlan(before, history, request, hashes, model.name());
   }
 
   /** Whether a model was loaded or created, and so may differ from its versions. */
