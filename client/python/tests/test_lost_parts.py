@@ -46,3 +46,17 @@ def test_rank_that_waits_on_another_shard_learns_of_the_loss(client, name, monke
         monkeypatch.setattr(cluster.map, "has_later_term", has_later_term)
         with pytest.raises(tensorhold.StaleError, match="OVERLAY_LOST"):
             step.result(300)
+
+
+def test_the_first_pushes_of_a_session_learn_of_a_loss(spare_server, name):
+    """They are made before any answer has named the leader's term."""
+    with tensorhold.connect(spare_server.address, deadline=120) as client:
+        model = client.create_model(name, {"w": (4,)}, durability="checkpointed")
+        session = client.session()
+        with spare_server.paused():
+            pushes = [session.push(model, {"w": np.ones(4, "f4")}, "add") for _ in range(5000)]
+            until(lambda: session.core._sending == len(pushes))
+        pushes[0].result()
+        spare_server.kill()
+        spare_server.start()
+        assert "OVERLAY_LOST" in {getattr(one.exception(), "reason", "") for one in pushes}

@@ -431,3 +431,23 @@ def test_a_rank_that_comes_late_keeps_no_edit_twice(client, name, relative, recw
     together(work, 2)
     torch.testing.assert_close([net[0].weight for net in nets], [halved, halved])
     assert any("after it had taken over" in str(one.message) for one in recwarn) == relative
+
+
+def test_a_rank_is_told_of_its_tensor_that_waits_when_the_step_is_made(client, name):
+    spec = {str(i): Tensor((8,)) for i in range(200)}
+    model = client.create_model(name, spec, optimizer=SGD, consistency="bsp", workers=2)
+    first, extra, last = of_one_shard(model)[:3]
+    ones = dict.fromkeys((first, extra, last), np.ones(8, np.float32))
+    plain, other = (client.join(name, rank, 2) for rank in (0, 1))
+    short = plain.begin(plain.plan([[model[first]], [model[last]]]))
+    longer = other.begin(other.plan([[model[one]] for one in ones]))
+    plain.send(short, 0, ones)
+    other.send(longer, 0, ones)
+    until(lambda: client.pull(name, [first])[first].any())
+    other.send(longer, 1, ones)
+    other.send(longer, 2, ones)
+    plain.send(short, 1, ones)
+    with ThreadPoolExecutor() as pool:
+        done, _ = wait([pool.submit(other.finish, longer)], 40)
+        client.delete_model(name)
+    assert "different blocks or tables in step 1" in str(done.pop().exception())

@@ -6,7 +6,7 @@ import asyncio
 import bisect
 import collections
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import Any
@@ -74,6 +74,8 @@ class Push:
         self.answer: Answer | None = None
         self.done: Callable[[Push], None] = lambda _: None
         """Called once, when it has its answer."""
+        self.terms: Mapping[tuple[int, int], int] | None = None
+        """Of a CHECKPOINTED model: a retry names a term that was not known when it was made."""
         self.waits: StepWaits | None = None
         """Of a step whose acknowledgement waits for other ranks."""
         self.expiry: asyncio.TimerHandle | asyncio.Task[None] | None = None
@@ -325,6 +327,8 @@ class PushStream:
                 if alone or not self._numbers.may_send(push):
                     break
                 push.header.acked_below, push.written = below, True
+                if push.terms is not None and not push.header.expect_term:
+                    push.header.expect_term = push.terms.get((push.header.model_id, push.shard), 0)
                 pushes.append(push)
             self._unsent.popleft()
         return pushes

@@ -261,6 +261,7 @@ class SessionCore:
             push.header.session = self.id
             if model.checkpointed:
                 push.header.expect_term = terms.get((model.id, push.shard), 0)
+                push.terms = terms
             push.done = done
             under_way.add(push)
             self._stream(push).push(push)

@@ -328,4 +328,21 @@ class StepRecoveryTest {
       assertThat(weight).isFinite();
     }
   }
+
+  @Test
+  void jobWithMoreTensorsGetsPastAStepThatAShardHasMade() {
+    ModelSpec.Builder spec = spec("more-tensors", 1, "sgd", Map.of("lr", 1.0));
+    spec.getParametersBuilder(1).setDims(0, 64 * 256); // on all shards
+    ModelHandle model = client.create(spec.build());
+    Worker killed = client.joinModel(model.name(), 0, 1);
+    var _ =
+        StepPieces.pushOneShard(
+            SharedServer.address(), killed, model.parameter("a"), 1, new float[256]);
+    killed.abandon();
+    try (Worker next = client.joinModel(model.name(), 0, 1)) {
+      MemorySegment more = MemorySegment.ofArray(new float[64 * 256]);
+      assertThat(next.step(1, Map.of(model.parameter("a"), all(1), model.parameter("b"), more)))
+          .succeedsWithin(Duration.ofSeconds(30));
+    }
+  }
 }

@@ -55,6 +55,11 @@ final class PushSender {
   private final ReentrantLock turn = new ReentrantLock(true);
   private final InFlightWindow window;
 
+  /** Of exclusive steps that wait for the one before, and so have nothing of the window yet. */
+  private final InFlightWindow queued;
+
+  private final ReentrantLock queueing = new ReentrantLock(true);
+
   /** What a message takes of the window however small it is. */
   private final long leastBytes;
 
@@ -105,6 +110,7 @@ final class PushSender {
     this.terms = new OverlayTerms(cluster.unsaved());
     this.timeoutNanos = cluster.options().deadline().toNanos();
     this.window = new InFlightWindow(cluster.options().maxInFlightBytes());
+    this.queued = new InFlightWindow(cluster.options().maxInFlightBytes());
     this.leastBytes = Math.ceilDiv(cluster.options().maxInFlightBytes(), WINDOW_MESSAGES);
   }
 
@@ -175,18 +181,38 @@ final class PushSender {
       boolean exclusive,
       boolean withValues,
       boolean afterCancelled,
+      List<PushMessage> messages,
       Supplier<CompletableFuture<PushResult>> push) {
+    Supplier<CompletableFuture<PushResult>> admitted = exclusive ? enqueue(messages, push) : push;
     CompletableFuture<?> before;
     synchronized (this) {
       before =
           pulls == withValues && !afterCancelled ? CompletableFuture.completedFuture(null) : steps;
       pulls = withValues;
     }
-    CompletableFuture<PushResult> result = inOrder(exclusive, before, push);
+    CompletableFuture<PushResult> result = inOrder(exclusive, before, admitted);
     synchronized (this) {
       steps = CompletableFuture.allOf(steps, result.handle((done, failure) -> null));
     }
     return result;
+  }
+
+  /**
+   * Waits until the queue has space for a step, or stands still; it leaves that when it is sent.
+   */
+  private Supplier<CompletableFuture<PushResult>> enqueue(
+      List<PushMessage> messages, Supplier<CompletableFuture<PushResult>> push) {
+    long bytes = messages.stream().mapToLong(one -> Math.max(one.bytes, leastBytes)).sum();
+    queueing.lock();
+    try {
+      queued.take(bytes, true);
+    } finally {
+      queueing.unlock();
+    }
+    return () -> {
+      queued.release(bytes);
+      return push.get();
+    };
   }
 
   /** Submits all messages of a push in its turn; ends when all of them have, well or not. */

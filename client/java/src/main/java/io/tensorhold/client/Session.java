@@ -315,6 +315,7 @@ public final class Session implements AutoCloseable {
         twoPhases || !model.tables().isEmpty(),
         step.updated() != null,
         !bsp && worker.progress().followsCancelled(step.step()),
+        messages,
         () -> {
           if (twoPhases) {
             return TwoPhaseStep.send(model, messages, sender, cluster);

@@ -238,6 +238,11 @@ public final class Overlay {
     return read(() -> stepsOf(model).endedMessages(step, rank, session, parts));
   }
 
+  /** Whether a step was made before the present holder of a rank claimed it. */
+  public boolean isInherited(long model, long step, int rank) {
+    return read(() -> stepsOf(model).isInherited(step, rank));
+  }
+
   /** Whether a step that ranks have made together is known to lack a block of a push. */
   public boolean madeWithout(long model, long step, Push push) {
     return read(() -> stepsOf(model).madeWithout(step, push));

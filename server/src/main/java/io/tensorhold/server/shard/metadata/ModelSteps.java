@@ -367,6 +367,12 @@ public final class ModelSteps {
         : new BitSet();
   }
 
+  /** Whether a step was made before the present holder of a rank claimed it. */
+  public boolean isInherited(long step, int number) {
+    Rank rank = ranks.get(number);
+    return rank != null && step <= rank.inherited;
+  }
+
   /** Whether a step that ranks have made together is known to lack a block of a push. */
   public boolean madeWithout(long step, Push push) {
     return step == closed.whole()

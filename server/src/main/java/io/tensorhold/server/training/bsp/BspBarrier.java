@@ -329,7 +329,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
    * @param brought factors of the latest push
    */
   private void proceed(BspStep step, Collection<Arrival> some, @Nullable ScaleFactors brought) {
-    locked(() -> steps.removeGivenUp(step)).forEach(push -> refuse(push, PushRefusals.givenUp()));
+    locked(() -> steps.removeGivenUp(step))
+        .forEach(push -> refuse(push, PushRefusals.sendAgain("its session has gone on")));
     List<StepBatch> batches = new ArrayList<>();
     Map<Arrival, PushAck> measured = new LinkedHashMap<>();
     Map<Arrival, Throwable> failed = new LinkedHashMap<>();

@@ -1,9 +1,9 @@
 package io.tensorhold.server.training.bsp;
 
-import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushRefusals;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
@@ -64,9 +64,6 @@ final class Dispute {
     }
     asked.add(ids);
     step.progressed(now); // their ranks are not late
-    throw new Refusal(
-            Reason.UNAVAILABLE,
-            "the step may have failed for other ranks: send this gradient again, unless it was given up")
-        .with(ClientPush.SEND_AGAIN, true);
+    throw PushRefusals.sendAgain("the step may have failed for other ranks");
   }
 }

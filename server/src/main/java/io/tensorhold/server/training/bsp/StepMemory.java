@@ -110,8 +110,14 @@ final class StepMemory {
     return ack.with(sink.factors(key.model(), key.number()), made != null && made.skipped);
   }
 
-  /** Whether a step was made without something that a push has. */
+  /**
+   * Whether a step was made without something that a push has. A former job's step does not count:
+   * the next job must get past it on all shards, whatever it trains.
+   */
   boolean isUnlikeOthers(BspStep.Key key, ClientPush push) {
+    if (sink.state().overlay().isInherited(key.model(), key.number(), push.rank())) {
+      return false;
+    }
     Content made = contents.get(key);
     return made == null // another leader has begun it
         ? sink.state().overlay().madeWithout(key.model(), key.number(), push.push())

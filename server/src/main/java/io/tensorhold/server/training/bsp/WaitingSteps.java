@@ -6,6 +6,7 @@ import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushRefusals;
 import io.tensorhold.server.training.sink.PushSink;
 import io.tensorhold.server.training.worker.MissingRanks;
 import io.tensorhold.server.training.worker.RankSet;
@@ -284,11 +285,18 @@ final class WaitingSteps {
   Map<Arrival, Refusal> removeUnmatched(Map<SendPosition, ClientPush> deferred, long now) {
     Map<Arrival, Refusal> all = new LinkedHashMap<>();
     for (BspStep step : all()) {
-      if (first(step.key) == step
-          && step.arrivals.stream().anyMatch(one -> UnmatchedGradients.isDue(one, now))
-          && sink.closedStep(step.key.model()) < step.key.number()) {
+      List<Arrival> due =
+          first(step.key) != step
+              ? List.of()
+              : step.arrivals.stream().filter(one -> UnmatchedGradients.isDue(one, now)).toList();
+      if (due.isEmpty()) {
+        continue;
+      }
+      if (sink.closedStep(step.key.model()) < step.key.number()) {
         all.putAll(
             UnmatchedGradients.of(step, excluded(step), deferred, sink.state().overlay(), now));
+      } else { // as new pushes, they are told whether it was made with them
+        due.forEach(one -> all.put(one, PushRefusals.sendAgain("the step was made meanwhile")));
       }
     }
     // Only now: a replica that is closed meanwhile throws, and nobody would answer these.

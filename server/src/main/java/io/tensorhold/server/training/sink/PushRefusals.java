@@ -95,12 +95,10 @@ public final class PushRefusals {
     };
   }
 
-  /**
-   * Of a push that its worker no longer waits for. This one doesn't make a client open a new call.
-   */
-  public static Refusal givenUp() {
+  /** Asks for a single push again, on the same call; one that was given up does not come back. */
+  public static Refusal sendAgain(String why) {
     return new Refusal(
-            Reason.UNAVAILABLE, "a later push of the session says that this one was given up")
+            Reason.UNAVAILABLE, why + ": send this gradient again, unless it was given up")
         .with(ClientPush.SEND_AGAIN, true);
   }
 }
