@@ -2,6 +2,7 @@ package io.tensorhold.cli;
 
 import io.tensorhold.client.ModelSource;
 import io.tensorhold.client.archive.Archive;
+import io.tensorhold.client.archive.ArchiveException;
 import java.io.IOException;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
@@ -66,33 +67,57 @@ final class ArchivedModelOptions {
 
   /** What {@code MODEL[@VERSION][/NAME[PART]]} names in a checkpoint. */
   Found find(Archive archive, String in, String text) throws IOException {
-    List<Archive.Held> held = archive.contents(in);
-    String model = TensorAt.beginning(text, held.stream().map(Archive.Held::model), "/@");
-    for (Archive.Held other : held) {
-      if (model.startsWith(other.model() + "@")) {
-        Output.error(
-            "%s is a model of its own here, and no version of %s".formatted(model, other.model()));
-      } else if (model.startsWith(other.model() + "/")
-          && find(archive, in, other.model(), text).named().isInModel()) {
-        throw new CliFailure(
-            "%s names something of the models %s and %s: restore the one that is meant"
-                .formatted(text, model, other.model()));
-      }
-    }
-    return find(archive, in, model, text);
+    return find(archive, in, text, true);
   }
 
-  private Found find(Archive archive, String in, String model, String text) throws IOException {
+  /** Refuses a text with two meanings: the models may be those of different identities. */
+  private Found find(Archive archive, String in, String text, boolean takesTensors)
+      throws IOException {
+    List<String> held = archive.contents(in).stream().map(Archive.Held::model).toList();
+    String model = TensorAt.beginning(text, held.stream(), "/@");
+    for (String other : held) {
+      if (model.startsWith(other + "@") || model.startsWith(other + "/")) {
+        TensorAt hidden;
+        try {
+          hidden = findIn(archive, in, other, text).named();
+        } catch (ArchiveException noSuchVersion) {
+          Output.error(
+              "%s is a model of its own here, and no version of %s".formatted(model, other));
+          continue;
+        }
+        if (takesTensors ? hidden.isInModel() : hidden.name() == null) {
+          throw new CliFailure(
+              "%s names something of the models %s and %s: restore the one that is meant"
+                  .formatted(text, model, other));
+        }
+      }
+    }
+    return findIn(archive, in, model, text);
+  }
+
+  /** A version's name may have slashes: it ends at the first where the archive has it. */
+  private Found findIn(Archive archive, String in, String model, String text) throws IOException {
     String rest = text.substring(model.length());
-    String version = rest.startsWith("@") ? rest.substring(1).split("/", 2)[0] : null;
-    ModelSource source = archive.source(in, model, version, lanes());
-    ModelAt at = new ModelAt(source.model(), version);
-    return new Found(source, TensorAt.in(at, text.substring(at.label().length())));
+    for (int end = rest.indexOf('/'); ; end = rest.indexOf('/', end + 1)) {
+      String version =
+          rest.startsWith("@") ? rest.substring(1, end < 0 ? rest.length() : end) : null;
+      try {
+        ModelSource source = archive.source(in, model, version, lanes());
+        ModelAt at = new ModelAt(source.model(), version);
+        return new Found(source, TensorAt.in(at, text.substring(at.label().length())));
+      } catch (ArchiveException e) {
+        if (version == null
+            || end < 0
+            || !String.valueOf(e.getMessage()).contains("has no version")) {
+          throw e;
+        }
+      }
+    }
   }
 
   /** The same, of a command that takes whole models. */
   ModelSource model(Archive archive, String in, String text) throws IOException {
-    Found found = find(archive, in, text);
+    Found found = find(archive, in, text, false);
     if (found.named().name() != null) {
       throw new CliFailure(
           "name a whole model: value=%s allowed=%s".formatted(text, found.named().at().label()));

@@ -287,14 +287,17 @@ final class NextVersion {
       }
       versions.deleteTag(LoadTags.UNFINISHED);
       versions.seal(name);
-      if (!holds(client, writer)) {
+      try {
+        if (!holds(client, writer)) {
+          throw overtaken();
+        }
+        Optional<Parameter> since = versions.firstChange(checked, name);
+        if (since.isPresent()) {
+          throw pushedTo(since.get());
+        }
+      } catch (RuntimeException unchecked) {
         versions.delete(name);
-        throw overtaken();
-      }
-      Optional<Parameter> since = versions.firstChange(checked, name);
-      if (since.isPresent()) {
-        versions.delete(name);
-        throw pushedTo(since.get());
+        throw unchecked;
       }
       versions.tag(name, MAIN);
     } finally {

@@ -434,10 +434,17 @@ class AccessTest {
       assertThat(RanCommand.of("stat", "store/w", servers).err()).contains("hides w of store");
       assertThat(RanCommand.of("stat", "store/other", servers).err()).isEmpty();
       String archive = data.resolve("archive").toString();
+      var versions = open.versions(open.model("store"));
+      versions.tag(versions.seal("release/1").getName(), "main");
+      open.create(model("store@main"));
       assertThat(RanCommand.of("checkpoint", "--all", archive, servers).status()).isZero();
       assertThat(RanCommand.of("stat", "store/w", "--archive", archive).err())
           .contains("restore the one");
       assertThat(RanCommand.of("stat", "store/other", "--archive", archive).status()).isZero();
+      assertThat(RanCommand.of("stat", "store@main", "--archive", archive).err())
+          .contains("restore the one");
+      assertThat(RanCommand.of("stat", "store@release/1/w", "--archive", archive).status())
+          .isZero();
       String token =
           "--token-file=" + Files.writeString(data.resolve("token"), open.access().init(false));
       assertThat(RanCommand.of("stat", "store/w", servers, token).status()).isNotZero();

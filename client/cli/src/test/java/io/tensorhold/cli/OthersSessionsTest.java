@@ -4,7 +4,12 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.google.protobuf.ByteString;
+import io.grpc.Channel;
+import io.grpc.ClientInterceptors;
 import io.grpc.ManagedChannel;
+import io.grpc.ManagedChannelBuilder;
+import io.grpc.Metadata;
+import io.grpc.stub.MetadataUtils;
 import io.grpc.stub.StreamObserver;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.NewModel;
@@ -16,13 +21,17 @@ import io.tensorhold.proto.v1.BlocksGrpc;
 import io.tensorhold.proto.v1.CatalogGrpc;
 import io.tensorhold.proto.v1.Codec;
 import io.tensorhold.proto.v1.DType;
+import io.tensorhold.proto.v1.Grant;
+import io.tensorhold.proto.v1.LeaveRequest;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.OpenSessionRequest;
 import io.tensorhold.proto.v1.OpenSessionResponse;
 import io.tensorhold.proto.v1.Operation;
+import io.tensorhold.proto.v1.Permission;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushRequest;
 import io.tensorhold.proto.v1.PushResponse;
+import io.tensorhold.proto.v1.TrainingGrpc;
 import io.tensorhold.server.base.SessionNumber;
 import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.channel.ChannelSettings;
@@ -76,6 +85,10 @@ class OthersSessionsTest {
   }
 
   private PushRequest push(long session, long seq, long ackedBelow) {
+    return push(model, session, seq, ackedBelow);
+  }
+
+  private static PushRequest push(ModelHandle model, long session, long seq, long ackedBelow) {
     PushHeader.Builder header =
         PushHeader.newBuilder()
             .setSession(session)
@@ -212,6 +225,37 @@ class OthersSessionsTest {
         }
       }
       assertThat(groups).hasSizeLessThanOrEqualTo(8);
+    }
+  }
+
+  @Test
+  void anotherIdentityCanNeitherPushUnderAWorkersNumberNorEndItsLock(@TempDir Path data)
+      throws Exception {
+    try (LocalServer closed = new LocalServer(data, "64MiB", "1MiB", 1);
+        TensorholdClient open = closed.connect()) {
+      ModelHandle twin = open.create(new NewModel("m").tensor("w", 1));
+      ManagedChannel channel =
+          ManagedChannelBuilder.forTarget(closed.address()).usePlaintext().build();
+      try (TensorholdClient manager =
+              AccessTest.connect(closed, BearerToken.of(open.access().init(false)));
+          Worker load = manager.joinAlone(twin, "load")) {
+        Grant grant = Grant.newBuilder().setPermission(Permission.PUSH).setModels("m").build();
+        Metadata token = new Metadata();
+        token.put(
+            Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER),
+            "Bearer " + manager.access().createToken("trainer", null, List.of(grant)));
+        Channel trainer =
+            ClientInterceptors.intercept(channel, MetadataUtils.newAttachHeadersInterceptor(token));
+        Answers<PushResponse> answers = new Answers<>();
+        BlocksGrpc.newStub(trainer).push(answers).onNext(push(twin, load.session().id(), 1, 1));
+        assertThat(reason(answers.next(PushResponse.class))).isEqualTo("SESSION_UNKNOWN");
+        var _ =
+            TrainingGrpc.newBlockingStub(trainer)
+                .leave(LeaveRequest.newBuilder().setSession(load.session().id()).build());
+        assertThat(manager.training(twin).sessions()).hasSize(1);
+      } finally {
+        channel.shutdownNow();
+      }
     }
   }
 }

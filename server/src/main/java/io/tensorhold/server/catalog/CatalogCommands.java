@@ -420,7 +420,8 @@ final class CatalogCommands {
         reply -> {
           WorkerSession worker = former;
           if (worker == null) {
-            worker = workers.join(request, model, rank, sessions.next(how, true));
+            worker =
+                workers.join(request, model, rank, sessions.next(how, true), how.getIdentity());
             sessions.opened(worker.getSession());
             records.joined(model.id(), rank);
           }

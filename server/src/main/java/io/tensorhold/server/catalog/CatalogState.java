@@ -166,6 +166,11 @@ public final class CatalogState {
     return sessions.impossible(session);
   }
 
+  /** Who has joined as a live worker; empty if there is none, or was no access control. */
+  public synchronized String workerIdentity(long session) {
+    return workers.identity(session);
+  }
+
   /** The live worker with a session's number; null if there is none. */
   public synchronized @Nullable WorkerSession worker(long session) {
     return workers.live(session);

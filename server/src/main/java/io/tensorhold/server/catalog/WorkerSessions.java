@@ -109,7 +109,8 @@ final class WorkerSessions {
   }
 
   /** Adds a session, and ends the one that holds its rank. */
-  WorkerSession join(JoinModelRequest request, StoredModel model, int rank, long session) {
+  WorkerSession join(
+      JoinModelRequest request, StoredModel model, int rank, long session, String identity) {
     if (!ranks.containsKey(model.id())) {
       firstSessions.put(model.id(), session);
     }
@@ -134,6 +135,7 @@ final class WorkerSessions {
         rounds.into(
             CatalogWorker.newBuilder()
                 .setSession(worker)
+                .setIdentity(identity)
                 .setNonce(request.getNonce())
                 .setProcess(request.getProcess())));
     if (!worker.getAlone()) {
@@ -379,6 +381,10 @@ final class WorkerSessions {
   /** Estimated bytes of the heap. */
   long heldBytes() {
     return CatalogState.WORKER_BYTES * live.size() + gone.heldBytes();
+  }
+
+  String identity(long session) {
+    return live.getOrDefault(session, CatalogWorker.getDefaultInstance()).getIdentity();
   }
 
   Collection<WorkerSession> all() {

@@ -73,7 +73,8 @@ public final class CatalogCache {
    * @param ended whether it was a worker's and has ended
    * @param worker its live worker; null if there is none
    */
-  public record Session(long number, boolean ended, @Nullable WorkerSession worker, long validAt) {}
+  public record Session(
+      long number, boolean ended, @Nullable WorkerSession worker, String identity, long validAt) {}
 
   private final CatalogView catalog;
   private final CatalogState state;
@@ -288,7 +289,7 @@ public final class CatalogCache {
               Reason.SESSION_UNKNOWN, "no session has the number %s: open one".formatted(number))
           .with("value", number);
     }
-    sessions.set(slot(session), new Session(session, false, null, -1));
+    sessions.set(slot(session), new Session(session, false, null, "", -1));
   }
 
   /**
@@ -302,8 +303,10 @@ public final class CatalogCache {
     if (verified && known.validAt == now) {
       return known;
     }
+    String identity = state.workerIdentity(session);
     WorkerSession worker = state.worker(session); // first: a session that has ended remains so
-    Session current = new Session(session, worker == null && state.ended(session), worker, now);
+    Session current =
+        new Session(session, worker == null && state.ended(session), worker, identity, now);
     if (verified) {
       sessions.set(slot(session), current);
     }

@@ -17,6 +17,7 @@ import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.AccessTable;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.lookup.CachedModel;
@@ -46,10 +47,12 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
         reply,
         () -> {
           check(request);
+          AccessTable access = server.node().catalog().state().access();
+          String identity = access.enforced() ? Call.current().caller().name() : "";
           return server
               .writePath()
               .workers()
-              .join(request, CatalogService.sessionGroup(server.node().catalog().state().access()))
+              .join(request, CatalogService.sessionGroup(access), identity)
               .thenApply(
                   joined -> {
                     log(request.getLabel(), joined.getRank(), "joins", request.getModelId());

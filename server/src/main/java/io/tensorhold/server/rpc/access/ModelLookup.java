@@ -32,11 +32,17 @@ record ModelLookup(CatalogState catalog) {
             .allMatch(model -> may(caller, Permission.READ, model));
   }
 
-  /** Whether a session is that of a live or lost worker whose model the caller may not push to. */
+  /**
+   * Whether a session is that of a live or lost worker whose model the caller may not push to, or
+   * is another's lock on a model that it may not manage.
+   */
   boolean foreign(Principal caller, long session) {
     WorkerSession live = catalog.worker(session);
     CatalogWorker lost = live != null ? null : catalog.lostWorker(session);
     WorkerSession worker = lost == null ? live : lost.getSession();
-    return worker != null && !may(caller, Permission.PUSH, worker.getModelId());
+    String holder = live != null && live.getAlone() ? catalog.workerIdentity(session) : "";
+    boolean locked = !holder.isEmpty() && !holder.equals(caller.name());
+    return worker != null
+        && !may(caller, locked ? Permission.MANAGE : Permission.PUSH, worker.getModelId());
   }
 }

@@ -6,6 +6,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.catalog.StoredModel;
+import io.tensorhold.server.lookup.CatalogCache;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import java.util.Map;
@@ -19,9 +20,10 @@ import org.slf4j.LoggerFactory;
  * Decides who may use the number of a session. Shards recognise duplicates by that number, whatever
  * the model, so pushes under another's number would make that one's own disappear.
  *
- * <p>A worker's number is shown in the status, and takes a grant to push to the worker's model. Any
- * other is known to its owner alone, and its tag is short enough to be found by trying: an identity
- * that has named too many wrong numbers is refused whatever it names. Thread-safe.
+ * <p>A worker's number is shown in the status, and is of use only to the identity that has joined,
+ * while it may push to the worker's model. Any other is known to its owner alone, and its tag is
+ * short enough to be found by trying: an identity that has named too many wrong numbers is refused
+ * whatever it names. Thread-safe.
  */
 public final class SessionGuard {
   private static final Logger log = LoggerFactory.getLogger(SessionGuard.class);
@@ -61,15 +63,30 @@ public final class SessionGuard {
     }
     try {
       node.catalogCache().requireSession(session);
-      WorkerSession worker = node.catalogCache().session(session).worker();
+      CatalogCache.Session known = node.catalogCache().session(session);
+      WorkerSession worker = known.worker();
       if (worker != null && worker.getModelId() != model) {
         requireGrant(worker);
+      }
+      if (!known.identity().isEmpty()) {
+        requireIdentity(session, known.identity());
       }
     } catch (Refusal refusal) {
       if (refusal.reason() == Reason.SESSION_UNKNOWN) {
         charge(Call.current().caller());
       }
       throw refusal;
+    }
+  }
+
+  private static void requireIdentity(long session, String identity) {
+    Principal caller = Call.current().caller();
+    if (!caller.name().equals(identity) && !caller.operates()) {
+      String number = Long.toUnsignedString(session);
+      throw new Refusal(
+              Reason.SESSION_UNKNOWN,
+              "session %s is another identity's: join the model".formatted(number))
+          .with("value", number);
     }
   }
 

@@ -241,7 +241,8 @@ public final class Workers implements Roster {
    * finished one, the worker would wait for that. That is chosen here, so that logged requests keep
    * their meaning.
    */
-  public CompletableFuture<JoinModelResponse> join(JoinModelRequest request, int connection) {
+  public CompletableFuture<JoinModelResponse> join(
+      JoinModelRequest request, int connection, String identity) {
     StoredModel model = catalog.state().byId(request.getModelId());
     boolean chooses =
         !request.hasRank() && !request.getAlone() && model != null && model.workers() > 0;
@@ -250,15 +251,17 @@ public final class Workers implements Roster {
       if (chooses && catalog.state().wouldTakeFinishedRank(request)) {
         requireHoldersAlive(request);
       }
-      return append(request, connection);
+      return append(request, connection, identity);
     }
     return append(
-            request.toBuilder().setRank(lost.getAsInt()).setKeepHolder(true).build(), connection)
+            request.toBuilder().setRank(lost.getAsInt()).setKeepHolder(true).build(),
+            connection,
+            identity)
         .exceptionallyCompose(
             failure ->
                 catalog.state().missingRank(request).equals(lost)
                     ? CompletableFuture.failedFuture(failure)
-                    : join(request, connection)); // another worker was first
+                    : join(request, connection, identity)); // another worker was first
   }
 
   /**
@@ -287,10 +290,15 @@ public final class Workers implements Roster {
     }
   }
 
-  private CompletableFuture<JoinModelResponse> append(JoinModelRequest request, int connection) {
+  private CompletableFuture<JoinModelResponse> append(
+      JoinModelRequest request, int connection, String identity) {
     CatalogCommand.Builder command = CatalogCommand.newBuilder().setJoinModel(request);
     return catalog
-        .append(command.setNewSession(catalog.state().newSession(connection)).build())
+        .append(
+            command
+                .setNewSession(
+                    catalog.state().newSession(connection).toBuilder().setIdentity(identity))
+                .build())
         .thenApply(
             reply -> {
               synchronized (heartbeats) { // a repeated request gets a session whose lease has run

@@ -113,7 +113,9 @@ class WorkersTest {
 
   private JoinModelResponse joinAnyRank(int process) {
     JoinModelRequest.Builder request = JoinModelRequest.newBuilder().setModelId(model);
-    return workers.join(request.setLabel("pid " + process).setProcess(process).build(), 1).join();
+    return workers
+        .join(request.setLabel("pid " + process).setProcess(process).build(), 1, "")
+        .join();
   }
 
   @Test
@@ -339,7 +341,7 @@ class WorkersTest {
       last = apply(create).getModel().getId();
       for (int rank = 0; rank < 100; rank++) {
         JoinModelRequest.Builder request = JoinModelRequest.newBuilder().setModelId(last);
-        workers.join(request.setRank(rank).setLabel(label).build(), job).join();
+        workers.join(request.setRank(rank).setLabel(label).build(), job, "").join();
       }
     }
     List<WorkerSession> all = workers.sessions(0, false, _ -> true);
@@ -361,9 +363,9 @@ class WorkersTest {
             .setLeaseMs(15_000)
             .setNonce(7)
             .build();
-    long session = workers.join(request, 1).join().getSession();
+    long session = workers.join(request, 1, "").join().getSession();
     pass(11); // its answer was lost, so nobody sends heartbeats
-    assertThat(workers.join(request, 1).join().getSession()).isEqualTo(session);
+    assertThat(workers.join(request, 1, "").join().getSession()).isEqualTo(session);
     pass(5);
     assertThat(catalog.state().worker(session)).isNotNull();
   }
