@@ -6,7 +6,7 @@ import asyncio
 import bisect
 import collections
 import threading
-from collections.abc import Mapping, Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import Any

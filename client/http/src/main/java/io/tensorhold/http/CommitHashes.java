@@ -4,6 +4,7 @@ import com.google.protobuf.ByteString;
 import io.tensorhold.http.Revisions.Revision;
 import io.tensorhold.proto.v1.UploadedFile;
 import java.io.IOException;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -46,6 +47,11 @@ final class CommitHashes {
   private final Map<String, Boolean> verdicts = new HashMap<>();
   private final Map<String, Spool.File> copies = new HashMap<>();
   private long readBytes;
+
+  /** The commit that the latest attempt has built on; empty: a present state. */
+  private String base = "";
+
+  private boolean overtaken;
   private final FileHashes shared;
 
   /**
@@ -58,6 +64,22 @@ final class CommitHashes {
     this.spool = spool;
     this.request = request;
     this.shared = shared;
+  }
+
+  /** Begins an attempt. What was read of another revision is of no use to it. */
+  void buildOn(Revision revision) {
+    readBytes = 0;
+    if (!base.equals(revision.commit())) {
+      overtaken |= !base.isEmpty();
+      base = revision.commit();
+      verdicts.clear();
+      dropCopies();
+    }
+  }
+
+  /** Whether another commit has come between two attempts. */
+  boolean wasOvertaken() {
+    return overtaken;
   }
 
   /** The hash of a file; none if it is not computed yet. */
@@ -84,14 +106,29 @@ final class CommitHashes {
 
   /** Whether a file has the bytes of its listed hash. May throw {@link Missing}. */
   boolean isTrue(Revision revision, ModelFile file) throws IOException {
-    String key = FileHashes.key(revision, file);
-    if (!verdicts.containsKey(key)) {
-      read(
-          revision,
-          file,
-          () -> verdicts.put(key, shared.checks.isTrue(revision, file, request::requireAwaited)));
+    check(revision, List.of(file));
+    return verdicts.get(FileHashes.key(revision, file));
+  }
+
+  /** Finds that out for several files, with at most one {@link Missing}. */
+  void check(Revision revision, List<ModelFile> files) throws IOException {
+    List<ModelFile> unknown = new ArrayList<>();
+    for (ModelFile file : files) {
+      if (verdicts.computeIfAbsent(FileHashes.key(revision, file), shared.checks::verdict)
+          == null) {
+        unknown.add(file);
+      }
     }
-    return verdicts.get(key);
+    read(
+        revision,
+        unknown,
+        () -> {
+          for (ModelFile file : unknown) {
+            verdicts.put(
+                FileHashes.key(revision, file),
+                shared.checks.isTrue(revision, file, request::requireAwaited));
+          }
+        });
   }
 
   /** A stored file as if it had been sent, for another name or form. May throw {@link Missing}. */
@@ -101,17 +138,19 @@ final class CommitHashes {
       spool.requireSpace(file.bytes());
       Spool.Content content =
           out -> revision.writeTo(file, FileHashes.checking(request::requireAwaited, out));
-      read(revision, file, () -> copies.put(key, spool.write(content)));
+      read(revision, List.of(file), () -> copies.put(key, spool.write(content)));
     }
     return copies.get(key);
   }
 
-  private void read(Revision revision, ModelFile file, Reading reading) throws IOException {
-    long bytes = Math.max(FILE_BYTES, Math.max(file.bytes(), file.pulledBytes()));
-    if (bytes > ATTEMPT_BYTES - readBytes) {
-      throw new Missing(revision, reading);
+  private void read(Revision revision, List<ModelFile> files, Reading reading) throws IOException {
+    for (ModelFile file : files) {
+      long bytes = Math.max(FILE_BYTES, Math.max(file.bytes(), file.pulledBytes()));
+      if (bytes > ATTEMPT_BYTES - readBytes) {
+        throw new Missing(revision, reading);
+      }
+      readBytes += bytes;
     }
-    readBytes += bytes;
     reading.run();
   }
 
@@ -122,7 +161,6 @@ final class CommitHashes {
    * @return false if that share is used up, and nothing was done
    */
   boolean compute(Missing missing, Object client) throws IOException {
-    readBytes = 0;
     try (Exchange.Taken held = shared.hold(client, missing.revision)) {
       if (held != null) {
         missing.reading.run();

@@ -107,7 +107,9 @@ final class CommitPlan {
     for (AliasSpec alias : model().model().getSpec().getAliasesList()) {
       formerAliases.put(alias.getName(), alias);
     }
+    hashes.buildOn(before);
     requireHashes();
+    hashes.check(before, namedAgain());
     for (Change change : request.changes()) {
       apply(change);
     }
@@ -299,6 +301,20 @@ final class CommitPlan {
 
   private Stream<ModelFile> candidates(Known known) {
     return unhashed.stream().filter(file -> known.mayHave(file.bytes()));
+  }
+
+  /** The files that the request names by the hashes that they have already. */
+  private List<ModelFile> namedAgain() {
+    List<ModelFile> files = new ArrayList<>();
+    for (Change change : request.changes()) {
+      ModelFile file = kept.get(change.path());
+      if (file != null
+          && change instanceof Known known
+          && before.hashes(file).getSha256().equals(known.sha256())) {
+        files.add(file);
+      }
+    }
+    return files;
   }
 
   /** Asks for the hashes of all changes at once, before any file is copied in vain. */

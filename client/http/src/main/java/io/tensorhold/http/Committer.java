@@ -105,8 +105,12 @@ final class Committer {
               () -> attempt(client, model(client, name), request, hashes));
         } catch (CommitHashes.Missing missing) {
           long began = System.nanoTime();
+          if (hashes.wasOvertaken() && began - end > 0) {
+            throw new TensorholdException(
+                "VERSION_EXISTS", "other commits were made meanwhile: commit again");
+          }
           if (hashes.compute(missing, client)) {
-            end += System.nanoTime() - began;
+            end += hashes.wasOvertaken() ? 0 : System.nanoTime() - began;
             continue;
           }
         } catch (TensorholdException e) {
@@ -114,7 +118,6 @@ final class Committer {
           if (!overtaken || System.nanoTime() - end > 0) {
             throw e;
           }
-          hashes.dropCopies();
         }
         Thread.sleep(PAUSE);
       }
@@ -163,14 +166,15 @@ final class Committer {
     // it is sealed here only if it never was, and not for a commit that can't be made.
     Version present = latest(versions, model);
     if (present == null) {
-      var _ = plan(client, model, revisions.present(client, model), request, hashes);
+      Revision unsealed = revisions.present(client, model);
+      var _ = plan(client, model, unsealed, request, hashes);
       if (!client.training(model).sessions().isEmpty()) {
         throw new TensorholdException(
             "RANK_TAKEN", "\"%s\" has workers: wait until they have left".formatted(model.name()));
       }
       var _ = versions.seal(unusedName(versions, "before-commit-1"));
       // After a change the gate admits any answer, so the rest is another attempt.
-      throw new TensorholdException("VERSION_EXISTS", "the model was sealed: commit again");
+      throw hashes.missing(unsealed, List.of(), Set.of());
     }
     return publish(client, model, main == null ? present : main, main, request, hashes, present);
   }

@@ -121,7 +121,8 @@ final class HashChecks {
     return Boolean.FALSE.equals(verdict(FileHashes.key(revision, file)));
   }
 
-  private synchronized @Nullable Boolean verdict(String key) {
+  /** What is known of a file, by {@link FileHashes#key}; null: nothing. */
+  synchronized @Nullable Boolean verdict(String key) {
     return verdicts.get(key);
   }
 

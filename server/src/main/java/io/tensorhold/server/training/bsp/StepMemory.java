@@ -14,12 +14,17 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.BooleanSupplier;
+import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * What a shard's leader remembers of bulk synchronous steps, apart from the pushes that wait. The
  * lock of {@link BspBarrier} guards it.
  */
 final class StepMemory {
+  private static final Logger logger = LoggerFactory.getLogger(StepMemory.class);
+
   private final PushSink sink;
   private final Roster roster;
 
@@ -33,6 +38,8 @@ final class StepMemory {
   private final Map<BspStep.Key, Content> contents = new HashMap<>();
 
   private final Map<BspStep.Key, Dispute> disputes = new HashMap<>();
+
+  private BspStep.@Nullable Key warned;
 
   private record Content(long modelId, Set<BlockKey> blocks, boolean skipped) {}
 
@@ -115,13 +122,24 @@ final class StepMemory {
    * the next job must get past it on all shards, whatever it trains.
    */
   boolean isUnlikeOthers(BspStep.Key key, ClientPush push) {
-    if (sink.state().overlay().isInherited(key.model(), key.number(), push.rank())) {
+    Content made = contents.get(key);
+    boolean unlike =
+        made == null // another leader has begun it
+            ? sink.state().overlay().madeWithout(key.model(), key.number(), push.push())
+            : !BspStep.isWithin(push, made.blocks);
+    if (unlike && sink.state().overlay().isInherited(key.model(), key.number(), push.rank())) {
+      if (!key.equals(warned)) {
+        warned = key;
+        logger.warn(
+            "shard {} made step {} of model \"{}\" before rank {} joined, with other tensors: its further ones miss that step",
+            push.shard(),
+            key.number(),
+            push.spec().getName(),
+            push.rank());
+      }
       return false;
     }
-    Content made = contents.get(key);
-    return made == null // another leader has begun it
-        ? sink.state().overlay().madeWithout(key.model(), key.number(), push.push())
-        : !BspStep.isWithin(push, made.blocks);
+    return unlike;
   }
 
   /** Forgets steps of terms other than the one in which this server leads. */
