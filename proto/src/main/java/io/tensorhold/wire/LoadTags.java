@@ -9,5 +9,8 @@ public final class LoadTags {
    */
   public static final String UNFINISHED = "unfinished-load";
 
+  /** Begins the label of a load's worker. While it has a model alone, other pushes have to wait. */
+  public static final String WORKER_LABEL = "load ";
+
   private LoadTags() {}
 }

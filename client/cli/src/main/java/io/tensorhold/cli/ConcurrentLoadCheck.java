@@ -6,6 +6,7 @@ import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.wire.BackupVersion;
+import io.tensorhold.wire.LoadTags;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Comparator;
@@ -132,6 +133,6 @@ final class ConcurrentLoadCheck {
 
   private boolean isTrained() {
     return client.training(model).sessions().stream()
-        .anyMatch(worker -> !worker.getLabel().startsWith(NextVersion.LABEL));
+        .anyMatch(worker -> !worker.getLabel().startsWith(LoadTags.WORKER_LABEL));
   }
 }

@@ -5,6 +5,7 @@ import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.NextEdition;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Reader;
+import io.tensorhold.client.Reason;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
@@ -41,9 +42,6 @@ import java.util.stream.Collectors;
 final class NextVersion {
   /** What readers get over HTTP who name no revision. */
   static final String MAIN = "main";
-
-  /** What the label of a load's worker begins with. */
-  static final String LABEL = "load ";
 
   /** Makes the specification that the checkpoint would have as a new model; it may be large. */
   interface AsNew {
@@ -169,7 +167,7 @@ final class NextVersion {
   /** Writes a checkpoint that fits to the model's own parameters. */
   void loadInPlace(TensorholdClient client, Checkpoint checkpoint, LongConsumer progress)
       throws IOException {
-    try (Worker writer = client.joinAlone(model, LABEL + name)) {
+    try (Worker writer = client.joinAlone(model, LoadTags.WORKER_LABEL + name)) {
       requireNewName(); // now that no other load can take it
       ModelLoader.requireFinite(checkpoint, model);
       keepPresentState();
@@ -251,7 +249,7 @@ final class NextVersion {
     try {
       return versions.firstChange(version.getName(), now).isEmpty();
     } finally {
-      versions.delete(now);
+      discard(now);
     }
   }
 
@@ -272,8 +270,9 @@ final class NextVersion {
 
   /**
    * Names the present state, and shows it to readers. A writer that was paused beyond its lease may
-   * have been followed by another, and a push needs no worker: neither's weights may get this name.
-   * So the state is compared with the checkpoint under a name that nobody follows.
+   * have been followed by another, and servers of earlier releases take others' pushes during a
+   * load: neither's weights may get this name. So the state is compared with the checkpoint under a
+   * name that nobody follows.
    */
   private void seal(TensorholdClient client, Worker writer, ModelLoader loader) {
     String checked = versions.seal(BackupVersion.name()).getName();
@@ -296,12 +295,25 @@ final class NextVersion {
           throw pushedTo(since.get());
         }
       } catch (RuntimeException unchecked) {
-        versions.delete(name);
+        discard(name);
         throw unchecked;
       }
       versions.tag(name, MAIN);
     } finally {
-      versions.delete(checked);
+      discard(checked);
+    }
+  }
+
+  /** Deletes a version of this load. Another's fork of it must not change how the load ends. */
+  private void discard(String version) {
+    try {
+      versions.delete(version);
+    } catch (TensorholdException e) {
+      if (!e.is(Reason.VERSION_UNKNOWN)) {
+        Output.error(
+            "the version %s is left over, and is to be deleted: %s"
+                .formatted(version, e.getMessage()));
+      }
     }
   }
 

@@ -166,4 +166,9 @@ final class Output {
   private static String plural(long value, String noun) {
     return value == 1 ? noun : noun + "s";
   }
+
+  /** A text as one word of a command that people may paste into a shell. */
+  static String shellWord(String text) {
+    return text.matches("[\\w@%+:,./-]+") ? text : "'" + text.replace("'", "'\\''") + "'";
+  }
 }

@@ -138,7 +138,11 @@ final class RestoreCommand implements Callable<Integer> {
         if (as == null && reason.equals("MODEL_EXISTS")) {
           throw new CliFailure(
               "%s; to keep both: tensorhold restore %s --name %s %s --as NAME"
-                  .formatted(Main.text(e), where, checkpoint, model));
+                  .formatted(
+                      Main.text(e),
+                      Output.shellWord(where),
+                      Output.shellWord(checkpoint),
+                      Output.shellWord(model)));
         }
         throw e;
       }

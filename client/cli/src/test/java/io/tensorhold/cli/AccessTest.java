@@ -437,6 +437,7 @@ class AccessTest {
       var versions = open.versions(open.model("store"));
       versions.tag(versions.seal("release/1").getName(), "main");
       open.create(model("store@main"));
+      open.create(model("$(it's)"));
       assertThat(RanCommand.of("checkpoint", "--all", archive, servers).status()).isZero();
       assertThat(RanCommand.of("stat", "store/w", "--archive", archive).err())
           .contains("restore the one");
@@ -445,6 +446,8 @@ class AccessTest {
           .contains("restore the one");
       assertThat(RanCommand.of("stat", "store@release/1/w", "--archive", archive).status())
           .isZero();
+      assertThat(RanCommand.of("restore", archive, "$(it's)", servers).err())
+          .contains("'$(it'\\''s)' --as");
       String token =
           "--token-file=" + Files.writeString(data.resolve("token"), open.access().init(false));
       assertThat(RanCommand.of("stat", "store/w", servers, token).status()).isNotZero();

@@ -33,10 +33,12 @@ import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeoutException;
 import java.util.function.LongConsumer;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -199,7 +201,6 @@ class NextVersionTest extends NextVersionFixture {
     done("verify", whole, "--model=torn alone@v1", "--archive", archive);
   }
 
-  /** Pushes need no worker, so a load can't keep them out. */
   @Test
   void pushDuringALoadDoesNotGetIntoItsVersion() throws IOException {
     ModelSpec.Builder spec = ModelSpec.newBuilder().setName("pushed to meanwhile");
@@ -208,13 +209,15 @@ class NextVersionTest extends NextVersionFixture {
     ModelVersions versions = client.versions(model);
     try (Session session = client.openSession("nightly job")) {
       MemorySegment other = MemorySegment.ofArray(new float[] {7, 8});
-      LongConsumer push =
-          bytes -> session.push(model.parameter("w"), Operation.ASSIGN, Codec.F32, other).join();
-      assertThatThrownBy(() -> load(model, push)).hasMessageContaining("pushed to w");
+      load(
+          model,
+          bytes ->
+              assertThat(
+                      session.push(model.parameter("w"), Operation.ASSIGN, Codec.F32, other).copy())
+                  .failsWithin(Duration.ofSeconds(1))
+                  .withThrowableOfType(TimeoutException.class));
     }
-    assertThat(versions.list()).extracting(Version::getName).containsExactly("before-v1");
-    assertThat(versions.tags()).containsKey("unfinished-load");
-    load(model, bytes -> {});
+    assertThat(client.pullFloats(model.parameter("w"))).containsExactly(7, 8);
     assertThat(versions.reader("main").pullFloats(model.parameter("w"))).containsExactly(1, 2);
   }
 

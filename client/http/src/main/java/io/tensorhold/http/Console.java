@@ -62,6 +62,12 @@ final class Console {
   /** Models that have had workers: listing all models for each look would cost too much. */
   private final Map<Long, Name> names = new ConcurrentHashMap<>();
 
+  /**
+   * A scan keeps its turn to its end, also without a client: an address has two, the rest don't
+   * wait.
+   */
+  private final Shares scans = new Shares(4);
+
   private final ModelHandleCache handles;
   private final ConsoleModels models;
 
@@ -107,10 +113,7 @@ final class Console {
       case "model" -> Answers.json(exchange, models.model(client, exchange));
       case "training" -> Answers.json(exchange, training(client));
       case "tensor" -> Answers.json(exchange, models.tensor(client, exchange));
-      case "table" -> {
-        ModelHandle model = handles.model(client, exchange.value("model"));
-        Answers.json(exchange, raw(client.scan(model.table(exchange.value("table"))).summary()));
-      }
+      case "table" -> Answers.json(exchange, table(client, exchange));
       case "sharing" -> Answers.json(exchange, models.sharing(client, exchange));
       case "do" -> manage(client, exchange);
       default -> {
@@ -118,6 +121,19 @@ final class Console {
       }
     }
     return true;
+  }
+
+  private JsonSerializable table(TensorholdClient client, Exchange exchange) {
+    ModelHandle model = handles.model(client, exchange.value("model"));
+    if (!scans.take(exchange.client(), 1)) {
+      throw new TensorholdException(
+          "UNAVAILABLE", "other tables are being scanned: try again later");
+    }
+    try {
+      return raw(client.scan(model.table(exchange.value("table"))).summary());
+    } finally {
+      scans.free(exchange.client(), 1);
+    }
   }
 
   /** A message as JSON. It is printed while the answer is written, and not kept. */

@@ -41,7 +41,7 @@ final class Revisions {
 
   /** A root, a drive or a parent folder, on Linux or Windows. */
   private static final Pattern OUTSIDE =
-      Pattern.compile("^[/\\\\]|^\\p{Alpha}:|(?<![^/\\\\])\\.\\. *(?![^/\\\\])");
+      Pattern.compile("^[/\\\\]|^\\p{Alpha}:|(?<![^/\\\\])\\.\\.? *(?![^/\\\\])");
 
   private static final int KEPT = 64;
   private static final int PIECE_BYTES = 2 << 20;

@@ -268,7 +268,7 @@ class ConcurrentChangesTest {
   @Test
   void nameThatLeadsOutOfAClientsCacheIsNoRevision() {
     ModelHandle model = client.create(ModelSpec.newBuilder().setName("paths").build());
-    for (String name : List.of("/a", "a/../../b", "..\\a", "C:a", "main/x", "v1/")) {
+    for (String name : List.of("/a", "a/../../b", "..\\a", "C:a", "main/x", "v1/", "./main")) {
       Version version = client.versions(model).seal(name);
       assertThatThrownBy(() -> revisions.find(client, model, name))
           .hasMessageContaining("outside their cache");

@@ -220,6 +220,11 @@ public final class CatalogState {
     return workers.firstSession(modelId);
   }
 
+  /** Whether a load with another session has a model alone. Does not take the lock. */
+  public boolean isLoadedByOther(long modelId, long session) {
+    return workers.isLoadedByOther(modelId, session);
+  }
+
   /** All live workers. */
   public synchronized Collection<WorkerSession> workers() {
     return workers.all();

@@ -11,6 +11,7 @@ import io.tensorhold.server.base.SessionNumber;
 import io.tensorhold.server.catalog.log.CatalogCommand.EndSession;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.CatalogWorker;
+import io.tensorhold.wire.LoadTags;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.HashMap;
@@ -42,6 +43,9 @@ final class WorkerSessions {
 
   /** By model, how many of those that train it have ended each number of rounds. */
   private final Map<Long, TreeMap<Integer, Integer>> byRounds = new HashMap<>();
+
+  /** By model, the session of the load that has it alone. */
+  private final Map<Long, Long> loads = new ConcurrentHashMap<>();
 
   /** Live workers by the nonce of their request. */
   private final Map<Long, WorkerSession> nonces = new HashMap<>();
@@ -108,6 +112,11 @@ final class WorkerSessions {
     return firstSessions.getOrDefault(model, 0L);
   }
 
+  /** Any thread may call it. */
+  boolean isLoadedByOther(long model, long session) {
+    return !loads.isEmpty() && loads.getOrDefault(model, session) != session;
+  }
+
   /** Adds a session, and ends the one that holds its rank. */
   WorkerSession join(
       JoinModelRequest request, StoredModel model, int rank, long session, String identity) {
@@ -147,6 +156,9 @@ final class WorkerSessions {
   private void add(CatalogWorker worker) {
     WorkerSession session = worker.getSession();
     live.put(session.getSession(), worker);
+    if (session.getAlone() && session.getLabel().startsWith(LoadTags.WORKER_LABEL)) {
+      loads.put(session.getModelId(), session.getSession());
+    }
     ranks
         .computeIfAbsent(session.getModelId(), model -> new TreeMap<>())
         .put(session.getRank(), session);
@@ -307,6 +319,7 @@ final class WorkerSessions {
     if (others.isEmpty()) {
       ranks.remove(model);
     }
+    loads.remove(model, session);
     nonces.remove(worker.getNonce());
     countRounds(worker, -1);
     groups[SessionNumber.group(session)]--;
@@ -404,6 +417,7 @@ final class WorkerSessions {
     firstSessions.clear();
     Arrays.fill(groups, 0);
     snapshot.getWorkersList().forEach(this::add);
+    loads.values().retainAll(live.keySet());
     ended.clear();
     ended.addAll(snapshot.getEndedSessionsList());
     gone.restore(snapshot);

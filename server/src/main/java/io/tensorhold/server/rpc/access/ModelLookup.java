@@ -33,16 +33,16 @@ record ModelLookup(CatalogState catalog) {
   }
 
   /**
-   * Whether a session is that of a live or lost worker whose model the caller may not push to, or
-   * is another's lock on a model that it may not manage.
+   * Whether a session is that of a live or lost worker that the caller can't speak for. That takes
+   * a grant to push, and for another identity's worker one to manage.
    */
   boolean foreign(Principal caller, long session) {
     WorkerSession live = catalog.worker(session);
     CatalogWorker lost = live != null ? null : catalog.lostWorker(session);
     WorkerSession worker = lost == null ? live : lost.getSession();
-    String holder = live != null && live.getAlone() ? catalog.workerIdentity(session) : "";
-    boolean locked = !holder.isEmpty() && !holder.equals(caller.name());
+    String holder = lost == null ? catalog.workerIdentity(session) : lost.getIdentity();
+    boolean own = holder.isEmpty() || holder.equals(caller.name());
     return worker != null
-        && !may(caller, locked ? Permission.MANAGE : Permission.PUSH, worker.getModelId());
+        && !may(caller, own ? Permission.PUSH : Permission.MANAGE, worker.getModelId());
   }
 }
