@@ -84,7 +84,7 @@ final class DescribeCommand implements Callable<Integer> {
       throw new TensorholdException(
           e.reason(),
           "describe takes a model without a version: tensorhold describe %s, or tensorhold stat %s"
-              .formatted(meant, name));
+              .formatted(Output.shellWord(meant), Output.shellWord(name)));
     }
   }
 

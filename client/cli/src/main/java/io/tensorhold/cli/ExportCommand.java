@@ -152,7 +152,8 @@ final class ExportCommand implements Callable<Integer> {
       return;
     } else if (part.name() != null) {
       throw new CliFailure(
-          "of a model, all or a table is exported: tensorhold pull %s --out FILE".formatted(name));
+          "of a model, all or a table is exported: tensorhold pull %s --out FILE"
+              .formatted(Output.shellWord(name)));
     }
     ModelAt named = part.at().fixed(client); // one version, if a tag is moved
     ConcurrentLoadCheck loads = ConcurrentLoadCheck.begin(client, named);

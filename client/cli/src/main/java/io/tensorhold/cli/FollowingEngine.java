@@ -137,9 +137,9 @@ final class FollowingEngine implements FollowingCopy {
       throw new CliFailure(
           tag == null
               ? "%s has no version yet that the engine could start with: tensorhold seal %s NAME"
-                  .formatted(model, model)
+                  .formatted(model, Output.shellWord(model))
               : "%s has no tag %s yet, with whose version the engine could start: tensorhold tag %s@VERSION %s"
-                  .formatted(model, tag, model, tag));
+                  .formatted(model, tag, Output.shellWord(model), Output.shellWord(tag)));
     }
 
     private static void export(

@@ -85,7 +85,9 @@ final class StatCommand implements Callable<Integer> {
     if (named.isTable()) {
       throw new CliFailure(
           "%s is a table: tensorhold count %s %1$s --histogram"
-              .formatted(named.name(), named.at().model().name()));
+              .formatted(
+                  Output.shellWord(named.requireName()),
+                  Output.shellWord(named.at().model().name())));
     }
     List<Parameter> tensors =
         named.name() == null ? named.at().model().tensors() : List.of(named.parameter());

@@ -137,7 +137,7 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
     if (name == null) {
       throw new CliFailure(
           "which tensor? Name it, as in %s/TENSOR; tensorhold describe %1$s --tensors lists them"
-              .formatted(at.model().name()));
+              .formatted(Output.shellWord(at.model().name())));
     }
     return name;
   }
@@ -149,7 +149,7 @@ record TensorAt(ModelAt at, @Nullable String name, @Nullable String part) {
       throw new TensorholdException(
           unknown.reason(),
           "%s; tensorhold describe %s --tensors lists them"
-              .formatted(unknown.getMessage(), at.model().name()));
+              .formatted(unknown.getMessage(), Output.shellWord(at.model().name())));
     }
   }
 

@@ -111,7 +111,7 @@ final class WatchCommand implements Callable<Integer> {
     if (versions.list().stream().anyMatch(version -> version.getName().equals(tag))) {
       throw new CliFailure(
           "%s is a version, which never changes: allowed=MODEL or MODEL@TAG; for later versions: tensorhold watch %s --since %s"
-              .formatted(named.label(), model, tag));
+              .formatted(named.label(), Output.shellWord(model), Output.shellWord(tag)));
     }
     Output.error("%s has no tag %s yet".formatted(model, tag));
   }

@@ -394,6 +394,16 @@ class AccessTest {
                       .joinModel(join.build())
                       .getLeaseMs())
               .isEqualTo(permission == Permission.PUSH ? 15_000 : 3_600_000);
+          admin.delete(name, false);
+          ModelHandle loaded = admin.create(model(name));
+          var _ =
+              TrainingGrpc.newBlockingStub(channel)
+                  .withInterceptors(new TokenHeader(BearerToken.of(token)))
+                  .joinModel(join.setModelId(loaded.id()).setLabel("load v2").build());
+          assertThat(admin.training(loaded).sessions())
+              .singleElement()
+              .returns(15_000, one -> one.getLeaseMs())
+              .returns(permission == Permission.MANAGE, one -> one.getLabel().startsWith("load "));
         }
       } finally {
         channel.shutdownNow();

@@ -218,7 +218,11 @@ final class Committer {
                 .formatted(model.name(), sealed.getName()));
       }
     } finally {
-      versions.delete(now);
+      try {
+        versions.delete(now);
+      } catch (TensorholdException e) { // a reader may have forked it
+        log.warn("the version {} of {} is left over: {}", now, model.name(), e.getMessage());
+      }
     }
   }
 

@@ -107,6 +107,12 @@ final class Exchange {
     if (!codings.isEmpty() && !String.join(",", codings).equalsIgnoreCase("chunked")) {
       throw new IllegalArgumentException("Transfer-Encoding: allowed=chunked"); // RFC 9112, 6.3
     }
+    if (request.headers().getAll(HttpHeaderNames.HOST).size() > 1) {
+      throw new IllegalArgumentException("Host: allowed=one"); // RFC 9112, 3.2
+    }
+    if (request.headers().contains(HttpHeaderNames.AUTHORIZATION)) {
+      headers.put(HttpHeaderNames.CACHE_CONTROL.toString(), "private"); // not for a proxy's cache
+    }
     this.channel = channel;
     this.taken = channel.newSucceededFuture();
     this.request = request;

@@ -411,6 +411,8 @@ public final class TensorholdClient implements AutoCloseable {
    * Nobody else can join until it is closed.
    *
    * @param label informational
+   * @param label if it begins with "load " and the caller manages the model, pushes of other
+   *     sessions wait meanwhile
    * @throws TensorholdException RANK_TAKEN if the model has a worker
    */
   public Worker joinAlone(ModelHandle model, String label) {

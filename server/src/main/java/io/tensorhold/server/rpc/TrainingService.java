@@ -55,7 +55,11 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
               .join(request, CatalogService.sessionGroup(access), identity)
               .thenApply(
                   joined -> {
-                    log(request.getLabel(), joined.getRank(), "joins", request.getModelId());
+                    log(
+                        request.getLabel(),
+                        joined.getRank(),
+                        identity.isEmpty() ? "joins" : "of " + identity + " joins",
+                        request.getModelId());
                     return joined;
                   });
         });

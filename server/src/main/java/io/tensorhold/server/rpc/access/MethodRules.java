@@ -60,6 +60,7 @@ import io.tensorhold.server.rpc.peer.JoinCheck;
 import io.tensorhold.server.rpc.replication.ReplicationGrpc;
 import io.tensorhold.server.rpc.sealing.SealingGrpc;
 import io.tensorhold.wire.BackupVersion;
+import io.tensorhold.wire.LoadTags;
 import io.tensorhold.wire.frame.DataMethods;
 import io.tensorhold.wire.frame.Frame;
 import java.util.HashMap;
@@ -209,21 +210,31 @@ final class MethodRules {
     return new Refusal(Reason.SESSION_UNKNOWN, message.formatted(number)).with("value", number);
   }
 
+  private static void requireOwnWorker(long session, Principal caller, ModelLookup models) {
+    if (models.foreign(caller, session)) {
+      throw unknownSession("session %s is no live worker's: join the model", session);
+    }
+  }
+
   private void training() {
     put(
         TrainingGrpc.getJoinModelMethod(),
         MethodRule.<JoinModelRequest, Object>numbered(PUSH, JoinModelRequest::getModelId)
             .checking(MethodRules::withLongLocksForManagers));
-    put(TrainingGrpc.getClaimRankMethod(), MethodRule.numbered(PUSH, ClaimRankRequest::getModelId));
+    put(
+        TrainingGrpc.getClaimRankMethod(),
+        MethodRule.<ClaimRankRequest, Object>numbered(PUSH, ClaimRankRequest::getModelId)
+            .checking(
+                (request, caller, models) -> {
+                  requireOwnWorker(request.getSession(), caller, models);
+                  return request;
+                }));
     put(
         TrainingGrpc.getHeartbeatMethod(),
         MethodRule.<HeartbeatRequest, Object>needing(Needs.IDENTITY)
             .checking(
                 (request, caller, models) -> {
-                  if (models.foreign(caller, request.getSession())) {
-                    throw unknownSession(
-                        "session %s is no live worker's: join the model", request.getSession());
-                  }
+                  requireOwnWorker(request.getSession(), caller, models);
                   return request;
                 }));
     put(
@@ -239,12 +250,20 @@ final class MethodRules {
         MethodRule.<Object, TrainingStatus>needing(Needs.IDENTITY).showing(MethodRules::shown));
   }
 
-  /** Nobody can take over from a worker that has a model alone, not even after its revocation. */
+  /**
+   * Nobody can take over from a worker that has a model alone, not even after its revocation. That
+   * of a load also holds up all pushes, so it is a manager's, and has the default lease.
+   */
   private static JoinModelRequest withLongLocksForManagers(
       JoinModelRequest request, Principal caller, ModelLookup models) {
-    return request.getAlone() && !models.may(caller, MANAGE, request.getModelId())
-        ? request.toBuilder().clearLeaseMs().build()
-        : request;
+    boolean manages = models.may(caller, MANAGE, request.getModelId());
+    boolean loads = request.getLabel().startsWith(LoadTags.WORKER_LABEL);
+    if (!request.getAlone() || (manages && !loads)) {
+      return request;
+    }
+    String label =
+        loads && !manages ? request.getLabel().replaceFirst(" ", ":") : request.getLabel();
+    return request.toBuilder().clearLeaseMs().setLabel(label).build();
   }
 
   /** Who knows a session's number can use it, so it is shown to those that may push alone. */
