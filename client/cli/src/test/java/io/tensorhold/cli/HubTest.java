@@ -299,11 +299,11 @@ class HubTest {
   void partOfALoadIsNotServedAsMain() throws Exception {
     ModelHandle model = create("partly-loaded");
     client.versions(model).seal("whole");
-    client.versions(model).tag("whole", LoadTags.UNFINISHED);
     try (Session session = client.openSession("load")) {
       push(session, model.parameter("half"), 2);
       session.flush();
     }
+    client.versions(model).tag("whole", LoadTags.UNFINISHED);
     assertThat(get("/partly-loaded/resolve/main/model.safetensors").body())
         .isEqualTo(get("/partly-loaded/resolve/whole/model.safetensors").body());
   }

@@ -11,6 +11,7 @@ import io.grpc.ManagedChannel;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdException;
@@ -219,6 +220,22 @@ class NextVersionTest extends NextVersionFixture {
     }
     assertThat(client.pullFloats(model.parameter("w"))).containsExactly(7, 8);
     assertThat(versions.reader("main").pullFloats(model.parameter("w"))).containsExactly(1, 2);
+  }
+
+  @Test
+  void partOfALoadTakesNoPushThatTheNextWouldOverwrite() throws IOException {
+    ModelHandle model = client.create(new NewModel("pushed to when torn").tensor("w", 2));
+    ModelVersions versions = client.versions(model);
+    versions.tag(versions.seal("v0").getName(), "unfinished-load");
+    try (Session session = client.openSession("nightly job")) {
+      MemorySegment more = MemorySegment.ofArray(new float[] {7, 8});
+      Runnable push =
+          () -> session.push(model.parameter("w"), Operation.ADD, Codec.F32, more).join();
+      assertThatThrownBy(push::run).hasMessageContaining("load again");
+      load(model, bytes -> {});
+      push.run();
+    }
+    assertThat(client.pullFloats(model.parameter("w"))).containsExactly(8, 10);
   }
 
   @Test

@@ -225,6 +225,16 @@ public final class CatalogState {
     return workers.isLoadedByOther(modelId, session);
   }
 
+  /** Whether a load has written a part of a model. Does not take the lock. */
+  public boolean isPartlyLoaded(long modelId) {
+    return versions.isUnfinished(modelId);
+  }
+
+  /** Refuses such a model. */
+  public synchronized void requireWhole(StoredModel model) {
+    versions.requireWhole(model);
+  }
+
   /** All live workers. */
   public synchronized Collection<WorkerSession> workers() {
     return workers.all();

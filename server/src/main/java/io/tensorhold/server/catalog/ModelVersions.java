@@ -20,7 +20,9 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 import java.util.TreeMap;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.LongUnaryOperator;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
@@ -44,6 +46,12 @@ public final class ModelVersions {
 
   /** Versions that are not SEALED. */
   private final TreeMap<Long, Version> unsettled = new TreeMap<>();
+
+  /**
+   * Models with the tag {@link LoadTags#UNFINISHED}, by their first editions: no other takes
+   * pushes.
+   */
+  private final Set<Long> unfinished = ConcurrentHashMap.newKeySet();
 
   private final LongUnaryOperator history;
   private long last;
@@ -248,12 +256,18 @@ public final class ModelVersions {
   }
 
   private void tag(long model, String tag, long version) {
+    if (tag.equals(LoadTags.UNFINISHED)) {
+      unfinished.add(history.applyAsLong(model));
+    }
     if (Objects.requireNonNull(entry(model)).tags.put(tag, version) == null) {
       heldBytes += bytesOf(tag);
     }
   }
 
   private void untag(long model, String tag) {
+    if (tag.equals(LoadTags.UNFINISHED)) {
+      unfinished.remove(history.applyAsLong(model));
+    }
     if (Objects.requireNonNull(entry(model)).tags.remove(tag) != null) {
       heldBytes -= bytesOf(tag);
     }
@@ -285,6 +299,11 @@ public final class ModelVersions {
           Limits.BACKUP_VERSIONS,
           "backups have left %d versions checkpoint-… of the model, limit=%d: delete them");
     }
+  }
+
+  /** Any thread may call it. */
+  boolean isUnfinished(long modelId) {
+    return !unfinished.isEmpty() && unfinished.contains(modelId);
   }
 
   /** Refuses to build on a present state that a load has written a part of. */
@@ -463,6 +482,7 @@ public final class ModelVersions {
     heldBytes = 0;
     snapshot.getVersionsList().forEach(this::link);
     snapshot.getTagsList().forEach(tag -> tag(tag.getModelId(), tag.getName(), tag.getVersion()));
+    unfinished.removeIf(model -> !tags(model).containsKey(LoadTags.UNFINISHED));
     last = snapshot.getLastVersion();
   }
 }

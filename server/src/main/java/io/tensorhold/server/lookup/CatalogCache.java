@@ -255,6 +255,32 @@ public final class CatalogCache {
     return model(id, catalogIndex, loading);
   }
 
+  /**
+   * Refuses a push that a load would overwrite, or seal as its own.
+   *
+   * @throws Refusal UNAVAILABLE while the load runs, REQUEST_INVALID after it was killed
+   */
+  public void requireNoOtherLoad(long model, long session) {
+    if (!state.isLoadedByOther(model, session) && !state.isPartlyLoaded(model)) {
+      return;
+    }
+    Session pusher = session(session);
+    if (pusher.ended || (pusher.worker != null && pusher.worker.getModelId() == model)) {
+      return; // it is told that it has ended, or it is the load
+    }
+    if (!state.isLoadedByOther(model, session)) {
+      fence("has an unfinished load of the model");
+    }
+    StoredModel stored = stored(model, true);
+    if (state.isLoadedByOther(model, session)) {
+      throw new Refusal(
+          Reason.UNAVAILABLE,
+          "the next version of model \"%s\" is being loaded: push again when that has ended"
+              .formatted(stored.name()));
+    }
+    state.requireWhole(stored);
+  }
+
   private void fence(String why) {
     try {
       var _ = catalog.fence().orTimeout(FENCE_SECONDS, TimeUnit.SECONDS).join();

@@ -68,13 +68,7 @@ public abstract class RequestChecks<H extends Message> {
   final void checkPush(
       CachedModel model, PushHeader push, int parts, long payloadBytes, int maxBytes) {
     server.sessions().require(push.getSession(), push.getModelId());
-    if (server.node().catalog().state().isLoadedByOther(push.getModelId(), push.getSession())
-        && !server.node().catalogCache().session(push.getSession()).ended()) { // it is told that
-      throw new Refusal(
-          Reason.UNAVAILABLE,
-          "the next version of model \"%s\" is being loaded: push again when that has ended"
-              .formatted(model.model().getSpec().getName()));
-    }
+    server.node().catalogCache().requireNoOtherLoad(push.getModelId(), push.getSession());
     checkSeq(push.getSeq(), push.getAckedBelow());
     server.checkShard(push.getShard());
     if (parts == 0 && push.getStep() == 0) {
