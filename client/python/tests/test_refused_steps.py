@@ -289,3 +289,20 @@ def test_no_bucket_is_sent_after_a_refusal(client, name):
             worker.finish(step)
         together(lambda rank: (other if rank else worker).step(ones), 2)
     assert [one.tolist() for one in client.pull(name).values()] == [[-1, -1]] * 2
+
+
+def test_a_send_that_is_repeated_adds_to_the_residual_once(client, name, monkeypatch):
+    async def cut_short(work):
+        work()
+        raise InterruptedError
+
+    gradients = {"w": np.ones(1 << 15, "f4")}
+    model = client.create_model(name, {"w": [1 << 15]}, optimizer=PLAIN["optimizer"])
+    with client.join(name, 0, gradients=tensorhold.GradientCodec("topk")) as worker:
+        step = worker.begin(worker.plan([[model["w"]]]))
+        with monkeypatch.context() as patch:
+            patch.setattr("tensorhold._steps.in_thread", cut_short)
+            with pytest.raises(InterruptedError):
+                worker.send(step, 0, gradients)
+        worker.complete(step, {0: gradients})
+    assert client.pull(name)["w"].min() == -1

@@ -150,6 +150,7 @@ class StepCore:
             bucket: {} for bucket in range(len(plan.buckets))
         }
         """The buckets that are not encoded yet, with the gradients given for them so far."""
+        self._filled: dict[int, list[Message]] = {}
         self._given: set[str] = set()
         """Names under which it was given gradients, with whichever bucket."""
         self._encoded: Counter[int] = Counter()
@@ -308,13 +309,21 @@ class StepCore:
         async with self._encoding:
             if bucket in self._unsent:
                 first = {**flat, **self._unsent[bucket]}
-                fill = partial(self._plan.fill, bucket, first, self._encoder)
+                fill = partial(self._fill, bucket, first)
                 quick = _quick(self._encoder.codec)
                 self._buckets.append(await self._computed([bucket], quick, fill))
                 if not self._clips:
                     self._start(self._pushes_of(self._buckets[-1]))
             self._note(flat)
             self._unsent.pop(bucket, None)
+
+    def _fill(self, bucket: int, flat: Gradients) -> list[Message]:
+        """Encodes a bucket; with error feedback only once, also if its `send` was interrupted."""
+        if not self._encoder.codec.error_feedback:
+            return self._plan.fill(bucket, flat, self._encoder)
+        if bucket not in self._filled:
+            self._filled[bucket] = self._plan.fill(bucket, flat, self._encoder)
+        return self._filled[bucket]
 
     def _note(self, flat: Gradients) -> None:
         """Counts gradients, and keeps each for its bucket if that is still to be sent."""

@@ -345,4 +345,27 @@ class StepRecoveryTest {
           .succeedsWithin(Duration.ofSeconds(30));
     }
   }
+
+  @Test
+  void abandonedWorkersLoseNoStepBehindThoseSentAhead() {
+    float[] ones = new float[64 * 256];
+    Arrays.fill(ones, 1);
+    ModelSpec.Builder spec = spec("abandoned-ahead", 1, "sgd", Map.of("lr", 1.0));
+    spec.setConsistency(Consistency.ASP).getParametersBuilder(0).setDims(0, ones.length);
+    Parameter tensor = client.create(spec.build()).parameter("a");
+    Map<Parameter, MemorySegment> gradients = Map.of(tensor, MemorySegment.ofArray(ones));
+    for (int life = 0; life < 100; life++) {
+      Worker worker = client.joinModel("abandoned-ahead", 0, 1);
+      for (int ahead = 1; ahead <= 4; ahead++) {
+        var _ = worker.step(worker.lastStep() + ahead, gradients);
+      }
+      worker.abandon();
+    }
+    try (Worker last = client.joinModel("abandoned-ahead", 0, 1)) {
+      for (int step = 1; step <= 4; step++) {
+        last.step(last.lastStep() + step, gradients).join();
+      }
+      assertThat(client.pullFloats(tensor)).containsOnly(-4f - last.lastStep());
+    }
+  }
 }

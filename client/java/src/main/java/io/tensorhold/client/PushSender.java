@@ -501,6 +501,8 @@ final class PushSender {
     synchronized (this) {
       closed = true;
     }
+    // All first: a failure gives up the rest of its step, which later steps would then overtake.
+    streams.values().forEach(PushStream::stopSending);
     streams.values().forEach(stream -> stream.close(why));
   }
 }

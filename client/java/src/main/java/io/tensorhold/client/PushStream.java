@@ -483,6 +483,10 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
     }
   }
 
+  synchronized void stopSending() {
+    closed = true;
+  }
+
   /** Ends the stream, and fails what is not acknowledged. */
   void close(TensorholdException why) {
     List<PushMessage> left;
