@@ -3,6 +3,7 @@ package io.tensorhold.cli;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.Version;
+import io.tensorhold.wire.LoadTags;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import picocli.CommandLine.Command;
@@ -57,6 +58,10 @@ final class TagCommand implements Callable<Integer> {
         return 0;
       }
       Version tagged = versions.tag(named.requireVersion(), tag);
+      if (tag.equals(LoadTags.UNFINISHED)) {
+        Output.error(
+            "this tag marks the present state as half loaded: it takes no pushes, and the next load discards it, unless you delete the tag");
+      }
       String model = named.model().name();
       globals
           .output()

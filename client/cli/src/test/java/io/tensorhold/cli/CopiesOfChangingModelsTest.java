@@ -73,7 +73,8 @@ class CopiesOfChangingModelsTest extends NextVersionFixture {
     String copy = folder.resolve("copy.safetensors").toString();
     String archive = folder.resolve("archive").toString();
     done("export", "torn", copy);
-    done("tag", "torn@v1", "unfinished-load"); // as a killed load leaves it
+    // As a killed load leaves it.
+    assertThat(done("tag", "torn@v1", "unfinished-load").err()).contains("discards it");
     done("checkpoint", "torn", archive, "--name=torn");
     done("restore", archive, "--as=torn again");
     assertThat(run("export", "torn again", copy).err()).contains("has not finished");

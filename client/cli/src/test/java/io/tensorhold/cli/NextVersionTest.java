@@ -232,6 +232,8 @@ class NextVersionTest extends NextVersionFixture {
       Runnable push =
           () -> session.push(model.parameter("w"), Operation.ADD, Codec.F32, more).join();
       assertThatThrownBy(push::run).hasMessageContaining("load again");
+      assertThatThrownBy(() -> client.joinAlone(model, "editor"))
+          .hasMessageContaining("load again");
       load(model, bytes -> {});
       push.run();
     }

@@ -131,4 +131,25 @@ class UploadHashingTest extends Uploading {
     assertThat(Arrays.mismatch(hub.get("/" + name + "/resolve/main/x.bin").bytes(), content))
         .isNegative();
   }
+
+  @Test
+  void aCommitDoesNotFollowItsModelToAnotherName() throws Exception {
+    Map<String, byte[]> files = Map.of("x.bin", UploadedFiles.random(64 * MIB, 1));
+    String said = "200";
+    try (ExecutorService threads = Executors.newCachedThreadPool()) {
+      for (int attempt = 0; attempt < 4 && said.equals("200"); attempt++) { // it may end first
+        String name = created("team/renamed-meanwhile-" + attempt);
+        long before = pushedBytes();
+        var commit = threads.submit(() -> hub.commit(name, files));
+        Replicas.until("the first blocks", () -> pushedBytes() > before);
+        var _ = client.rename(client.model(name), name + "-aside");
+        said = commit.get(2, TimeUnit.MINUTES).said();
+      }
+    }
+    assertThat(said).startsWith("404");
+  }
+
+  private long pushedBytes() {
+    return client.status(false).values().iterator().next().getPushedBytes();
+  }
 }

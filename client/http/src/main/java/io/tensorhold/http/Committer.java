@@ -282,6 +282,11 @@ final class Committer {
         }
         fill(client, next, plan, before.reader(), tuned == null);
         String name = unusedName(versions, "commit-" + number(versions.list(), next.model()));
+        if (client.list(model.name(), false).stream()
+            .noneMatch(one -> one.getId() == model.id() && one.getName().equals(model.name()))) {
+          throw new TensorholdException(
+              "VERSION_EXISTS", "the model was renamed or rolled back meanwhile");
+        }
         return next.publish(name, request.commit(), main);
       } catch (TensorholdException e) {
         if (!e.is(Reason.NONFINITE) || spec.getAllowNonfinite()) {

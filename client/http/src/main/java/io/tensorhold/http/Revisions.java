@@ -286,7 +286,10 @@ final class Revisions {
    * The Hub's clients write a file {@code refs/NAME} of any revision that they are answered for.
    */
   static boolean isSafe(String name) {
-    return !OUTSIDE.matcher(name).find() && !name.startsWith(MAIN + "/") && !name.endsWith("/");
+    return !OUTSIDE.matcher(name).find()
+        && !name.startsWith(MAIN + "/")
+        && !name.endsWith("/")
+        && !name.contains("//");
   }
 
   static void requireSafe(String name) {

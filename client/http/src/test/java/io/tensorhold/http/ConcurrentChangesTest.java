@@ -268,7 +268,8 @@ class ConcurrentChangesTest {
   @Test
   void nameThatLeadsOutOfAClientsCacheIsNoRevision() {
     ModelHandle model = client.create(ModelSpec.newBuilder().setName("paths").build());
-    for (String name : List.of("/a", "a/../../b", "..\\a", "C:a", "main/x", "v1/", "./main")) {
+    for (String name :
+        List.of("/a", "a/../../b", "..\\a", "C:a", "main/x", "v1/", "./main", "a//b")) {
       Version version = client.versions(model).seal(name);
       assertThatThrownBy(() -> revisions.find(client, model, name))
           .hasMessageContaining("outside their cache");

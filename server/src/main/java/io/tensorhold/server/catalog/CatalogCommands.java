@@ -23,6 +23,7 @@ import io.tensorhold.server.catalog.log.CatalogReply;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.NewSession;
 import io.tensorhold.wire.BackupVersion;
+import io.tensorhold.wire.LoadTags;
 import java.util.List;
 
 /**
@@ -412,7 +413,7 @@ final class CatalogCommands {
     }
     int rank =
         former == null ? workers.rank(request, model, sessions.untagged(how)) : former.getRank();
-    if (!logged && !request.getAlone()) {
+    if (!logged && !(request.getAlone() && request.getLabel().startsWith(LoadTags.WORKER_LABEL))) {
       versions.requireWhole(model);
     }
     return new Plan(

@@ -7,6 +7,7 @@ import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.Principal;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogWorker;
+import io.tensorhold.wire.LoadTags;
 import org.jspecify.annotations.Nullable;
 
 /** The models and sessions that requests name by number, as this server's catalog has them. */
@@ -34,7 +35,7 @@ record ModelLookup(CatalogState catalog) {
 
   /**
    * Whether a session is that of a live or lost worker that the caller can't speak for. That takes
-   * a grant to push, and for another identity's worker one to manage.
+   * a grant to push, and for another identity's worker or a load's one to manage.
    */
   boolean foreign(Principal caller, long session) {
     WorkerSession live = catalog.worker(session);
@@ -42,7 +43,9 @@ record ModelLookup(CatalogState catalog) {
     WorkerSession worker = lost == null ? live : lost.getSession();
     String holder = lost == null ? catalog.workerIdentity(session) : lost.getIdentity();
     boolean own = holder.isEmpty() || holder.equals(caller.name());
+    boolean loads =
+        live != null && live.getAlone() && live.getLabel().startsWith(LoadTags.WORKER_LABEL);
     return worker != null
-        && !may(caller, own ? Permission.PUSH : Permission.MANAGE, worker.getModelId());
+        && !may(caller, own && !loads ? Permission.PUSH : Permission.MANAGE, worker.getModelId());
   }
 }
