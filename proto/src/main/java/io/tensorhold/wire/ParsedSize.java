@@ -125,7 +125,9 @@ public final class ParsedSize {
           new Field(slot + ARRAY_BYTES, 1, null, types, container, containers && isName(field));
       // Packed numbers have at least a byte each where their size varies.
       case INT64, UINT64, SINT64 -> new Field(slot, 8, null, types, container);
-      case INT32, UINT32, SINT32, ENUM -> new Field(slot, 4, null, types, container);
+      // A list that grows by half has both of its arrays for a moment.
+      case INT32, UINT32, SINT32, ENUM ->
+          new Field(slot, containers ? 10 : 4, null, types, container);
       default -> new Field(slot, 1, null, types, container);
     };
   }

@@ -118,6 +118,12 @@ final class AliasCheck {
   }
 
   private static Shape shape(String name, AliasSpec alias) {
+    if (alias.getDimsCount() > Shape.MAX_RANK) { // before they are copied
+      throw wrong(
+          name,
+          "has too many dimensions: value=%d limit=%d"
+              .formatted(alias.getDimsCount(), Shape.MAX_RANK));
+    }
     try {
       return Shape.of(alias.getDimsList().stream().mapToLong(Long::longValue).toArray());
     } catch (IllegalArgumentException e) {

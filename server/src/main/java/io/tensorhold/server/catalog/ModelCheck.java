@@ -48,6 +48,7 @@ public final class ModelCheck {
           Limits.PARAMETERS,
           "parameters of a model, aliases among them: value=%d limit=%d");
     }
+    spec.getParametersList().forEach(one -> checkRank(one.getName(), one.getDimsCount()));
     checkMetadata(spec);
     ModelSpec.Builder complete = spec.toBuilder().clearParameters();
     completeTraining(spec, complete);
@@ -79,6 +80,17 @@ public final class ModelCheck {
           .with("expected", Consistency.BSP);
     }
     return whole;
+  }
+
+  /** Comes before any check that copies a shape, or prints it. */
+  private static void checkRank(String name, int rank) {
+    if (rank > Shape.MAX_RANK) {
+      throw invalid(
+          Reason.SHAPE_INVALID,
+          name,
+          rank,
+          "shape of %s: too many dimensions: value=" + rank + " limit=" + Shape.MAX_RANK);
+    }
   }
 
   /**

@@ -18,6 +18,7 @@ import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import java.lang.management.ManagementFactory;
 import java.lang.management.ThreadMXBean;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -418,5 +419,18 @@ class CatalogStateTest {
     CatalogReply reply = state.apply(1, Math.max(1, state.appliedIndex() + 1), command.build());
     assertThat(reply.hasRefused()).as("%s", reply).isFalse();
     return reply;
+  }
+
+  @Test
+  void refusalCountsDimensionsInsteadOfListingThem() {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("m");
+    spec.addParametersBuilder()
+        .setName("t")
+        .setDtype(DType.F32)
+        .addAllDims(Collections.nCopies(1000, 7L))
+        .getTableBuilder()
+        .setDim(4);
+    assertThatThrownBy(() -> ModelCheck.complete(spec.build()))
+        .hasMessageEndingWith("value=1000 limit=32");
   }
 }

@@ -16,6 +16,7 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.wire.ParsedSize;
 import io.tensorhold.wire.WireLimits;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Random;
@@ -150,5 +151,12 @@ class ParsedSizeTest {
     String rest = "0807" + "3a00".repeat(100);
     assertThat(PUSH.of(HexFormat.of().parseHex("08" + "81".repeat(10) + rest)))
         .isEqualTo(PUSH.of(HexFormat.of().parseHex("0801" + rest)));
+  }
+
+  @Test
+  void smallNumbersCountWithTheGrowthOfTheirList() {
+    PushHeader.Builder push = PushHeader.newBuilder();
+    push.addBlocksBuilder().addAllRuns(Collections.nCopies(100_000, 1));
+    assertThat(PUSH.of(push.build().toByteArray())).isGreaterThan(100_000 * (4 + 6));
   }
 }
