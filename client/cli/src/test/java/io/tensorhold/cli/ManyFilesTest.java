@@ -40,6 +40,13 @@ class ManyFilesTest {
       assertThat(hub.commit("a/many", header, emptyFiles("b", 9000)).said())
           .contains("files of a repository: value=18000");
       assertThat(hub.commit("a/many", header, emptyFiles("b", 5000)).said()).startsWith("200");
+      byte[] weights =
+          UploadedFiles.safetensors(
+              IntStream.range(0, 7000)
+                  .mapToObj(i -> new UploadedFiles.Tensor("t" + i, "F32", 1, i))
+                  .toList());
+      assertThat(hub.commit("a/many", Map.of("model.safetensors", weights)).said())
+          .contains("other files of a repository: value=21000");
     }
   }
 }

@@ -147,6 +147,7 @@ final class CommitPlan {
       TiedWeights.addTo(
           spec, whole, weights.contains(whole) ? null : spooled(whole + ".index.json").path());
     }
+    HttpLimits.requireFewParameters(model().model().getSpec(), spec.build());
     Lookup.count(spec.build().getSerializedSize());
   }
 

@@ -1,6 +1,7 @@
 package io.tensorhold.http;
 
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.proto.v1.ModelSpec;
 
 /** What all requests may take of the server's process together; each client has its share. */
 final class HttpLimits {
@@ -61,6 +62,18 @@ final class HttpLimits {
           "LIMIT",
           "files of a repository: value=%d limit=%d; delete some, or raise TENSORHOLD_HEAP of the server"
               .formatted(after, most));
+    }
+  }
+
+  /** The same with its tensors and aliases, each of which takes nearly as much as a file. */
+  static void requireFewParameters(ModelSpec before, ModelSpec after) {
+    long most = Runtime.getRuntime().maxMemory() / (8 << 10);
+    long count = ModelHandleCache.tensors(after);
+    if (count > most && count > ModelHandleCache.tensors(before)) {
+      throw new TensorholdException(
+          "LIMIT",
+          "tensors, aliases and other files of a repository: value=%d limit=%d; use tensorhold load, or raise TENSORHOLD_HEAP of the server"
+              .formatted(count, most));
     }
   }
 }
