@@ -286,7 +286,8 @@ final class BspStep {
       if (order < 0) {
         throw PushRefusals.fenced();
       }
-      if (order > 0) {
+      // A push and its retry can come at the same moment, on two calls.
+      if (order > 0 || arrival.push.retriedBy(push)) {
         replaced.add(arrival);
       } else if (arrival.items.stream().anyMatch(item -> keys.contains(item.key))) {
         if (arrival.push.tag().seq() >= push.tag().ackedBelow()) {
