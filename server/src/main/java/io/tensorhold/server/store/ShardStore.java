@@ -523,6 +523,11 @@ public final class ShardStore implements AutoCloseable {
     return property("rocksdb.estimate-pending-compaction-bytes");
   }
 
+  /** The live table files. A second, read-only instance may miss one that is being compacted. */
+  List<LiveFileMetaData> files() throws RocksDBException {
+    return database.read(RocksDB::getLiveFilesMetaData);
+  }
+
   private long property(String name) {
     try {
       return database.read(rocks -> rocks.getLongProperty(name));

@@ -108,13 +108,7 @@ class ShardStoreTest {
 
   /** Bytes of the table files that RocksDB will merge with others, for they may overlap. */
   private long bytesToMerge() throws RocksDBException {
-    try (RocksDB reader = RocksDB.openReadOnly(folder.resolve("db").toString())) {
-      List<LiveFileMetaData> files = reader.getLiveFilesMetaData();
-      return files.stream()
-          .filter(file -> file.level() == 0)
-          .mapToLong(LiveFileMetaData::size)
-          .sum();
-    }
+    return filesOfFlushes().stream().mapToLong(LiveFileMetaData::size).sum();
   }
 
   /** An error that stays until the database is told to resume, as RocksDB keeps it. */
@@ -534,7 +528,7 @@ class ShardStoreTest {
   @Test
   void copyIsMadeAfterACompactionHasFailed() throws Exception {
     damageWhatIsDeleted();
-    while (filesOfFlushes() < MERGED_FLUSHES) {
+    while (filesOfFlushes().size() < MERGED_FLUSHES) {
       flush(8, 0, 1);
     }
     Path log = folder.resolve("db/LOG");
@@ -544,10 +538,8 @@ class ShardStoreTest {
     assertThat(folder.resolve("copy/CURRENT")).exists();
   }
 
-  private long filesOfFlushes() throws RocksDBException {
-    try (RocksDB reader = RocksDB.openReadOnly(folder.resolve("db").toString())) {
-      return reader.getLiveFilesMetaData().stream().filter(file -> file.level() == 0).count();
-    }
+  private List<LiveFileMetaData> filesOfFlushes() throws RocksDBException {
+    return store.files().stream().filter(file -> file.level() == 0).toList();
   }
 
   private static String read(Path file) {
