@@ -267,7 +267,9 @@ class Job:
         self.worker = self._client.join(self._name, 0, 1)
         optimizer = self.optimizer()
         resumed = SCHEDULES[self._program.schedule](optimizer)
-        if resumed is not None:
+        if resumed is not None and by_state and self.worker.last_step % 2:
+            resumed.load_state_dict(schedule.state_dict())
+        elif resumed is not None:
             resume_schedule(resumed, schedule.state_dict() if by_state else schedule.last_epoch)
         else:
             for group, before in zip(optimizer.param_groups, former.param_groups, strict=True):

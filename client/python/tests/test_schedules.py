@@ -105,12 +105,41 @@ def test_a_restarted_worker_goes_on_in_the_middle_of_a_schedule(client, name, sc
         made = RESUMED[schedule](remote)
         before = options(remote, made)
         saved, steps = made.state_dict(), worker.last_step
-    for at in [saved] if schedule == "plateau" else [saved, steps]:
+    for at in [None, saved] if schedule == "plateau" else [None, saved, steps]:
         with client.join(name, 0, 1) as worker:
             remote = RemoteOptimizer(net, worker)
             made = RESUMED[schedule](remote)
-            resume_schedule(made, at)
+            if at is None:
+                made.load_state_dict({**saved})  # CyclicLR takes an entry out
+            else:
+                resume_schedule(made, at)
             assert before + options(remote, made) == pytest.approx(right)
+
+
+@pytest.mark.parametrize("chosen", ["before the load", "after it", "as a base", "by a state"])
+def test_a_loaded_schedule_leaves_rates_that_the_program_has_chosen(client, name, chosen):
+    net, rule = network(), Optimizer("sgd", MOMENTUM)
+    create_from_module(client, name, net, optimizer=rule, consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        former = SCHEDULES["StepLR"](remote := RemoteOptimizer(net, worker))
+        state = remote.state_dict()
+        remote.step()
+        former.step()
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        group, right = remote.param_groups[0], 0.7
+        if chosen == "as a base":
+            group["lr"] = right
+        made = SCHEDULES["StepLR"](remote)
+        if chosen == "by a state":
+            remote.load_state_dict(state)
+            right = MOMENTUM["lr"]
+        if chosen == "before the load":
+            group["lr"] = right
+        made.load_state_dict(former.state_dict())
+        if chosen == "after it":
+            group["lr"] = right
+        assert remote.param_groups[0]["lr"] == right
 
 
 @pytest.mark.parametrize(

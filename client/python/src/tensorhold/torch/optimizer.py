@@ -45,6 +45,7 @@ from tensorhold.torch._identity import (
     whole_module,
 )
 from tensorhold.torch._in_use import beside, note_step, register
+from tensorhold.torch._loaded_schedule import LoadedSchedule
 from tensorhold.torch._optimizer_state import StoredState
 from tensorhold.torch._overlap import Overlap
 from tensorhold.torch._parts import as_said, require_place, unwrapped
@@ -216,6 +217,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._made = False
         """Whether the constructor has passed the base class's."""
         self._first_defaults = defaults_of(worker.model)
+        self._loaded_schedule = LoadedSchedule(watching=worker.last_step > 0)
         super().__init__(groups, {**self._first_defaults})
         self._first_rates = rates_of(self.param_groups)
         if said := names_given(named_parameters, given, members):
@@ -385,6 +387,20 @@ class RemoteOptimizer(torch.optim.Optimizer):
         return hyper.get(table, hyper[""])
 
     @property
+    def param_groups(self) -> list[dict[str, Any]]:
+        """As of any optimizer. A restarted worker's get the rates that its schedule loads."""
+        groups: list[dict[str, Any]] | None = self.__dict__.get("param_groups")
+        if groups is None:
+            raise AttributeError("param_groups")  # Lightning's wrapper then asks the optimizer
+        if self._loaded_schedule.watching:
+            self._loaded_schedule.before_read(groups)
+        return groups
+
+    @param_groups.setter
+    def param_groups(self, groups: list[dict[str, Any]]) -> None:
+        self.__dict__["param_groups"] = groups  # where the base class's `__setstate__` puts them
+
+    @property
     def state(self) -> defaultdict[torch.Tensor, Any]:
         """What the store has for the tensors, as torch.optim's optimizer has it.
 
@@ -448,6 +464,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     def _make_step(self) -> None:
         note_step(self)
+        self._loaded_schedule.watching = False
         if self.worker.unfinished is None:  # else that step is retried, which has its gradients
             self._begin_attempt()
         take_tables(self.worker)
@@ -572,6 +589,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 self.param_groups = before
                 raise
             self._stored_state.load_own(loaded)
+            self._loaded_schedule.watching = False
 
         self._follow_groups()
         self._loader.note_loading(state_dict)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from torch.optim import lr_scheduler
@@ -14,8 +14,7 @@ from tensorhold.errors import error
 def resume_schedule(schedule: lr_scheduler.LRScheduler, at: Mapping[str, Any] | int) -> None:
     """Takes a new schedule, and the rates and momenta of its optimizer, to where another one was.
 
-    `schedule.load_state_dict` leaves those to the optimizer's `load_state_dict`, which a worker
-    that has its state from the store does not call.
+    `schedule.load_state_dict` sets those only before the first step of a restarted worker.
 
     Args:
         schedule: made as the former one was, and not stepped yet.
@@ -64,8 +63,13 @@ def _load(schedule: lr_scheduler.LRScheduler, state: Mapping[str, Any]) -> None:
         )
     _warn_of_other_bases(schedule, state)
     schedule.load_state_dict(dict(state))
+    _restore_groups(schedule, rates)
+
+
+def _restore_groups(schedule: lr_scheduler.LRScheduler, rates: Sequence[Any]) -> None:
+    """Sets the rates of a loaded schedule, and the momenta that go with them."""
     _cycle_momenta(schedule)
-    for group, rate in zip(groups, rates, strict=True):
+    for group, rate in zip(schedule.optimizer.param_groups, rates, strict=True):
         # A rate that is a tensor is changed in place by later steps.
         group["lr"] = rate.clone() if hasattr(rate, "clone") else rate
 
@@ -93,6 +97,8 @@ def _cycle_momenta(schedule: lr_scheduler.LRScheduler) -> None:
     """Schedules that cycle the momentum keep none in their state: `get_lr` sets it."""
     cycles = isinstance(schedule, (lr_scheduler.OneCycleLR, lr_scheduler.CyclicLR))
     if cycles and schedule.last_epoch >= 0:  # else its turn in a sequence is still to come
-        schedule.get_lr()
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "To get the last")
+            schedule.get_lr()
     for inner in getattr(schedule, "_schedulers", ()):
         _cycle_momenta(inner)
