@@ -113,6 +113,8 @@ class Edits:
         """What the store gave last, on the host. No step writes to it: one may never end."""
         self._of_last_step: dict[str, torch.Tensor] = {}
         """What `_latest` had before changes were sent, until the next step."""
+        self._received: dict[str, tuple[torch.Tensor, torch.dtype]] = {}
+        """The values of each tensor's last step, and the dtype in which it got them."""
         self._pushed = Pushed()
         self._stamps: dict[str, object] = {}
         """By name: `_WRITING` while a step writes to the tensor, and a new object after that."""
@@ -222,8 +224,6 @@ class Edits:
         # A reader in another thread may be sending values that the program has put back since.
         if self._turn.locked() or self.any():
             self._loop.run(self.send_all())
-        for name in tensors:
-            self._pushed.forget(name)  # the step goes on from those values
         self._sent.clear()
         self._of_last_step.clear()
 
@@ -251,15 +251,18 @@ class Edits:
             try:
                 self._stamps[name] = _WRITING
                 tensor = tensors[name]
+                # A later optimizer may train another tensor of this name, which keeps its values.
+                own = self._counts and tensor is self.tensors[name]
+                if own:
+                    self._pushed.forget(name)  # the step has gone on from those values
                 # Autograd refuses a graph whose tensors were written to, even with the same values.
                 if name not in kept:
                     new = values.to(tensor) if tensor.grad is None else values
                     if tensor.grad is not None or not same(tensor, new):
                         copy(new, tensor)
-                # A later optimizer may train another tensor of this name, which keeps its values.
-                own = self._counts and tensor is self.tensors[name]
                 # The store may have got an edit after the step: undoing it is another edit.
                 if own and (name in kept or name not in self._sent):
+                    self._received[name] = values, tensor.dtype
                     self._latest[name] = values
                 self.tell_peers(name, tensor)
             finally:
@@ -330,7 +333,12 @@ class Edits:
 
     def _is_of_last_step(self, name: str, values: torch.Tensor) -> bool:
         made = self._of_last_step.get(name)
-        return made is not None and same(values, made.to(values.dtype))
+        return made is not None and same(values, self._unedited(name, made, values.dtype))
+
+    def _unedited(self, name: str, given: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
+        """What a tensor has of the store's values if it was only converted to a dtype since."""
+        of_step, held_as = self._received.get(name, (None, dtype))
+        return (given.to(held_as) if given is of_step else given).to(dtype)
 
     def any(self) -> bool:
         """Whether there are changes that were not sent."""
@@ -351,7 +359,7 @@ class Edits:
             self.tensors[name]
         ):
             latest, now = self._latest[name], self.tensors[name].detach().to("cpu")
-            if now.shape != latest.shape or same(now, latest.to(now.dtype)):
+            if now.shape != latest.shape or same(now, self._unedited(name, latest, now.dtype)):
                 break
             values = now.clone()
             if self._stamps.get(name) is stamp and self._latest[name] is latest:
@@ -380,7 +388,7 @@ class Edits:
         rest: dict[str, Array] = {}
         for name, now in changes.items():
             there, latest = torch.from_numpy(stored[name]), before[name]
-            changed = now != latest.to(now.dtype)
+            changed = now != self._unedited(name, latest, now.dtype)
             wanted = torch.where(changed, now.float(), there)
             if wanted.equal(there):
                 continue

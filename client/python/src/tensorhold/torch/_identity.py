@@ -25,7 +25,7 @@ from tensorhold.model import Model
 from tensorhold.torch._creation import parameters_of, params_of
 from tensorhold.torch._loading import state_of
 from tensorhold.torch._parts import require_place
-from tensorhold.torch._sources import reassembled, source_of
+from tensorhold.torch._sources import has_views_of_source, reassembled, source_of
 from tensorhold.torch.state import require_values
 
 Group = dict[str, Any]
@@ -226,6 +226,8 @@ def whole_module(
                 "make the optimizer first, or give the module, as in RemoteOptimizer(parameters, "
                 "worker, module=net)",
             )
+        if made_of is not None and [*made_of.buffers()]:
+            has_buffers |= has_views_of_source(model, wanted)
         if has_buffers and not parts and not isinstance(given, torch.nn.Module):
             _warn_of_buffers(model)
         return None, names

@@ -10,13 +10,14 @@ from __future__ import annotations
 import contextlib
 import warnings
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import torch
 
 from tensorhold.model import Model
+from tensorhold.torch._holders import place_of
 from tensorhold.torch._loading import state_of
-from tensorhold.torch._marks import sample
+from tensorhold.torch._marks import checksum
 
 
 class _Outline:
@@ -27,8 +28,8 @@ class _Outline:
         self._layers = {
             name: _Outline(one) for name, one in module._modules.items() if one is not None
         }
-        self.samples: dict[str, bytes] = {}
-        """Of the parameters that the model was created with, until it has an optimizer."""
+        self.checksums: dict[str, int] = {}
+        """Of the tensors that the model was created with, until it has an optimizer."""
 
     def is_freed(self) -> bool:
         return self.module() is None and all(one.is_freed() for one in self._layers.values())
@@ -51,15 +52,15 @@ def remember(model: Model, module: torch.nn.Module) -> None:
         if one.is_freed():
             _OUTLINES.pop(key, None)
     outline = _OUTLINES[model.name, model.id] = _Outline(module)
-    outline.samples = _samples(module)
+    outline.checksums = {key: checksum(one) for key, one in _plain_tensors(module, model).items()}
 
 
-def _samples(module: torch.nn.Module) -> dict[str, bytes]:
+def _plain_tensors(module: torch.nn.Module, model: Model) -> dict[str, torch.Tensor]:
     return {
-        name: sample(one)[1]
-        for name, one in module.named_parameters()
-        if type(one) is torch.nn.Parameter
-        and one.is_floating_point()
+        name: one
+        for name, one in [*module.named_parameters(), *module.named_buffers()]
+        if name in model
+        and type(one) in (torch.nn.Parameter, torch.Tensor)
         and not one.is_meta
         and one.layout == torch.strided
         and one.untyped_storage().nbytes() > 0  # offloading frees it
@@ -70,20 +71,28 @@ def _samples(module: torch.nn.Module) -> dict[str, bytes]:
 def warning_of_undone_writes(model: Model) -> Iterator[None]:
     """Warns if a model's first optimizer puts back the values that it was created with."""
     outline, module = _OUTLINES.get((model.name, model.id)), source_of(model)
-    if outline is None or module is None or not outline.samples:
+    if outline is None or module is None or not outline.checksums:
         yield
         return
-    created, outline.samples = outline.samples, {}
-    before = _samples(module)
+    created, outline.checksums = outline.checksums, {}
+    tensors = _plain_tensors(module, model)
+    written = [key for key, one in tensors.items() if checksum(one) != created.get(key)]
     yield
-    now = _samples(module)
-    if undone := [key for key, one in created.items() if before.get(key) != now.get(key) == one]:
+    if undone := [key for key in written if checksum(tensors[key]) == created.get(key)]:
         warnings.warn(
             f"what the program has set in {', '.join(undone[:5])} ({len(undone)} in all) since "
             f'create_from_module is replaced by the weights of model "{model.name}": load or '
             f"initialize them before that, or after the optimizer is made",
             stacklevel=1,
         )
+
+
+def has_views_of_source(model: Model, tensors: Iterable[torch.Tensor]) -> bool:
+    """Whether any is in the memory of the module that a model was created of, as by `detach()`."""
+    if (module := source_of(model)) is None:
+        return False
+    own = {place_of(one) for one in _plain_tensors(module, model).values()}
+    return any(one.layout == torch.strided and place_of(one) in own for one in tensors)
 
 
 def source_of(model: Model) -> torch.nn.Module | None:

@@ -206,8 +206,12 @@ class DiLoCo:
             self._pushed = {}
 
     def _add_thawed(self) -> None:
-        """Has outer steps train the tensors that require gradients now."""
-        thawed = {name: one for name, one in self._frozen.items() if one.requires_grad}
+        """Has outer steps train the tensors that require gradients now, or step with one."""
+        groups = self._optimizer.param_groups if self._frozen else []
+        stepped = {one for group in groups for one in group["params"] if one.grad is not None}
+        thawed = {
+            name: one for name, one in self._frozen.items() if one.requires_grad or one in stepped
+        }
         if not thawed:
             return
         buffers = Edits.of(self._worker).buffers or self._buffers

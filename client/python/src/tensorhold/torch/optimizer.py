@@ -193,8 +193,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._exchange.keeps_gradients = keep_gradients
         self._loading = False
         """Whether `load_state_dict` is under way, which stores the state itself."""
-        self._freed: list[torch.Tensor] = []
-        """Those whose gradients the last step has freed, which torch.optim would have kept."""
+        self._freed: dict[torch.Tensor, torch.Tensor | None] = {}
+        """Those whose gradients the last step has freed, with these if they are views."""
         self._attempts: list[Attempt] = []
         """The latest step, if it was not made. A list, for Lightning's wrapper assigns nothing."""
         self._scaled: list[ScaledStep] = []
@@ -287,9 +287,18 @@ class RemoteOptimizer(torch.optim.Optimizer):
     def _named(self, members: list[Any]) -> list[tuple[str, torch.Tensor]]:
         """Tensors that are about to be trained, with their names in the model."""
         if self._made and (buffers := self._exchange.edits.buffers):
+            self._take_successors(members)
             buffers.send_now()  # until now, the program trained or set them itself
             self._find_module(members)
         return named(members, self.worker.model, self._module, self._names, self._exchange.tensors)
+
+    def _take_successors(self, members: list[Any]) -> None:
+        """Counts a tensor that has replaced another in module and groups as an edit of that."""
+        trained_here, watched = self._exchange.tensors, self._exchange.edits.tensors
+        if self._module is not None and self._stored:
+            for name, one in named(members, self.worker.model, self._module, self._names, ()):
+                if name not in trained_here and watched.get(name) in self._stored:
+                    watched[name] = one
 
     def _find_module(self, members: list[Any]) -> None:
         """Takes the module of its first tensors, if it was made without any."""
@@ -456,8 +465,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if closure is not None:
             with torch.enable_grad():
                 loss = closure()
-        self._warn_of_replaced()
         self._follow_groups()  # not in the turn: it may wait for hooks that look at the state
+        self._warn_of_replaced()
         with self.worker._turn():
             self._make_step()
         return loss
@@ -468,7 +477,11 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if self.worker.unfinished is None:  # else that step is retried, which has its gradients
             self._begin_attempt()
         take_tables(self.worker)
-        had = [one for one in self._exchange.tensors.values() if one.grad is not None]
+        had = {
+            one: None if one.grad._base is None else one.grad
+            for one in self._exchange.tensors.values()
+            if one.grad is not None
+        }
         scaled = next((one for one in self._scaled if one.is_under_way()), None)
         overflow = scaled is not None and has_waiting_ranks(self.worker) and scaled.has_overflow()
         if overflow:
@@ -497,7 +510,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 raise
         if not self._exchange.keeps_gradients:
             super().zero_grad()
-        self._freed = [one for one in had if one.grad is None]
+        self._freed = {one: view for one, view in had.items() if one.grad is None}
         self._loader.stepped()
         if buffers := self._exchange.edits.buffers:
             buffers.stepped()
@@ -535,6 +548,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self.worker.complete(step, gradients)
         return step
 
+    @not_compiled
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As of any optimizer; rows' gradients are dropped too.
 
@@ -548,8 +562,10 @@ class RemoteOptimizer(torch.optim.Optimizer):
         # No attribute is assigned: `self` may be Lightning's wrapper, which forwards only reads.
         self._exchange.keeps_gradients |= not set_to_none
         super().zero_grad(set_to_none)
-        for one in () if set_to_none else self._freed:
-            if one.grad is None:
+        for one, view in () if set_to_none else self._freed.items():
+            if one.grad is None and view is not None and view.dtype == one.dtype:
+                one.grad = view.detach().zero_()  # of the program's flat buffer
+            elif one.grad is None:
                 with torch.inference_mode(False):  # backward adds to it
                     one.grad = torch.zeros_like(one, dtype=getattr(one, "grad_dtype", None))
         self._freed.clear()

@@ -1,0 +1,110 @@
+"""What counts as the program's change of a tensor that is trained, and what does not."""
+
+from __future__ import annotations
+
+import copy
+
+import pytest
+import torch
+from torch import nn
+
+from tensorhold import InvalidError
+from tensorhold.torch import (
+    DiLoCo,
+    RemoteOptimizer,
+    create_from_module,
+    pull_state_dict,
+    push_state_dict,
+)
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def net():
+    torch.manual_seed(0)
+    return nn.Sequential(nn.Linear(32, 32), nn.BatchNorm1d(32), nn.Linear(32, 1))
+
+
+@pytest.fixture
+def worker(client, name, net):
+    rule = torch.optim.SGD(net.parameters(), 0.5)
+    create_from_module(client, name, net, optimizer=rule, consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as joined:
+        yield joined
+
+
+def backward(net: nn.Module, factor: float = 1) -> None:
+    """Gives each parameter that is not frozen a gradient of `factor`."""
+    (sum(one.sum() for one in net.parameters()) * factor).backward()
+
+
+@pytest.mark.parametrize("refused", [False, True])
+def test_a_load_undoes_a_push_that_no_step_has_brought(client, name, net, worker, refused):
+    net[0].requires_grad_(False)
+    optimizer, best = RemoteOptimizer(net, worker), copy.deepcopy(net.state_dict())
+    push_state_dict(client, name, {key: one + 1 for key, one in best.items()})
+    backward(net, torch.nan if refused else 1)
+    if refused:
+        with pytest.raises(InvalidError):
+            optimizer.step()
+    else:
+        optimizer.step()
+    net.load_state_dict(best)
+    torch.testing.assert_close(pull_state_dict(client, name), best, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("loaded", [False, True])
+@pytest.mark.parametrize("dtype", [torch.float32, torch.float16])
+def test_more_digits_in_the_module_take_none_from_the_store(client, net, worker, dtype, loaded):
+    optimizer = RemoteOptimizer(net.bfloat16(), worker)
+    backward(net, 1e-5)
+    optimizer.step()
+    right, state = pull_state_dict(client, worker.model), copy.deepcopy(optimizer.state_dict())
+    optimizer.step()
+    net.to(dtype)[0].weight.data[0] = right["0.weight"][0] = 3
+    if loaded:
+        optimizer.load_state_dict(state)
+    torch.testing.assert_close(pull_state_dict(client, worker.model), right, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("key", ["0.weight", "1.running_mean"])
+def test_one_element_that_the_first_optimizer_undoes_is_warned_of(net, worker, key):
+    net.state_dict()[key].view(-1)[1] = 5
+    with pytest.warns(UserWarning, match=f"has set in {key} "):
+        RemoteOptimizer(net, worker)
+
+
+def test_gradients_stay_views_of_a_flat_buffer(net, worker):
+    optimizer, flat = RemoteOptimizer(net, worker), torch.zeros(40)
+    net[1].bias.grad = flat[:32]
+    for _ in range(2):
+        backward(net)
+        flat.clamp_(max=0.25)
+        optimizer.step()
+        optimizer.zero_grad(set_to_none=False)
+    assert net[1].bias.tolist() == [-0.25] * 32
+
+
+def test_a_parameter_that_is_replaced_in_module_and_group_keeps_its_values(net, worker):
+    optimizer = RemoteOptimizer(net, worker)
+    for value in 7.0, 9.0:
+        net[2].bias = optimizer.param_groups[0]["params"][-1] = nn.Parameter(torch.tensor([value]))
+        backward(net)
+        optimizer.step()
+        assert net[2].bias.item() == value - 0.5
+
+
+def test_buffers_beside_detached_parameters_are_warned_of(net, worker):
+    pairs = [(key, one.detach().requires_grad_()) for key, one in net.named_parameters()]
+    with pytest.warns(UserWarning, match="neither loaded nor stored"):
+        RemoteOptimizer(pairs, worker)
+
+
+def test_a_layer_that_is_only_thawed_for_backward_makes_outer_steps(net, worker):
+    net[1].requires_grad_(False)
+    outer = DiLoCo(net, torch.optim.SGD(net.parameters(), 1), worker, 1)
+    backward(net.requires_grad_())
+    net[1].requires_grad_(False)
+    outer.step()
+    assert net[1].bias.tolist() == [-0.5] * 32
