@@ -108,3 +108,39 @@ def test_a_layer_that_is_only_thawed_for_backward_makes_outer_steps(net, worker)
     net[1].requires_grad_(False)
     outer.step()
     assert net[1].bias.tolist() == [-0.5] * 32
+
+
+@pytest.mark.parametrize("swapped", ["0.weight", "2.weight"])
+@pytest.mark.parametrize("diloco", [False, True])
+def test_a_crash_stores_nothing_that_was_swapped_in(client, name, net, worker, diloco, swapped):
+    net[0].requires_grad_(False)
+    inner = torch.optim.SGD(net.parameters(), 1)
+    _ = DiLoCo(net, inner, worker, 5) if diloco else RemoteOptimizer(net, worker)
+    right = pull_state_dict(client, name)
+    for key in swapped, "1.running_mean":
+        net.state_dict()[key].data += 1
+    with pytest.warns(UserWarning, match="by an exception"), pytest.raises(KeyError), worker:
+        raise KeyError
+    torch.testing.assert_close(pull_state_dict(client, name), right, rtol=0, atol=0)
+
+
+def test_a_crash_stores_frozen_weights_that_were_put_back_after_a_seal(client, name, net, worker):
+    net[0].requires_grad_(False)
+    _, right = RemoteOptimizer(net, worker), pull_state_dict(client, name)
+    net[0].weight.zero_()
+    client.versions(name).seal("merged")
+    net.load_state_dict(right)
+    with pytest.raises(KeyError), worker:
+        raise KeyError
+    torch.testing.assert_close(pull_state_dict(client, name), right, rtol=0, atol=0)
+
+
+def test_an_edit_of_a_state_leaves_the_first_step_of_other_tensors(client, name, net):
+    rule = torch.optim.SGD(net.parameters(), 1, momentum=0.5, dampening=0.5)
+    create_from_module(client, name, net, optimizer=rule, consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        optimizer.state[net[0].bias]["momentum_buffer"].fill_(1)
+        backward(net)
+        optimizer.step()
+    assert net[1].bias.tolist() == [-1] * 32

@@ -243,3 +243,20 @@ def test_trace_of_an_embedding_is_warned_of(client, name):
     words = RemoteEmbedding(client, table).eval()
     with pytest.warns(UserWarning, match="as constants"):
         torch.jit.trace(words, torch.tensor([1]), check_trace=False)
+
+
+@pytest.mark.parametrize("options", [{}, {"lr": 0.2}, {"foreach": False}])
+@pytest.mark.parametrize("loaded", [False, True])
+def test_rows_follow_a_group_whose_members_change(client, name, options, loaded):
+    net, tables = torch.nn.Linear(2, 1), {"rows": TableSpec(1)}
+    model = create_from_module(client, name, net, optimizer=PLAIN, tables=tables, **BSP)
+    client.push_rows(model.table("rows"), [1], np.ones((1, 1), np.float32), "assign")
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer([{"params": [net.weight], **options}], worker)
+        group = optimizer.param_groups[0]
+        group.update(params=[net.bias], lr=group["lr"] / 4, weight_decay=1)
+        if loaded:
+            optimizer.load_state_dict(optimizer.state_dict())
+        RemoteEmbedding(client, model.table("rows"), worker=worker)([1]).sum().backward()
+        optimizer.step()
+    assert client.pull_rows(model.table("rows"), [1]).item() == (0.75 if "lr" in options else 0.5)

@@ -136,6 +136,8 @@ class Buffers:
         others = [one for one in edits.modules if not tensors_by_name([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
         self._marks: dict[str, Mark | None] = {}
+        self._of_last_step: dict[str, Mark | None] = {}
+        """The marks that a seal, checkpoint or pull has replaced since the last step."""
         self._pushed = Pushed()
         self._dtypes: dict[str, torch.dtype] = {}
         """The first that each tensor had."""
@@ -338,6 +340,7 @@ class Buffers:
             return
         self.viewed.clear()
         self._kept.clear()
+        self._of_last_step.clear()
         self._warn_of_stale()
         self._note_writes(self._edits.tensors)
         idle = self._sending is None or self._sending.done()
@@ -346,6 +349,24 @@ class Buffers:
             self._sending = self._loop.start(self._push_in_turn(self._changed(), began))
             if isinstance(failure, InvalidError):  # it would recur; others end by themselves
                 warnings.warn(f"a tensor of the module is not stored: {failure}", stacklevel=1)
+
+    def in_doubt(self) -> list[str]:
+        """Names of changed tensors that may not go with the trained weights in the store.
+
+        Frozen weights may have an adapter merged in, or be a version's. Buffers go with whatever a
+        DiLoCo's tensors have now.
+        """
+        held, diloco = self.held(), self._edits.diloco
+        all_of_them = bool(self.viewed) or (diloco is not None and diloco.have_unsent())
+        return [
+            name
+            for name in self._changed(exactly=True)
+            if all_of_them
+            or (
+                isinstance(one := held.get(name), Parameter)
+                and ((mark := self._of_last_step.get(name)) is None or mark.differs(one, True))
+            )
+        ]
 
     async def send_all(self) -> None:
         """Sends what has changed; returns when the store has it.
@@ -364,6 +385,8 @@ class Buffers:
         edited = self._edits.any()
         if not changed and not edited:
             return
+        for name in changed:
+            self._of_last_step.setdefault(name, self._marks.get(name))
         told = self._core.failed
         try:
             await self._core._require_rank()

@@ -41,6 +41,10 @@ class DiLoCos:
         """Those that any of them trains, by their names in the model."""
         return {name: tensor for one in self.all for name, tensor in [*one._tensors.items()]}
 
+    def have_unsent(self) -> bool:
+        """Whether any of their tensors has changed since its last outer step."""
+        return any(one._has_changed() for one in self.all)
+
     def end(self, names: Set[str]) -> None:
         """Ends those that train any of these tensors."""
         self.all = [one for one in self.all if names.isdisjoint(one._tensors)]

@@ -59,6 +59,8 @@ class Untrained(Protocol):
 
     def before_step(self) -> None: ...
 
+    def in_doubt(self) -> list[str]: ...
+
     def stepped(self) -> None: ...
 
 
@@ -68,6 +70,8 @@ class Outer(Protocol):
     def __contains__(self, name: object) -> bool: ...
 
     def tensors(self) -> dict[str, torch.Tensor]: ...
+
+    def have_unsent(self) -> bool: ...
 
     def end(self, names: Set[str]) -> None: ...
 
@@ -309,9 +313,12 @@ class Edits:
         changes = await in_thread(self.changes)
         foreign = [name for name, now in changes.items() if not self._is_of_last_step(name, now)]
         ending = f'a worker of model "{self._core.model.name}" ends'
-        if foreign:
+        dropped = foreign or (await in_thread(self.buffers.in_doubt) if self.buffers else [])
+        if dropped and not foreign:
+            await self.send_all()  # weights of the last step that were put back
+        if dropped:
             warnings.warn(
-                f"{ending} by an exception: what the program has set in {', '.join(foreign[:5])} "
+                f"{ending} by an exception: what the program has set in {', '.join(dropped[:5])} "
                 f"is not stored, nor are the latest buffers; push_state_dict stores them",
                 stacklevel=1,
             )
@@ -329,7 +336,7 @@ class Edits:
                 f"last step",
                 stacklevel=1,
             )
-        return not foreign
+        return not dropped
 
     def _is_of_last_step(self, name: str, values: torch.Tensor) -> bool:
         made = self._of_last_step.get(name)

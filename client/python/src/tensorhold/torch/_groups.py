@@ -31,7 +31,7 @@ from tensorhold.torch._row_gradients import logger
 from tensorhold.torch.embedding import _Rows
 
 Rates = Mapping[torch.Tensor, float]
-"""Learning rates of groups by their first tensors, since groups come and go."""
+"""Learning rates of groups by their present first tensors."""
 
 TABLES = "table_names"
 """Key of a group whose options are for the rows of some tables."""
@@ -94,12 +94,7 @@ def _rate(value: float) -> float:
     return 0.0 if -_ROUNDING < value < 0 else value
 
 
-def rates_of(groups: Sequence[Group]) -> Rates:
-    """The base rates of those groups that have tensors."""
-    return {one["params"][0]: _base(one) for one in groups if one["params"]}
-
-
-def _base(group: Group) -> float:
+def base_of_group(group: Group) -> float:
     """The rate that its schedule begins with. ReduceLROnPlateau notes none: the present one."""
     return float(group["initial_lr"] if "initial_lr" in group else group.get("lr", 0.0))
 
@@ -110,14 +105,16 @@ def schedule_of(model: Model, groups: Sequence[Group], common: int | None, first
         return _factor(groups[common], base_rate(model))
     # OneCycleLR and CyclicLR replace the base rates. That of a single group is no schedule.
     changes = (
-        _base(one) / first[tensor]
+        base_of_group(one) / first[tensor]
         for one in groups
         for tensor in one["params"][:1]
         if first.get(tensor)
     )
     least = min(changes, key=lambda change: abs(change - 1), default=1.0)
     dense = [one for one in groups if TABLES not in one] or groups
-    return least * next((_factor(one, _base(one)) for one in dense if _base(one)), 1.0)
+    return least * next(
+        (_factor(one, base_of_group(one)) for one in dense if base_of_group(one)), 1.0
+    )
 
 
 def warn_of_new_schedule(

@@ -94,6 +94,8 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         # An entry of another tensor stays a change, for the case that the optimizer gets it next.
         now = {one: entries[one] for one in tensors.values() if one in entries}
         sent = Origin(now)
+        edited = sent.differing(pulled)
+        tensors = {name: one for name, one in tensors.items() if one in edited or one not in now}
         same_steps = {
             name
             for name, one in tensors.items()
@@ -235,6 +237,11 @@ class Origin:
     def is_of(self, states: Mapping[Any, Mapping[str, Any]]) -> bool:
         """Whether these have the values that it had, on whatever device."""
         return _checksums(states) == self._checksums
+
+    def differing(self, other: Origin) -> set[Any]:
+        """The tensors whose states differ in the two."""
+        own, theirs = self._checksums, other._checksums
+        return {key[0] for key in own.keys() | theirs.keys() if own.get(key) != theirs.get(key)}
 
     def has_step_of(self, other: Origin, place: Any) -> bool:
         """Whether the state of a tensor has the same step count in both, or none."""

@@ -448,12 +448,9 @@ class DiLoCo:
         elif not failed and self._made_unseen():
             await self._catch_up()
         self._settle_pushed()
-        received = self._received
         # Rows go with the worker's next step. If it leaves, its last DiLoCo has to make one.
         has_rows = core.closed and self is self._parts.all[-1] and core._kept.has_accepted()
-        if not has_rows and all(
-            one.cpu().equal(received[name].to(one.dtype)) for name, one in self._tensors.items()
-        ):
+        if not has_rows and not self._has_changed():
             return
         if failed and (self._parts.refused != core.last_step + 1 or core.unfinished is not None):
             self._warn_of_unsent("the worker's last step has failed; call sync() before")
@@ -469,6 +466,10 @@ class DiLoCo:
             self._warn_of_unsent(str(refusal))  # the program has had this error
         else:
             self._take_over()
+
+    def _has_changed(self) -> bool:
+        pairs = self._tensors.items()
+        return not all(one.cpu().equal(self._received[name].to(one.dtype)) for name, one in pairs)
 
     def _warn_of_unsent(self, reason: str) -> None:
         warnings.warn(

@@ -18,12 +18,13 @@ from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._creation import LOCAL
 from tensorhold.torch._exchange import Exchange
+from tensorhold.torch._group_origins import GroupOrigins
 from tensorhold.torch._groups import (
     TABLES,
+    changed,
     defaults_of,
     laid_out,
     note_shared,
-    rates_of,
     schedule_of,
     split,
     step_hyper,
@@ -207,8 +208,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         trained_here = self._exchange.tensors  # a cycle would keep the hooks of an old optimizer
         self._stored_state = StoredState(worker, trained_here)
         self._loader = StateLoader(self._exchange, self._stored_state)
-        self._plain: list[torch.Tensor] | None = None
-        """The first tensor, if any, of a group that began with the model's own options."""
+        self._origins = GroupOrigins()
         self._told_empty: set[int] = set()
         """Places of the empty groups that the program was warned of."""
         self._given_rates: set[int] = set()
@@ -219,7 +219,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._first_defaults = defaults_of(worker.model)
         self._loaded_schedule = LoadedSchedule(watching=worker.last_step > 0)
         super().__init__(groups, {**self._first_defaults})
-        self._first_rates = rates_of(self.param_groups)
+        self._origins.complete = True
         if said := names_given(named_parameters, given, members):
             for group in self.param_groups:
                 group["param_names"] = [said[one] for one in group["params"]]
@@ -264,25 +264,22 @@ class RemoteOptimizer(torch.optim.Optimizer):
             super().add_param_group(group)
             if "lr" in param_group:
                 self._given_rates.add(len(self.param_groups) - 1)
-            # At the start of a warm-up all rates are 0, so the base rates tell groups apart.
-            alike = group | shared == group and group.get("initial_lr") in (None, base_rate(model))
-            if not self._plain and TABLES not in group and alike:
-                if self._made and self._stored:
-                    warn_of_new_schedule(model, self.param_groups, self._common, self._first_rates)
-                self._plain = group["params"][:1]
+            self._offer_to_rows(group)
         self._train(members)
         if isinstance(part, torch.nn.Module):
             hand_over(part, self.worker)
 
-    @property
-    def _common(self) -> int | None:
-        """Place of the group that began with the model's own options; groups come and go."""
-        if self._plain is not None:
-            for place, group in enumerate(self.param_groups):
-                same = [*map(id, group["params"][:1])] == [*map(id, self._plain)]
-                if same and TABLES not in group:
-                    return place
-        return None
+    def _offer_to_rows(self, added: dict[str, Any]) -> None:
+        """Has tables follow a new group, if it is the first with the model's own options."""
+        model, groups = self.worker.model, self.param_groups
+        common = self._origins.common(groups)
+        if TABLES in added or (common is not None and groups[common]["params"]):
+            return
+        # At the start of a warm-up all rates are 0, so the base rates tell groups apart.
+        if not changed(added, model.hyper) and added.get("initial_lr") in (None, base_rate(model)):
+            if self._made and self._stored:
+                warn_of_new_schedule(model, groups, common, self._origins.rates(groups))
+            self._origins.make_last_common(groups)
 
     def _named(self, members: list[Any]) -> list[tuple[str, torch.Tensor]]:
         """Tensors that are about to be trained, with their names in the model."""
@@ -366,10 +363,11 @@ class RemoteOptimizer(torch.optim.Optimizer):
         }
         for group in of_rows.values():
             note_shared(group)
-        hyper = step_hyper(model, groups, self._stored, self._common, self._first_rates, of_rows)
+        common, first = self._origins.common(groups), self._origins.rates(groups)
+        hyper = step_hyper(model, groups, self._stored, common, first, of_rows)
         if model.tables:
-            schedule = schedule_of(model, groups, self._common, self._first_rates)
-            first, as_stored = self._first_rates, self._has_stored_rates(hyper)
+            schedule = schedule_of(model, groups, common, first)
+            as_stored = self._has_stored_rates(hyper)
             self._row_rates.check(model, groups, first, schedule, hyper, of_rows, as_stored)
         for place, group in enumerate(groups):
             unused = unused_options(model, group, hyper, of_rows, place in self._given_rates)
@@ -608,6 +606,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self._loaded_schedule.watching = False
 
         self._follow_groups()
+        self._origins.follow(self.param_groups)  # their dicts are replaced
         self._loader.note_loading(state_dict)
         before = self.param_groups
         with (  # between the program's hooks
