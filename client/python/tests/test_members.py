@@ -72,6 +72,26 @@ def test_all_servers_come_back_at_other_addresses(servers: list[Server]) -> None
     until(lambda: addresses(servers[0]) == {one.address for one in servers})
 
 
+def test_only_a_lone_server_can_change_its_raft_address() -> None:
+    timeouts = ("--raft.election-timeout-min=1500", "--raft.election-timeout-max=3000")
+    with contextlib.ExitStack() as running:
+        first = Server("--replication=1", *timeouts)
+        second = Server("--join", first.address, *timeouts)
+        for one in first, second:
+            running.callback(one.stop)
+        first.start().kill()
+        first.raft_address = f"127.0.0.1:{free_port()}"
+        first.start()
+        second.start()
+        until(lambda: (first.folder / "log").read_text().count("has left this server") == 2)
+        first.command("status", "--wait")
+
+        second.kill()
+        former, second.raft_address = second.raft_address, f"127.0.0.1:{free_port()}"
+        second.start()
+        until(lambda: f"at the Raft address {former}" in (second.folder / "log").read_text())
+
+
 def test_server_gets_another_name_for_the_same_port(servers: list[Server]) -> None:
     first, _, third = servers
     third.kill()

@@ -1,5 +1,6 @@
 package io.tensorhold.server.admin;
 
+import io.tensorhold.proto.v1.Server;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.proto.v1.VersionState;
 import io.tensorhold.server.base.Refusal;
@@ -14,6 +15,7 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletionException;
@@ -77,6 +79,12 @@ public final class Controller implements AutoCloseable {
   /** Servers whose disks lack space for replicas that are to be copied to them, for people. */
   private List<String> shortDisks = List.of();
 
+  /**
+   * Applied indexes of the replicas that their leaders did not count in the last round. They leave
+   * in the second such round: one that has just caught up is about to get a vote.
+   */
+  private Map<Integer, Long> leaving = new HashMap<>();
+
   private int rounds;
   private final ScheduledExecutorService loop =
       Executors.newSingleThreadScheduledExecutor(
@@ -133,6 +141,18 @@ public final class Controller implements AutoCloseable {
     }
   }
 
+  /** Tells a server that is cut off from the catalog if a new Raft address is the reason. */
+  private Optional<String> otherRaftAddress() {
+    Server me = node.me();
+    return node.knownRaftAddress()
+        .filter(known -> !known.equals(me.getRaftAddress()))
+        .filter(known -> node.catalog().leadership().leader() == null)
+        .map(
+            known ->
+                "the others know this server at the Raft address %s, not %s: start it with the former one"
+                    .formatted(known, me.getRaftAddress()));
+  }
+
   /** Logs which shards this server leads when they have changed, and do so no more. */
   private void logLeadership() {
     List<Integer> now =
@@ -165,6 +185,7 @@ public final class Controller implements AutoCloseable {
           "no other server has reached this one at %s yet: see whether that address is right (advertise), and whether a firewall lets them through"
               .formatted(node.me().getAddress()));
     }
+    otherRaftAddress().ifPresent(problems::add);
     if (!node.catalog().leadership().leads()) {
       waitsFor = Optional.empty();
       shortDisks = List.of();
@@ -184,11 +205,17 @@ public final class Controller implements AutoCloseable {
 
   /** Drops replicas that the catalog places elsewhere, once they are served there. */
   private void leaveShards() throws IOException {
+    Map<Integer, Long> before = leaving;
+    leaving = new HashMap<>();
     for (ShardStatus held : node.held()) {
       if (!held.leads() && !node.isPlacedHere(held.shard())) {
         node.catalog().fence().join(); // the catalog may have placed it here since
+        long applied = node.applied(held.shard());
         if (!node.isPlacedHere(held.shard()) && survey.removedHere(held.shard())) {
-          node.leave(held.shard());
+          leaving.put(held.shard(), applied);
+          if (Objects.equals(before.get(held.shard()), applied)) {
+            node.leave(held.shard(), applied);
+          }
         }
       }
     }

@@ -9,6 +9,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor.Misaddressed;
 import io.tensorhold.server.rpc.peer.ClusterClient;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
@@ -50,6 +51,8 @@ final class Membership {
 
   /** Whether it creates a cluster only because it has no data and nobody to join. */
   private boolean createsUnasked;
+
+  private List<Server> met = List.of();
 
   /** Of the server in a data directory, which an id makes the whole of. */
   Membership(
@@ -174,6 +177,11 @@ final class Membership {
         .formatted(message.sender(), message.host(), message.recipient());
   }
 
+  /** The servers that had replicas when this process joined; none if it was a member before. */
+  List<Server> met() {
+    return met;
+  }
+
   private Identity founder() {
     Identity founder =
         new Identity(
@@ -205,7 +213,13 @@ final class Membership {
   }
 
   private Identity joined(Identity joiner, @Nullable Identity before) {
-    secret.expect(retrying(() -> join(joiner, before)));
+    ClusterMap map = retrying(() -> join(joiner, before));
+    secret.expect(map);
+    met =
+        map.getServersList().stream()
+            .filter(one -> !one.getId().equals(joiner.serverId()))
+            .filter(one -> holdsReplicas(map, one.getId()))
+            .toList();
     Identity member = joiner.asMember();
     data.identify(member);
     return member;

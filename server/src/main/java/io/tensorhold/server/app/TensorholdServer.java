@@ -164,6 +164,7 @@ public final class TensorholdServer implements AutoCloseable {
         node.requireCatalogLog();
       }
       node.start();
+      node.introduce(membership.met());
       membership.beforeCreation(node.misaddressed());
       data.identify(identity);
       host.follow(data); // of a founder

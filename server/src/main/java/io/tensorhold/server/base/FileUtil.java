@@ -2,6 +2,7 @@ package io.tensorhold.server.base;
 
 import java.io.IOException;
 import java.io.OutputStream;
+import java.io.RandomAccessFile;
 import java.nio.channels.FileChannel;
 import java.nio.file.Files;
 import java.nio.file.NoSuchFileException;
@@ -66,6 +67,25 @@ public final class FileUtil {
     try (FileChannel channel = FileChannel.open(path, StandardOpenOption.READ)) {
       channel.force(true);
     }
+  }
+
+  /**
+   * Writes a range of a file again as it is, and fsyncs it. After a failed fsync Linux keeps the
+   * pages in its cache as clean ones: they can be read, and no later fsync writes them.
+   */
+  public static void rewrite(Path file, long from, long to) throws IOException {
+    try (RandomAccessFile data = new RandomAccessFile(file.toFile(), "rw")) {
+      byte[] buffer = new byte[64 << 10];
+      long end = Math.min(to, data.length());
+      for (long at = from; at < end; at += buffer.length) {
+        int bytes = (int) Math.min(buffer.length, end - at);
+        data.seek(at);
+        data.readFully(buffer, 0, bytes);
+        data.seek(at);
+        data.write(buffer, 0, bytes);
+      }
+    }
+    force(file);
   }
 
   /** Renames a file or directory durably. */

@@ -28,6 +28,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -37,8 +38,11 @@ import java.util.function.IntConsumer;
 import java.util.function.LongSupplier;
 import java.util.function.Predicate;
 import java.util.function.ToLongFunction;
+import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
 import org.apache.ratis.protocol.RaftGroupId;
+import org.apache.ratis.protocol.RaftPeer;
 import org.apache.ratis.server.RaftServer;
+import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.statemachine.StateMachine;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
@@ -231,6 +235,26 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     repair.start();
     reopener.start();
     checker.start();
+  }
+
+  /**
+   * Gives a new server the present Raft addresses of members. Ratis keeps the first that it learns
+   * of each, and old entries may name one that the founder had while it was alone.
+   */
+  public void introduce(List<Server> members) {
+    raft.server().getServerRpc().addRaftPeers(members.stream().map(RaftGroups::peer).toList());
+  }
+
+  /** This server's Raft address among the catalog's members, unless it is their only voter. */
+  public Optional<String> knownRaftAddress() {
+    return Optional.ofNullable(raft.holds(catalog.group()) ? raft.division(catalog.group()) : null)
+        .filter(member -> !catalog.members().equals(List.of(me.getId())))
+        .map(
+            member ->
+                member
+                    .getRaftConf()
+                    .getPeer(raft.self(), RaftPeerRole.FOLLOWER, RaftPeerRole.LISTENER))
+        .map(RaftPeer::getAddress);
   }
 
   /** Completes with the first message from another cluster that has a server at this address. */
@@ -427,9 +451,11 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   /**
    * Ends this server's part in a shard that goes on without it, and deletes its files.
    *
+   * @param applied its {@link #applied} index when the leader did not count it. A replica that gets
+   *     further may have been given a vote since, by a change of members that was under way
    * @throws IOException if it can't now, for example because the replica is being repaired
    */
-  public void leave(int shard) throws IOException {
+  public void leave(int shard, long applied) throws IOException {
     ShardReplica replica = shards.get(shard);
     if (!replica.replacing.tryLock()) {
       throw new IOException("shard %d is being repaired, and leaves after that".formatted(shard));
@@ -445,6 +471,11 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
           closing.files().directory(),
           () -> {
             raft.groups().stop(replica.group());
+            if (applied(shard) != applied) {
+              repair.restartSoon(replica);
+              throw new IOException(
+                  "shard %d still gets entries, and leaves after that".formatted(shard));
+            }
             replica.replace(replica.newStateMachine());
             closing.close();
           });
@@ -453,6 +484,12 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     }
     left.delete();
     log.info("shard {} has left this server", shard);
+  }
+
+  /** Index of the last entry that a shard has applied here, also if it is stopped. */
+  public long applied(int shard) {
+    TermIndex last = shards.get(shard).stateMachine().getLastAppliedTermIndex();
+    return last == null ? -1 : last.getIndex();
   }
 
   /** Ratis's part in the group of a shard; for tests. */

@@ -258,6 +258,11 @@ final class ReplicaRepair implements AutoCloseable {
     var _ = loop.scheduleWithFixedDelay(this::check, 0, PERIOD_MILLIS, TimeUnit.MILLISECONDS);
   }
 
+  /** Has the next check start a group that was stopped. */
+  void restartSoon(ShardReplica shard) {
+    stopped.add(shard);
+  }
+
   /** Begins the repairs that are due; returns whether any is under way. */
   boolean begin() {
     check();

@@ -143,7 +143,7 @@ class ClusterNodeTest {
       RaftServer raft = server.node().catalogMember().getRaftServer();
       RaftGroup group =
           RaftGroup.valueOf(RaftGroups.shardId(SingleServerNode.CLUSTER, 0), raft.getPeer());
-      server.node().leave(0);
+      leave(server);
       Path obstacle = new DataFiles(directory).shard(0).directory().getParent();
       Files.delete(obstacle);
       Files.createFile(obstacle);
@@ -154,6 +154,26 @@ class ClusterNodeTest {
 
       SingleServerNode.until("a leader", () -> server.node().shard(0).leadership().leads());
       assertThat(server.append(0, 1).join()).isPositive();
+    }
+  }
+
+  private static void leave(SingleServerNode server) throws IOException {
+    SingleServerNode.until("the first entry", () -> server.node().applied(0) >= 0);
+    server.node().leave(0, server.node().applied(0));
+  }
+
+  /** Its leader may have given it a vote, without which the group has no majority. */
+  @Test
+  void replicaThatHasGotFurtherSinceItWasNotCountedStays() throws IOException {
+    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
+      long before = server.node().applied(0);
+      long index = server.append(0, 1).join();
+
+      assertThatThrownBy(() -> server.node().leave(0, before))
+          .hasMessageContaining("still gets entries");
+
+      SingleServerNode.until("a leader", () -> server.node().shard(0).leadership().leads());
+      assertThat(server.append(0, 2).join()).isGreaterThan(index);
     }
   }
 
@@ -168,7 +188,8 @@ class ClusterNodeTest {
               ClientId.randomId(), raft.getId(), 1, group, false, false));
       server.logs().quarantine(group);
 
-      assertThatThrownBy(() -> server.node().leave(0)).hasMessageContaining("leaves once it runs");
+      assertThatThrownBy(() -> server.node().leave(0, server.node().applied(0)))
+          .hasMessageContaining("leaves once it runs");
 
       assertThat(new DataFiles(directory).shard(0).database()).isNotEmptyDirectory();
     }
@@ -182,7 +203,7 @@ class ClusterNodeTest {
       RaftGroupId group = RaftGroups.shardId(SingleServerNode.CLUSTER, 0);
       GroupLog log = new DataFiles(directory).log(group.getUuid());
       byte[] members = Files.readAllBytes(log.members());
-      server.node().leave(0);
+      leave(server);
       Files.createDirectories(log.segments());
       Files.write(log.members(), members);
 

@@ -150,7 +150,7 @@ public record GroupLogs(DataFiles files) {
     for (RatisSegment segment : RatisSegment.list(log)) {
       if (segment.last() == null) {
         segment.truncateTornRecord();
-        FileUtil.force(segment.file());
+        segment.sync();
         FileUtil.force(log.segments());
       }
     }

@@ -1,10 +1,14 @@
 package io.tensorhold.server.raft.log;
 
 import io.tensorhold.server.base.DataFiles.GroupLog;
+import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.raft.log.PayloadIndex.Location;
 import io.tensorhold.server.raft.log.RatisSegment.Entry;
 import java.io.IOException;
 import java.nio.file.Files;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -40,7 +44,7 @@ public final class PayloadRecovery {
     long lastIndex = -1;
     SyncMark mark = null;
     boolean marked = false; // the missing entry, or a later one
-    Location lastWhole = null;
+    List<Location> whole = new ArrayList<>();
     for (RatisSegment segment : RatisSegment.list(log)) {
       for (Entry entry : segment.entries()) {
         lastIndex = entry.index();
@@ -51,7 +55,7 @@ public final class PayloadRecovery {
         }
         String here = fault(payloads, entry, reference);
         if (missing == null && here == null) {
-          lastWhole = payloads.find(entry.term(), entry.index());
+          whole.add(Objects.requireNonNull(payloads.find(entry.term(), entry.index())));
         } else if (missing == null) {
           missing = entry;
           fault = here;
@@ -80,13 +84,31 @@ public final class PayloadRecovery {
           fault);
       RatisSegment.truncate(log, missing);
     }
-    if (lastWhole != null) {
+    if (!whole.isEmpty()) {
+      syncLast(log, whole);
       try (SyncMark.Writer writer = new SyncMark.Writer(log)) {
-        writer.set(lastWhole); // the scan has fsynced it
+        writer.set(whole.getLast());
       }
     } else if (lastIndex < 0) {
       // The database may be an older copy: entries come again whose records were recycled.
       Files.deleteIfExists(log.syncMark());
+    }
+  }
+
+  /** Writes the records of the last segment again whose fsync may have failed. */
+  private static void syncLast(GroupLog log, List<Location> whole) throws IOException {
+    SyncMark mark;
+    try {
+      mark = SyncMark.read(log);
+    } catch (IOException unreadable) {
+      mark = null;
+    }
+    Location last = whole.getLast();
+    for (Location one : whole) {
+      if (one.segment().equals(last.segment()) && (mark == null || mark.precedes(one))) {
+        FileUtil.rewrite(last.segment(), one.offset(), last.end());
+        return;
+      }
     }
   }
 

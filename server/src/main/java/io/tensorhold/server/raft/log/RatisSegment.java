@@ -165,6 +165,11 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
     }
   }
 
+  /** Makes what can be read of it durable, also after a failed fsync. */
+  void sync() throws IOException {
+    FileUtil.rewrite(file, SegmentMark.of(file).read(), written(read()));
+  }
+
   private IOException damaged(int offset) {
     return new IOException(
         ("the log file %s is damaged at byte %d: restore it from a backup, or remove this"
