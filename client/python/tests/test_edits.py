@@ -144,3 +144,22 @@ def test_an_edit_of_a_state_leaves_the_first_step_of_other_tensors(client, name,
         backward(net)
         optimizer.step()
     assert net[1].bias.tolist() == [-1] * 32
+
+
+@pytest.mark.parametrize("diloco", [False, True])
+def test_steps_that_the_model_rounds_are_warned_of(client, name, net, diloco):
+    create_from_module(client, name, net.bfloat16(), optimizer="sgd", consistency="bsp", workers=1)
+    inner = torch.optim.SGD(net.parameters(), 1)
+    with client.join(name, 0, 1) as worker:
+        optimizer = DiLoCo(net, inner, worker, 1) if diloco else RemoteOptimizer(net, worker)
+        optimizer.step()
+        net.float()
+        with pytest.warns(UserWarning, match="rounds each step to torch.bfloat16"):
+            optimizer.step()
+
+
+def test_a_layer_that_a_closure_thaws_makes_outer_steps(net, worker):
+    net[1].requires_grad_(False)
+    outer = DiLoCo(net, torch.optim.SGD(net.parameters(), 1), worker, 1)
+    outer.step(lambda: backward(net.requires_grad_()))
+    assert net[1].bias.tolist() == [-0.5] * 32

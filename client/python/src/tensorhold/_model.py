@@ -46,6 +46,7 @@ class Parameter:
         own = spec.optimizer if spec.optimizer.HasField("clip_value") else model.spec.optimizer
         self.clip_value = own.clip_value
         self.float8_state = own.state_codec == types_pb2.STATE_FLOAT8
+        self._rounds_stochastically = own.rounding == types_pb2.ROUNDING_STOCHASTIC
         self.hyper = _hyper(model, spec)
 
     @property

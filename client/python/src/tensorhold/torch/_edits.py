@@ -129,6 +129,7 @@ class Edits:
         """Those of the model's other workers in this process that train the same tensors."""
         self._told_of_overwriting = False
         self._told_of_rounding = False
+        self.told_of_digits = False
         self._rounded_at: dict[str, int] = {}
         """By name, the last step after which most of its rounded values were edited."""
         self._replace_earlier()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 import weakref
 from collections.abc import Mapping
 from typing import Any
@@ -17,7 +18,7 @@ from tensorhold.model import Model, Parameter
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._memory import require_own_memory
 from tensorhold.torch._model_options import ModelOptions
-from tensorhold.torch.state import to_numpy
+from tensorhold.torch.state import to_numpy, torch_dtype
 from tensorhold.worker import Worker
 
 _LIVE: weakref.WeakKeyDictionary[Exchange, None] = weakref.WeakKeyDictionary()
@@ -38,6 +39,28 @@ def require_shapes(model: Model, tensors: Mapping[str, torch.Tensor]) -> None:
                 f"{name}: value={list(one.shape)} of the tensor, {list(shape)} of the model: "
                 f"resize a layer before its model is created",
             )
+
+
+def warn_of_fewer_digits(worker: Worker, tensors: Mapping[str, torch.Tensor]) -> None:
+    """Tells once of a tensor that is trained with more digits than its model was created with."""
+    edits = Edits.of(worker)
+    for name, one in () if edits.told_of_digits else tensors.items():
+        stored = worker.model[name]
+        if (
+            stored.codec.name == stored.dtype
+            and one.is_floating_point()
+            and one.dtype != (dtype := torch_dtype(stored))
+            and torch.finfo(one.dtype).eps < torch.finfo(dtype).eps
+            and not stored._rounds_stochastically
+        ):
+            edits.told_of_digits = True
+            warnings.warn(
+                f'{name} is {one.dtype}, and model "{worker.model.name}" rounds each step to '
+                f"{dtype}, so smaller updates are lost. A model keeps at most float32: with "
+                f'codec="f32", or if it is created of a module of that dtype',
+                stacklevel=1,
+            )
+            return
 
 
 class Exchange:
@@ -101,6 +124,7 @@ class Exchange:
             name for name, one in self.tensors.items() if one.requires_grad or one.grad is not None
         ]
         require_own_memory({name: self.tensors[name] for name in names})
+        warn_of_fewer_digits(self.worker, {name: self.tensors[name] for name in names})
         self.edits.begin_step(self.tensors)
         self._model_options.check(names, hyper)
         planned = names, self.worker.core.encoder.codec

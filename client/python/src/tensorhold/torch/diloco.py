@@ -8,6 +8,7 @@ import warnings
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import torch
@@ -20,7 +21,7 @@ from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._dilocos import DiLoCos
 from tensorhold.torch._edits import Edits
-from tensorhold.torch._exchange import require_shapes
+from tensorhold.torch._exchange import require_shapes, warn_of_fewer_digits
 from tensorhold.torch._holders import Filled, add_holder
 from tensorhold.torch._identity import FROZEN, groups_of, module_of, named, tensors_of, whole_module
 from tensorhold.torch._memory import require_own_memory
@@ -357,7 +358,7 @@ class DiLoCo:
         self._warn_of_untrainable()
         self._warn_of_left_out()
         require_own_memory(self._tensors)
-        arguments = () if closure is None else (closure,)
+        arguments = () if closure is None else (partial(self._evaluate, closure),)
         loss = None if overflow else self._optimizer.step(*arguments)
         take_tables(self._worker)
         self._accept_rows()
@@ -366,6 +367,11 @@ class DiLoCo:
         self._unsent_samples += counted
         if self.inner_steps % self._every == 0:
             self.sync()
+        return loss
+
+    def _evaluate(self, closure: Any, *arguments: Any, **named: Any) -> Any:
+        loss = closure(*arguments, **named)
+        self._add_thawed()  # before the inner optimizer moves them
         return loss
 
     def _accept_rows(self) -> None:
@@ -480,6 +486,7 @@ class DiLoCo:
     def _begin(self) -> None:
         """Notes what the next outer step sends."""
         require_shapes(self._worker.model, self._tensors)  # a difference would be broadcast
+        warn_of_fewer_digits(self._worker, self._tensors)
         self._sent_work = self._unsent_steps, self._unsent_samples
         self._sent = {
             name: one.detach().to("cpu", torch.float32, copy=True)
