@@ -178,3 +178,13 @@ def test_error_feedback_repeats_nothing_of_a_step_with_invalid_options(client, n
         with pytest.raises(tensorhold.InvalidError):
             worker.step({"w": np.full(4096, 100, "f4")}, hyper={"": {"lr": -1}})
         assert set(worker.step_and_pull({"w": np.ones(4096, "f4")})["w"]) == {-1}
+
+
+def test_texts_of_rows_are_kept(client, name):
+    tables = {"rows": tensorhold.TableSpec(1, texts=True)}
+    model = client.create_model(name, tables, optimizer="sgd", consistency="bsp", workers=1)
+    with client.join(model, 0, 1) as worker:
+        step = worker.begin(worker.plan([]))
+        step.add_rows({"rows": (["ann"], np.ones((1, 1), np.float32))})
+        worker.finish(step)
+    assert client.pull_texts(model.table("rows"), ["ann"]) == ["ann"]

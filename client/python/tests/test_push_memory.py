@@ -104,3 +104,16 @@ def test_dozens_of_clients_push_large_tensors_at_one_moment(lone, name):
         list(threads.map(push, range(clients)))
         assert (client.pull(name)["w"] == clients).all()
     assert (lone.folder / "log").read_text().count("not whole") == before
+
+
+def test_a_large_ssp_step_is_read_while_its_answers_wait(client, name):
+    """Unread, the steps of some ranks took all memory for requests."""
+    ones, sgd = {"w": np.ones(6 << 20, np.float32)}, tensorhold.Optimizer("sgd", {"lr": 1})
+    client.create_model(name, ones, optimizer=sgd, consistency="ssp", staleness=1, workers=2)
+    with ThreadPoolExecutor() as threads, client.join(name, 0, 2) as fast:
+        with client.join(name, 1, 2):
+            fast.step(ones)
+            waiting = threads.submit(fast.step, ones)
+            until(lambda: (client.pull(name)["w"] == -1).all())
+            assert not waiting.done()
+        waiting.result()

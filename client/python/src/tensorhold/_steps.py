@@ -156,6 +156,8 @@ class StepCore:
         self._encoded: Counter[int] = Counter()
         """By id of a parameter whose gradient it sends, the number that it was given."""
         self._rows: list[RowMessage] = []
+        self._texts: dict[str, Any] = {}
+        """By table, keys of its rows whose texts the store may lack."""
         tables = len(model.stepped_tables)
         averaged = max(1, model.spec.workers) if model.consistency == "bsp" else 1
         self._ranks = averaged if tables else 0
@@ -238,6 +240,8 @@ class StepCore:
             had = [one for one in self._rows if one[0].table_id == table.id]
             if not had:
                 added += made
+                if new := table._new_texts(keys):
+                    self._texts[name] = new
             elif _contents(had) != _contents(made):  # shards would take them for a repetition
                 raise error(
                     "REQUEST_INVALID",

@@ -459,9 +459,7 @@ class WorkerCore:
         """Does what `step` does, and leaves it to the caller to withdraw a step."""
         try:
             await self._make_way()
-            for name, (keys, _) in (rows or {}).items():
-                if self.model.table(name)._new_texts(keys):
-                    await (await self._session_aside())._keep_texts(self.model.table(name), keys)
+            await self._keep_texts({name: keys for name, (keys, _) in (rows or {}).items()})
         except ConnectionError:
             gradients, rows = deepcopy((dict(gradients), dict(rows or {})))
             hyper = hyper and {name: dict(values) for name, values in hyper.items()}
@@ -470,6 +468,7 @@ class WorkerCore:
         parameters = in_order({self.model[name] for name in gradients})
         step = self.begin(self.plan([parameters]), targets, hyper)
         self._add_rows(step, rows or {})
+        step._texts.clear()
         try:
             await step.send_all({0: gradients})
             await self.finish(step)
@@ -477,6 +476,11 @@ class WorkerCore:
             if refusal.reason != "OPTIMIZER_INVALID":  # the next gradients are of another batch
                 self._kept.forget_tried()
             raise
+
+    async def _keep_texts(self, keys: Mapping[str, Any]) -> None:
+        for name, some in keys.items():
+            if self.model.table(name)._new_texts(some):
+                await (await self._session_aside())._keep_texts(self.model.table(name), some)
 
     def _add_rows(
         self, step: StepCore, rows: Mapping[str, tuple[Any, Any]], added: Container[str] = ()
@@ -534,6 +538,10 @@ class WorkerCore:
             raise
         replaced = step.number <= self.last_step
         self.made(step)
+        try:
+            await self._keep_texts(step._texts)
+        except TensorholdError as failure:  # raised, it would have the step repeated
+            logger.warning("step %d is made without its keys' texts: %s", step.number, failure)
         self.records.append(step.record())
         del self.records[:-RECORDS]
         step._warn_of_dropped(replaced)

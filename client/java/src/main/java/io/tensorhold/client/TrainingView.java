@@ -49,7 +49,8 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
             .callAll(
                 map.getServersList(),
                 server ->
-                    TrainingGrpc.newBlockingStub(cluster.server(server.getAddress()).channel())
+                    TrainingGrpc.newBlockingStub(
+                            cluster.server(server.getAddress()).heartbeatChannel())
                         .withDeadlineAfter(SECONDS, TimeUnit.SECONDS)
                         .getTrainingStatus(request))
             .values();

@@ -89,8 +89,8 @@ public final class ServerConnection implements AutoCloseable {
   }
 
   /**
-   * The channel for heartbeats. Over TCP it is one of their own: a busy server may not read a
-   * connection with large pushes for longer than a lease.
+   * The channel for heartbeats and polls of steps. Over TCP it is one of their own: a busy server
+   * may not read a connection with large pushes for longer than a lease.
    */
   public ManagedChannel heartbeatChannel() {
     Local near = local;

@@ -4,6 +4,7 @@ import com.google.protobuf.Message;
 import io.grpc.MethodDescriptor;
 import io.grpc.stub.StreamObserver;
 import io.tensorhold.proto.v1.BlockHeader;
+import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.base.DurationHistogram;
@@ -55,6 +56,14 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   private final DurationHistogram durations;
   private final PushOrder order = new PushOrder(Call.current()::keep);
   private long bytesInFlight;
+
+  /**
+   * Of {@link #bytesInFlight}, those of applied SSP pushes. They hold back the next step, which the
+   * barrier would refuse, but not the rest of their own: unread, it would fill the server's memory.
+   */
+  private long bytesApplied;
+
+  private boolean withinStep;
   private int pushesInFlight;
   private int pushesLimit = IN_FLIGHT_PUSHES;
   private boolean requested = true;
@@ -141,6 +150,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     server.traffic().addPushed(payload);
     synchronized (this) {
       requested = false;
+      withinStep = push.getPart() + 1 < push.getParts();
       bytesInFlight += bytes;
       pushesInFlight++;
     }
@@ -173,6 +183,9 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
                 count(-bytes);
                 requestNext();
               });
+    }
+    if (checked != null && checked.spec().getConsistency() == Consistency.SSP) {
+      countWhileApplied(checked.done(), done, bytes);
     }
     var _ =
         done.whenComplete(
@@ -223,6 +236,23 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
       return push.done();
     }
     return push != null && push.waitsForRanks() ? CompletableFuture.completedFuture(null) : null;
+  }
+
+  private void countWhileApplied(
+      CompletableFuture<PushAck> waiting, CompletableFuture<?> answered, long bytes) {
+    var _ =
+        waiting.thenAccept(
+            ack -> {
+              if (ack.logIndex() > 0 || ack.duplicate()) { // else it waits for its turn
+                countApplied(bytes);
+                var _ = answered.whenComplete((answer, failure) -> countApplied(-bytes));
+                requestNext();
+              }
+            });
+  }
+
+  private synchronized void countApplied(long bytes) {
+    bytesApplied += bytes;
   }
 
   private synchronized void allowStepOf(int messages) {
@@ -327,7 +357,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     synchronized (this) {
       if (requested
           || halfClosed
-          || bytesInFlight >= IN_FLIGHT_BYTES
+          || bytesInFlight - (withinStep ? bytesApplied : 0) >= IN_FLIGHT_BYTES
           || pushesInFlight >= pushesLimit
           || !takesAcknowledgements()) {
         return;
