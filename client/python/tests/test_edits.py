@@ -7,6 +7,7 @@ import copy
 import pytest
 import torch
 from torch import nn
+from torch.nn.utils import prune
 
 from tensorhold import InvalidError
 from tensorhold.torch import (
@@ -163,3 +164,52 @@ def test_a_layer_that_a_closure_thaws_makes_outer_steps(net, worker):
     outer = DiLoCo(net, torch.optim.SGD(net.parameters(), 1), worker, 1)
     outer.step(lambda: backward(net.requires_grad_()))
     assert net[1].bias.tolist() == [-0.5] * 32
+
+
+def test_an_earlier_worker_does_not_take_later_edits_for_a_version(client, name, net, worker):
+    _ = RemoteOptimizer(net, worker)
+    worker.close()
+    client.versions(name).seal("first")
+    with client.join(name, 0, 1) as later:
+        optimizer = RemoteOptimizer(net, later)
+        pull_state_dict(client, name, net, version="first")
+        optimizer.step()
+        net[2].bias.data.fill_(7)
+        assert pull_state_dict(client, name, net)["2.bias"] == 7
+
+
+def test_inner_steps_of_a_weight_under_its_alias_count_once(client, name):
+    layer = nn.LayerNorm(1)
+    rule, both = torch.optim.SGD(layer.parameters(), 1), nn.ModuleDict({"a": layer, "b": layer})
+    create_from_module(client, name, both, optimizer=rule, consistency="bsp", workers=1)
+    del both["a"]
+    with client.join(name, 0, 1) as worker:
+        outer = DiLoCo(both, rule, worker, 2)
+        backward(layer)
+        outer.step()
+        client.versions(name).seal("between")
+        outer.step()
+    assert client.pull(name)["a.bias"] == -2
+
+
+def test_pruning_that_began_before_the_optimizer_is_stored(client, name, net, worker):
+    prune.l1_unstructured(net[0].requires_grad_(False), "weight", 0.5)
+    _ = RemoteOptimizer(net[2].parameters(), worker)
+    prune.remove(net[0], "weight")
+    assert pull_state_dict(client, name)["0.weight"].equal(net[0].weight)
+
+
+def test_a_refused_tensor_keeps_no_other_from_the_store(client, name, net, worker):
+    _ = RemoteOptimizer(net[2].parameters(), worker)
+    for key, value in {"1.running_mean": torch.inf, "0.weight": torch.nan, "0.bias": 7}.items():
+        net.state_dict()[key].fill_(value)
+    with pytest.raises(InvalidError, match="NONFINITE"):
+        worker.close()
+    assert (client.pull(name)["0.bias"] == 7).all()
+
+
+@pytest.mark.parametrize("key", ["1.bias", "1.running_mean"])
+def test_a_pull_from_another_parameter_is_an_edit(client, name, net, worker, key):
+    _ = RemoteOptimizer(net, worker)
+    pull_state_dict(client, name, {"0.bias": net.state_dict()[key]}, strict=False)
+    assert pull_state_dict(client, name)[key].equal(net[0].bias)

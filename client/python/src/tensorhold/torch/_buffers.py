@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 import warnings
-from collections.abc import Awaitable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -274,6 +274,9 @@ class Buffers:
         }
         return state | (edits.diloco.tensors() if edits.diloco else {}) | edits.tensors
 
+    def is_sender(self) -> bool:
+        return self._edits.buffers is self and self._core in self._core.cluster.local_state
+
     def end_round(self) -> None:
         """Sends the inner steps of an earlier DiLoCo, before the model's values replace them."""
         core = self._core
@@ -435,8 +438,9 @@ class Buffers:
                 # Otherwise all or nothing: a pull that restores a diverged module comes next.
                 partly = background or self._core.closed
                 store = self._store_valid if partly else self._core.change
-                await store(await self._unrounded(whole))
-                await self._set_elements(changed)
+                parts = [partial(store, await self._unrounded(whole))]
+                parts += [partial(self._set_elements, *one) for one in changed.items()]
+                await _run_all(parts, despite_refusals=partly)
                 self._settle(changed)
             else:
                 self._send_later(changed)
@@ -447,16 +451,14 @@ class Buffers:
             now = time.monotonic()
             self._next = now + max(PERIOD_SECONDS, SHARE * min(now - began, longest))
 
-    async def _set_elements(self, changed: Changes) -> None:
-        for name, one in changed.items():
-            before = self._marks.get(name)  # now: another look may have sent some meanwhile
-            if one.partial and one.mark.values is not None:
-                if before is None or before.values is None:
-                    await self._core.change(
-                        {name: _to_stored(self._core.model[name], one.mark.values)}
-                    )
-                else:
-                    await self._edits.set_elements({name: one.mark.values}, {name: before.values})
+    async def _set_elements(self, name: str, one: _Change) -> None:
+        before = self._marks.get(name)  # now: another look may have sent some meanwhile
+        if one.partial and one.mark.values is not None:
+            if before is None or before.values is None:
+                await self._core.change({name: _to_stored(self._core.model[name], one.mark.values)})
+            else:
+                await self._edits.set_elements({name: one.mark.values}, {name: before.values})
+            self._settle({name: one})
 
     async def _store_valid(self, values: dict[str, Array]) -> None:
         """Assigns values. One that is refused, as for a NaN, raises when the others are stored."""
@@ -531,8 +533,11 @@ class Buffers:
             key = model[stored].name
             converted = self._dtypes.setdefault(key, tensor.dtype) != tensor.dtype
             # A layer that is added may have the name of one that another process trains.
-            is_new = stored not in self._structure.first and not model[stored]._trainable
+            appeared = stored not in self._structure.first
+            is_new = appeared and (not model[stored]._trainable or self._structure.had(stored))
             if key not in self._marks and not converted and not is_new:
+                if appeared:
+                    self._structure.warn_of_appeared(stored)
                 self._marks[key] = self._mark(key, tensor)
                 continue
             mark = self._marks.get(key)
@@ -585,6 +590,20 @@ def _is_valid(model: Model, name: str, values: Array) -> bool:
     except InvalidError:
         return False
     return True
+
+
+async def _run_all(parts: Iterable[Callable[[], Awaitable[None]]], despite_refusals: bool) -> None:
+    """Runs one after another, and raises the first failure."""
+    refused: list[InvalidError] = []
+    for part in parts:
+        try:
+            await part()
+        except InvalidError as refusal:
+            if not despite_refusals:
+                raise
+            refused.append(refusal)
+    if refused:
+        raise refused[0]
 
 
 async def _ended(work: Awaitable[None]) -> None:

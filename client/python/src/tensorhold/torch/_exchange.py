@@ -47,7 +47,7 @@ def warn_of_fewer_digits(worker: Worker, tensors: Mapping[str, torch.Tensor]) ->
     for name, one in () if edits.told_of_digits else tensors.items():
         stored = worker.model[name]
         if (
-            stored.codec.name == stored.dtype
+            stored.codec.name == stored.dtype != "F32"
             and one.is_floating_point()
             and one.dtype != (dtype := torch_dtype(stored))
             and torch.finfo(one.dtype).eps < torch.finfo(dtype).eps
@@ -56,8 +56,8 @@ def warn_of_fewer_digits(worker: Worker, tensors: Mapping[str, torch.Tensor]) ->
             edits.told_of_digits = True
             warnings.warn(
                 f'{name} is {one.dtype}, and model "{worker.model.name}" rounds each step to '
-                f"{dtype}, so smaller updates are lost. A model keeps at most float32: with "
-                f'codec="f32", or if it is created of a module of that dtype',
+                f"{dtype}, so smaller updates are lost: create it of a float32 module, or with "
+                f'codec="f32"',
                 stacklevel=1,
             )
             return

@@ -42,6 +42,9 @@ class Viewer(Protocol):
     def held(self) -> Mapping[str, torch.Tensor]:
         """The tensors by their names in the model."""
 
+    def is_sender(self) -> bool:
+        """Whether it sends its worker's changes: that is open, and has no later one."""
+
 
 _LOCKS: dict[int, threading.Lock] = {}
 """By process: one of a parent may be held for ever in its fork."""
@@ -75,6 +78,23 @@ def holders_of_model(cluster: Cluster, model: Model) -> list[Holder]:
         return [holder for holder, of in _HOLDERS.items() if of == key]
 
 
+def _viewers(cluster: Cluster, model: Model) -> list[Viewer]:
+    holders = holders_of_model(cluster, model)
+    return [one for one in holders if isinstance(one, Viewer) and one.is_sender()]
+
+
+def under_own_names(
+    cluster: Cluster, model: Model, filled: Sequence[tuple[str, torch.Tensor]]
+) -> list[torch.Tensor]:
+    """Tensors that parameters have filled, without those that trainers hold for other ones."""
+    names: dict[object, set[str]] = {}
+    for viewer in _viewers(cluster, model) if filled else ():
+        for name, one in viewer.held().items():
+            if name in model:
+                names.setdefault(place_of(one), set()).add(model[name].name)
+    return [one for name, one in filled if name in names.get(place_of(one), {name})]
+
+
 def tell_pulled(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor]) -> None:
     """Tells of tensors that have got a model's present values.
 
@@ -100,8 +120,7 @@ def before_pull(
     cluster, places = client.core.cluster, {place_of(one) for one in tensors}
     held = {
         holder: {name: one for name, one in holder.held().items() if place_of(one) in places}
-        for holder in holders_of_model(cluster, model)
-        if isinstance(holder, Viewer)
+        for holder in _viewers(cluster, model)
     }
     viewed = [
         one for holder, some in held.items() for name, one in some.items() if name in holder.viewed

@@ -362,6 +362,17 @@ def _by_shape(
     return found
 
 
+def by_first_names(
+    model: Model, members: Sequence[tuple[str, torch.Tensor]]
+) -> dict[str, torch.Tensor]:
+    """Tensors by their names, without aliases unless another tensor has the first name."""
+    found = dict(members)
+    for name, _ in members:
+        if (first := model.aliases.get(name, name)) not in found:
+            found[first] = found.pop(name)
+    return found
+
+
 def trained(
     model: Model, members: Sequence[tuple[str, torch.Tensor]], taken: Mapping[str, torch.Tensor]
 ) -> list[tuple[str, torch.Tensor]]:

@@ -58,6 +58,18 @@ class Structure:
             if one in former and first.get(name) != one
         }
 
+    def had(self, name: str) -> bool:
+        """Whether a tensor's layer was there with other tensors, as while it is pruned."""
+        layer = name[: name.rfind(".") + 1]
+        return any(one.startswith(layer) and one not in self._core.model for one in self.first)
+
+    def warn_of_appeared(self, name: str) -> None:
+        warnings.warn(
+            f"{name} was added after the optimizer was made, and its present values are not stored "
+            f'in model "{self._core.model.name}": call pull_state_dict or push_state_dict',
+            stacklevel=2,
+        )
+
     def warn_of_moved(self, former: str, name: str) -> None:
         """Tells once of a tensor that `moved` has named."""
         if name not in self._left_out:

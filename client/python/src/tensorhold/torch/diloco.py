@@ -23,7 +23,15 @@ from tensorhold.torch._dilocos import DiLoCos
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._exchange import require_shapes, warn_of_fewer_digits
 from tensorhold.torch._holders import Filled, add_holder
-from tensorhold.torch._identity import FROZEN, groups_of, module_of, named, tensors_of, whole_module
+from tensorhold.torch._identity import (
+    FROZEN,
+    by_first_names,
+    groups_of,
+    module_of,
+    named,
+    tensors_of,
+    whole_module,
+)
 from tensorhold.torch._memory import require_own_memory
 from tensorhold.torch._scaling import (
     drop_rows,
@@ -89,12 +97,15 @@ class DiLoCo:
         module, names = whole_module(given, listed, worker.model, {})
         if module is None and isinstance(given, torch.nn.Module):
             module = given  # one with layers that the model lacks
-        self._tensors = dict(named(members, worker.model, module, names, ()))
+        self._tensors = by_first_names(
+            worker.model, named(members, worker.model, module, names, ())
+        )
         frozen = [one for one in listed if not tensors_of([one])[0].requires_grad]
+        pairs = named(frozen, worker.model, module, names, self._tensors)
         stored = {
             name: one
-            for name, one in named(frozen, worker.model, module, names, self._tensors)
-            if name in worker.model
+            for name, one in by_first_names(worker.model, pairs).items()
+            if name in worker.model and name not in self._tensors
         }
         self._frozen = {name: one for name, one in stored.items() if worker.model[name].optimizer}
         """Those that the model can train, and that are trained once they are thawed."""

@@ -36,6 +36,7 @@ from tensorhold.torch._holders import (
     send_before_restoring,
     tell_pulled,
     tell_pushed,
+    under_own_names,
 )
 from tensorhold.torch._loading import load_copies, observer_buffers, state_of, warn_of_renamed
 from tensorhold.torch._progress import in_portions
@@ -433,14 +434,15 @@ def pull_state_dict(
         _table_rows.warn_left_out(known, into)
     _table_rows.warn_of_related(known, into)
     values = _Destination(known, into, strict, dtype)
+    own = under_own_names(client.core.cluster, present, values.named())
     if version is None and into is None:
         client._loop.run(client.core.cluster.send_local_state(known.id))
     elif into is not None:
-        before_pull(client, present, values.tensors(), version=version is not None)
+        before_pull(client, present, own, version=version is not None)
     for some in in_portions(values.arrays, f"from {known.name}", progress):
         client.pull(known, some, codec=codec, out=values.arrays, version=version)
     values.fill(values.arrays)
-    for filled in values.tensors, values.load:  # what loading code changes is the program's edit
+    for filled in own.copy, values.load:  # what loading code changes is the program's edit
         tensors = filled()
         if version is None:
             tell_pulled(client.core.cluster, known, tensors)
@@ -543,7 +545,11 @@ class _Destination:
 
     def tensors(self) -> list[torch.Tensor]:
         """Those that take the values, of a module or state dict that was given."""
-        return [one for key in self._made for one in self._targets(key)]
+        return [one for _, one in self.named()]
+
+    def named(self) -> list[tuple[str, torch.Tensor]]:
+        """The same with the names of their parameters."""
+        return [(key, one) for key in self._made for one in self._targets(key)]
 
     def state_dict(self) -> dict[str, torch.Tensor]:
         """The tensors by all their names."""
