@@ -117,3 +117,12 @@ def test_a_large_ssp_step_is_read_while_its_answers_wait(client, name):
             until(lambda: (client.pull(name)["w"] == -1).all())
             assert not waiting.done()
         waiting.result()
+
+
+def test_a_compressed_bsp_step_has_more_means_than_are_under_way_at_once(client, name):
+    ones, sgd = {"w": np.ones(24 << 20, np.float32)}, tensorhold.Optimizer("sgd", {"lr": 1})
+    client.create_model(name, {"w": ones["w"].shape}, optimizer=sgd, consistency="bsp", workers=1)
+    with client.join(name, 0, 1, gradients=tensorhold.GradientCodec("sign1")) as worker:
+        worker.step(ones)
+    assert (client.pull(name)["w"] == -1).all()
+    client.delete_model(name)

@@ -22,6 +22,7 @@ import io.tensorhold.server.training.sink.PushSink;
 import io.tensorhold.server.training.worker.Roster;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
+import java.util.BitSet;
 import java.util.Collection;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
@@ -242,6 +243,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
     step.late.removeIf(other -> other.retriedBy(push) && replaced.add(other));
     step.leftOut.removeIf(other -> other.retriedBy(push) && replaced.add(other));
     boolean late = step.underWay(push);
+    // Before the objection: once an entry that is under way ends the step, this is empty.
+    BitSet applied = BspStep.applied(sink.state().overlay(), push);
     if (!late) {
       Outcome objection = objection(key, push);
       if (objection == Outcome.DUPLICATE && memory.isUnlikeOthers(key, push)) {
@@ -279,8 +282,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
       return () -> {};
     }
     memory.begin(key, push);
-    Arrival arrival =
-        step.add(push, BspStep.applied(sink.state().overlay(), push), nanos.getAsLong());
+    Arrival arrival = step.add(push, applied, nanos.getAsLong());
     if (arrival == null) {
       return () -> end(key, push);
     }
@@ -450,6 +452,11 @@ public final class BspBarrier implements GradientBuffer.Holder {
   }
 
   private void send(StepBatch batch) {
+    long growth = batch.growth();
+    batch.step().means.submit(growth, () -> send(batch, growth));
+  }
+
+  private void send(StepBatch batch, long growth) {
     CompletableFuture<PushAck> sent;
     try {
       StepPart stepPart = batch.stepPart(numbered.getAsBoolean());
@@ -466,9 +473,10 @@ public final class BspBarrier implements GradientBuffer.Holder {
     }
     Trampoline.whenComplete(
         sent,
-        (done, failure) ->
-            settle(
-                batch, done == null ? null : done.with(batch.factors(), batch.skipped()), failure));
+        (done, failure) -> {
+          batch.step().means.release(growth);
+          settle(batch, done == null ? null : done.with(batch.factors(), batch.skipped()), failure);
+        });
   }
 
   /** Handles the answer of the log: pushes are acknowledged, or looked at again. */

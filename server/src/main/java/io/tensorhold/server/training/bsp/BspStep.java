@@ -171,6 +171,7 @@ final class BspStep {
   final ModelSpec spec;
   final Map<BlockKey, Item> items = new LinkedHashMap<>();
   final Set<Arrival> arrivals = new LinkedHashSet<>();
+  final MeanWindow means = new MeanWindow();
   private final Map<Integer, Rank> ranks = new HashMap<>();
 
   /** Of its norms, if it has two phases. */

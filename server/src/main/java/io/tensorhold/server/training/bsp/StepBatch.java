@@ -156,6 +156,15 @@ record StepBatch(
     return pieces.ranges().get(slice.key.block() - pieces.first());
   }
 
+  /** At most how many bytes the mean has more than a rank's gradients as they were sent. */
+  long growth() {
+    long most = 0;
+    for (Arrival one : arrivals()) {
+      most = Math.max(most, one.push.decodedBytes() - one.push.push().heldBytes());
+    }
+    return most;
+  }
+
   /** The mean of the gradients; the caller releases its memory. */
   Push mean(Kernels kernels, StepPart stepPart) {
     List<Tag> tags = ended.stream().map(arrival -> arrival.push.tag()).toList();
