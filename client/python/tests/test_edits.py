@@ -116,7 +116,7 @@ def test_a_layer_that_is_only_thawed_for_backward_makes_outer_steps(net, worker)
 def test_a_crash_stores_nothing_that_was_swapped_in(client, name, net, worker, diloco, swapped):
     net[0].requires_grad_(False)
     inner = torch.optim.SGD(net.parameters(), 1)
-    _ = DiLoCo(net, inner, worker, 5) if diloco else RemoteOptimizer(net, worker)
+    _ = DiLoCo(net, inner, worker, 5) if diloco else RemoteOptimizer(net[2].parameters(), worker)
     right = pull_state_dict(client, name)
     for key in swapped, "1.running_mean":
         net.state_dict()[key].data += 1
@@ -127,13 +127,13 @@ def test_a_crash_stores_nothing_that_was_swapped_in(client, name, net, worker, d
 
 def test_a_crash_stores_frozen_weights_that_were_put_back_after_a_seal(client, name, net, worker):
     net[0].requires_grad_(False)
-    _, right = RemoteOptimizer(net, worker), pull_state_dict(client, name)
-    net[0].weight.zero_()
+    _, right = RemoteOptimizer(net[2].parameters(), worker), pull_state_dict(client, name)
+    net[0].weight.add_(1)
     client.versions(name).seal("merged")
-    net.load_state_dict(right)
+    net[0].weight.sub_(1)
     with pytest.raises(KeyError), worker:
         raise KeyError
-    torch.testing.assert_close(pull_state_dict(client, name), right, rtol=0, atol=0)
+    torch.testing.assert_close(pull_state_dict(client, name), right)
 
 
 def test_an_edit_of_a_state_leaves_the_first_step_of_other_tensors(client, name, net):

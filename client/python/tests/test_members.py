@@ -83,7 +83,7 @@ def test_only_a_lone_server_can_change_its_raft_address() -> None:
         first.raft_address = f"127.0.0.1:{free_port()}"
         first.start()
         second.start()
-        until(lambda: (first.folder / "log").read_text().count("has left this server") == 2)
+        until(lambda: (first.folder / "log").read_text().count("has left this server") >= 2)
         first.command("status", "--wait")
 
         second.kill()

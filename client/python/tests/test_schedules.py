@@ -116,21 +116,23 @@ def test_a_restarted_worker_goes_on_in_the_middle_of_a_schedule(client, name, sc
             assert before + options(remote, made) == pytest.approx(right)
 
 
+@pytest.mark.parametrize("kind", ["StepLR", "plateau"])
 @pytest.mark.parametrize("chosen", ["before the load", "after it", "as a base", "by a state"])
-def test_a_loaded_schedule_leaves_rates_that_the_program_has_chosen(client, name, chosen):
+def test_a_loaded_schedule_leaves_rates_that_the_program_has_chosen(client, name, chosen, kind):
     net, rule = network(), Optimizer("sgd", MOMENTUM)
     create_from_module(client, name, net, optimizer=rule, consistency="bsp", workers=1)
     with client.join(name, 0, 1) as worker:
-        former = SCHEDULES["StepLR"](remote := RemoteOptimizer(net, worker))
+        former = SCHEDULES[kind](remote := RemoteOptimizer(net, worker))
         state = remote.state_dict()
         remote.step()
-        former.step()
+        for _ in range(2):
+            former.step(*[1.0] * (kind == "plateau"))
     with client.join(name, 0, 1) as worker:
         remote = RemoteOptimizer(net, worker)
         group, right = remote.param_groups[0], 0.7
         if chosen == "as a base":
             group["lr"] = right
-        made = SCHEDULES["StepLR"](remote)
+        made = SCHEDULES[kind](remote)
         if chosen == "by a state":
             remote.load_state_dict(state)
             right = MOMENTUM["lr"]

@@ -136,8 +136,8 @@ class Buffers:
         others = [one for one in edits.modules if not tensors_by_name([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
         self._marks: dict[str, Mark | None] = {}
-        self._of_last_step: dict[str, Mark | None] = {}
-        """The marks that a seal, checkpoint or pull has replaced since the last step."""
+        self._looked_at: set[str] = set()
+        """What a seal, checkpoint or pull has sent since the last step; a change puts it back."""
         self._pushed = Pushed()
         self._dtypes: dict[str, torch.dtype] = {}
         """The first that each tensor had."""
@@ -343,7 +343,7 @@ class Buffers:
             return
         self.viewed.clear()
         self._kept.clear()
-        self._of_last_step.clear()
+        self._looked_at.clear()
         self._warn_of_stale()
         self._note_writes(self._edits.tensors)
         idle = self._sending is None or self._sending.done()
@@ -365,10 +365,7 @@ class Buffers:
             name
             for name in self._changed(exactly=True)
             if all_of_them
-            or (
-                isinstance(one := held.get(name), Parameter)
-                and ((mark := self._of_last_step.get(name)) is None or mark.differs(one, True))
-            )
+            or (isinstance(held.get(name), Parameter) and name not in self._looked_at)
         ]
 
     async def send_all(self) -> None:
@@ -388,8 +385,7 @@ class Buffers:
         edited = self._edits.any()
         if not changed and not edited:
             return
-        for name in changed:
-            self._of_last_step.setdefault(name, self._marks.get(name))
+        self._looked_at.update(changed)
         told = self._core.failed
         try:
             await self._core._require_rank()

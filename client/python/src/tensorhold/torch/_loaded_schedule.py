@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from types import FrameType
 from typing import Any
 
-from torch.optim.lr_scheduler import LRScheduler
+from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch.resuming import _restore_groups
@@ -74,8 +74,22 @@ def _began_alike(schedule: LRScheduler, groups: Groups) -> bool:
     """False if the program or `set_optimizer` has chosen other rates for this run."""
     if inner := getattr(schedule, "_schedulers", None):  # OneCycleLR replaces the others' base
         return any(_began_alike(one, groups) for one in inner)
+    if isinstance(schedule, ReduceLROnPlateau):  # which notes no base rates
+        each = zip(_rates(groups), schedule.get_last_lr(), schedule.min_lrs, strict=False)
+        return all(
+            rate == least or _is_reduced(first, float(rate), schedule.factor)
+            for first, rate, least in each
+        )
     pairs = zip(getattr(schedule, "base_lrs", ()), groups, strict=False)
     return all(math.isclose(base, group.get("initial_lr", base)) for base, group in pairs)
+
+
+def _is_reduced(first: float, rate: float, factor: float) -> bool:
+    """Whether a rate is another one times a power of a factor below 1."""
+    if min(first, rate, factor) <= 0:
+        return False
+    times = max(0, round(math.log(rate / first, factor)))
+    return math.isclose(first * factor**times, rate, rel_tol=1e-5)
 
 
 def _calling_schedule() -> LRScheduler | None:

@@ -59,9 +59,10 @@ class Structure:
         }
 
     def had(self, name: str) -> bool:
-        """Whether a tensor's layer was there with other tensors, as while it is pruned."""
-        layer = name[: name.rfind(".") + 1]
-        return any(one.startswith(layer) and one not in self._core.model for one in self.first)
+        """Whether a tensor was there in another form, as while it is pruned or parametrized."""
+        layer, dot, attribute = name.rpartition(".")
+        forms = f"{name}_", f"{layer}{dot}parametrizations.{attribute}."
+        return any(one.startswith(forms) and one not in self._core.model for one in self.first)
 
     def warn_of_appeared(self, name: str) -> None:
         warnings.warn(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import warnings
 import weakref
 from collections import defaultdict
@@ -561,7 +562,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._exchange.keeps_gradients |= not set_to_none
         super().zero_grad(set_to_none)
         for one, view in () if set_to_none else self._freed.items():
-            if one.grad is None and view is not None and view.dtype == one.dtype:
+            form = operator.attrgetter("dtype", "device", "shape")
+            if one.grad is None and view is not None and form(view) == form(one):
                 one.grad = view.detach().zero_()  # of the program's flat buffer
             elif one.grad is None:
                 with torch.inference_mode(False):  # backward adds to it
