@@ -5,6 +5,7 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.Comparator;
 import java.util.List;
 import java.util.TreeMap;
@@ -25,6 +26,7 @@ import org.apache.ratis.protocol.exceptions.AlreadyExistsException;
 import org.apache.ratis.protocol.exceptions.GroupMismatchException;
 import org.apache.ratis.server.RaftServer;
 import org.apache.ratis.server.RaftServerConfigKeys;
+import org.apache.ratis.server.RaftServerRpc;
 import org.apache.ratis.statemachine.StateMachine;
 import org.apache.ratis.util.LifeCycle;
 import org.jspecify.annotations.Nullable;
@@ -78,6 +80,15 @@ final class SimulatedRaftServer {
 
   RaftPeerId getId() {
     return id;
+  }
+
+  RaftServerRpc getServerRpc() {
+    return Partial.of(RaftServerRpc.class, new Transport());
+  }
+
+  private static final class Transport {
+    /** Simulated members are reached by their ids. */
+    void addRaftPeers(Collection<?> peers) {}
   }
 
   /** A simulated server ends only with its process. */
