@@ -33,6 +33,11 @@ def taken(server: Server) -> float:
         return float(re.search(rb'memory_used_bytes\{use="pushes"\} (\S+)', page.read())[1])
 
 
+def pushed(server: Server) -> float:
+    with urllib.request.urlopen(f"http://{server.http_address}/metrics") as page:
+        return float(re.search(rb"\ntensorhold_push_bytes_total\S* (\S+)", page.read())[1])
+
+
 def test_ssp_ranks_that_wait_leave_it_to_the_slowest(lone, name):
     ranks, ones = 4, {"w": np.ones(1 << 18, np.float32)}
     sgd = tensorhold.Optimizer("sgd", {"lr": 1})
@@ -126,3 +131,27 @@ def test_a_compressed_bsp_step_has_more_means_than_are_under_way_at_once(client,
         worker.step(ones)
     assert (client.pull(name)["w"] == -1).all()
     client.delete_model(name)
+
+
+def test_a_large_ssp_step_before_its_turn_is_read_once_while_it_waits(name):
+    ones, sgd = {"w": np.ones(10 << 20, np.float32)}, tensorhold.Optimizer("sgd", {"lr": 1})
+    with ThreadPoolExecutor() as threads, contextlib.ExitStack() as opened:
+        server = Server("--local-socket", "false", "--shards", "1", lasting=True)
+        opened.callback(server.stop)
+        client = opened.enter_context(tensorhold.connect(server.start().address))
+        client.create_model(name, ones, optimizer=sgd, consistency="ssp", staleness=1, workers=2)
+        slow = opened.enter_context(client.join(name, 1, 2))
+        with contextlib.suppress(KeyboardInterrupt), client.join(name, 0, 2) as killed:
+            killed.step(ones)
+            threads.submit(killed.step, ones)
+            until(lambda: (client.pull(name)["w"] == -1).all())
+            raise KeyboardInterrupt
+        before = pushed(server)
+        early = threads.submit(opened.enter_context(client.join(name, 0, 2)).step, ones)
+        until(lambda: pushed(server) - before >= ones["w"].nbytes)
+        assert (client.pull(name)["w"] == -1).all()
+        assert pushed(server) - before == ones["w"].nbytes
+        slow.step(ones)
+        slow.step(ones)
+        early.result()
+        assert (client.pull(name)["w"] == -4).all()

@@ -18,6 +18,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.Server;
+import io.tensorhold.proto.v1.ServerStatus;
 import java.io.File;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
@@ -50,7 +51,8 @@ class LostCatalogTest {
           new ClientOptions(List.of(processes.servers().split(",", -1))).withDeadline(DEADLINE);
       try (TensorholdClient client = Replicas.connect(processes);
           Session session = client.openSession("test")) {
-        Replicas.until("a shard on the other server", () -> leads(client, processes.address(1)));
+        Replicas.until(
+            "a shard on the other server", () -> leadsAlone(client, processes.address(1)));
         String other = id(client.map(), processes.address(1));
         String name =
             IntStream.range(0, 64)
@@ -85,7 +87,8 @@ class LostCatalogTest {
     try (LocalCluster processes = Replicas.processes()) {
       processes.startServers(2, "--shards=2", "--replication=1");
       try (TensorholdClient client = Replicas.connect(processes)) {
-        Replicas.until("a shard on the other server", () -> leads(client, processes.address(1)));
+        Replicas.until(
+            "a shard on the other server", () -> leadsAlone(client, processes.address(1)));
         client.create(new NewModel("deleted").tensor("w", SIZE));
         for (int i = 0; i < 300; i++) { // until a snapshot is due
           client.openSession("entry").close();
@@ -131,10 +134,16 @@ class LostCatalogTest {
         .orElse("none");
   }
 
-  private static boolean leads(TensorholdClient client, String address) {
-    ClusterMap map = client.map();
-    String id = id(map, address);
-    return map.getShardsList().stream().anyMatch(shard -> shard.getLeader().equals(id));
+  /** In a move it leads before the former server has left, whose vote it needs until then. */
+  private static boolean leadsAlone(TensorholdClient client, String address) {
+    String id = id(client.map(), address);
+    return client
+        .status(false)
+        .getOrDefault(id, ServerStatus.getDefaultInstance())
+        .getReplicasList()
+        .stream()
+        .anyMatch(
+            one -> one.getRole().equals("leader") && one.getMembersList().equals(List.of(id)));
   }
 
   private static Parameter create(TensorholdClient client, Session session, String name) {

@@ -2,6 +2,7 @@ package io.tensorhold.server.base;
 
 import java.util.LinkedHashMap;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import org.jspecify.annotations.Nullable;
 
@@ -17,6 +18,7 @@ public final class Refusal extends RuntimeException {
 
   private final Reason reason;
   private final transient Map<String, String> details = new LinkedHashMap<>();
+  private transient @Nullable CompletableFuture<?> end;
 
   /** A refusal without details; {@link #with} adds them. */
   public Refusal(Reason reason, String message) {
@@ -41,6 +43,17 @@ public final class Refusal extends RuntimeException {
         .with("limit-name", name)
         .with("value", value)
         .with("limit", limit);
+  }
+
+  /** Says that a retry would be refused, too, before {@code end} completes; null: not known. */
+  public Refusal lastingUntil(@Nullable CompletableFuture<?> end) {
+    this.end = end;
+    return this;
+  }
+
+  /** Completes when a retry can succeed; null: not known. */
+  public @Nullable CompletableFuture<?> end() {
+    return end;
   }
 
   /** Reason for programs. */

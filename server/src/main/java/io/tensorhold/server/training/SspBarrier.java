@@ -163,18 +163,19 @@ final class SspBarrier {
       return;
     }
     long bytes = 0;
-    boolean waits = false;
+    Held own = null;
     for (Held one : held) {
       if (one.step < one.push.ofStep().number()) {
         bytes += one.push.push().heldBytes();
-        waits |= one.push.session() == push.session();
+        own = own == null && one.push.session() == push.session() ? one : own;
       }
     }
-    if (waits && bytes >= Limits.EARLY_SSP_BYTES) {
+    if (own != null && bytes >= Limits.EARLY_SSP_BYTES) {
       throw new Refusal(
-          Reason.UNAVAILABLE,
-          "gradients of ranks that are too far ahead take %d bytes: limit=%d; try again"
-              .formatted(bytes, Limits.EARLY_SSP_BYTES));
+              Reason.UNAVAILABLE,
+              "gradients of ranks that are too far ahead take %d bytes: limit=%d; try again"
+                  .formatted(bytes, Limits.EARLY_SSP_BYTES))
+          .lastingUntil(own.free);
     }
   }
 

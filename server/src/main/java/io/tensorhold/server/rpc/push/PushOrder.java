@@ -10,7 +10,9 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.training.sink.ClientPush;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.LongConsumer;
+import org.jspecify.annotations.Nullable;
 
 /**
  * Keeps the pushes of a stream in order when one of them is refused and will be retried.
@@ -41,6 +43,11 @@ final class PushOrder {
   /** The lowest sequence number that is to be retried. */
   private final Map<Source, Long> retried = new HashMap<>();
 
+  /** The latest refusal whose response is postponed. */
+  private @Nullable Postponed postponed;
+
+  private record Postponed(Source source, CompletableFuture<?> end) {}
+
   /** Pushes whose order matters: those of one session to one shard. */
   private record Source(long session, int shard) {}
 
@@ -70,9 +77,11 @@ final class PushOrder {
     }
     if (seq > first && ackedBelow <= first) {
       throw new Refusal(
-          Reason.UNAVAILABLE,
-          "push %d of this stream was refused and has to be retried before push %d"
-              .formatted(first, seq));
+              Reason.UNAVAILABLE,
+              "push %d of this stream was refused and has to be retried before push %d"
+                  .formatted(first, seq))
+          .lastingUntil(
+              postponed != null && postponed.source.equals(source) ? postponed.end : null);
     }
     retried.remove(source);
   }
@@ -82,6 +91,12 @@ final class PushOrder {
     if (retryable(error)) {
       add(new Source(session, shard), seq);
     }
+  }
+
+  /** Records a retryable refusal that lasts until {@code end}, as those behind it then do. */
+  synchronized void postpone(long session, int shard, long seq, CompletableFuture<?> end) {
+    postponed = new Postponed(new Source(session, shard), end);
+    add(postponed.source, seq);
   }
 
   private synchronized void add(Source source, long seq) {

@@ -9,6 +9,7 @@ import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushResponse;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.rpc.call.CallHeap;
 import io.tensorhold.server.rpc.call.Connections.Call;
 import io.tensorhold.server.rpc.call.PushMemory;
@@ -58,10 +59,11 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   private long bytesInFlight;
 
   /**
-   * Of {@link #bytesInFlight}, those of applied SSP pushes. They hold back the next step, which the
-   * barrier would refuse, but not the rest of their own: unread, it would fill the server's memory.
+   * Of {@link #bytesInFlight}, those of SSP pushes that wait for ranks. They hold back the next
+   * step, which the barrier would refuse, but not the rest of their own: unread, it would fill the
+   * server's memory.
    */
-  private long bytesApplied;
+  private long bytesHeld;
 
   private boolean withinStep;
   private int pushesInFlight;
@@ -137,7 +139,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   /**
    * Refuses a push whose acknowledgement could not be sent.
    *
-   * @throws io.tensorhold.server.base.Refusal if so
+   * @throws Refusal if so
    */
   void requireAcknowledgeable(PushHeader push, ClientPush checked) {}
 
@@ -162,6 +164,11 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
       checked = check(push, frame, memory);
       done = apply(push, checked);
     } catch (RuntimeException e) {
+      if (e instanceof Refusal why && why.end() != null) {
+        memory.release();
+        refuseLater(envelope(push), why, why.end(), bytes);
+        return;
+      }
       done = CompletableFuture.failedFuture(e);
     }
     boolean waits = checked != null && checked.waitsForRanks();
@@ -185,7 +192,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
               });
     }
     if (checked != null && checked.spec().getConsistency() == Consistency.SSP) {
-      countWhileApplied(checked.done(), done, bytes);
+      countWhileHeld(checked.done(), done, bytes);
     }
     var _ =
         done.whenComplete(
@@ -207,15 +214,27 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     requestNext();
   }
 
+  /** Answers when a retry can succeed: until then the client would send its step over and over. */
+  private void refuseLater(PushHeader push, Refusal why, CompletableFuture<?> end, long bytes) {
+    order.postpone(push.getSession(), push.getShard(), push.getSeq(), end);
+    window().addInFlight(-bytes);
+    count(-bytes);
+    var _ = end.whenComplete((_, _) -> acknowledge(refusal(push, why), push, null, 0));
+    requestNext();
+  }
+
+  private static PushHeader envelope(PushHeader push) {
+    return PushHeader.newBuilder()
+        .setSession(push.getSession())
+        .setSeq(push.getSeq())
+        .setShard(push.getShard())
+        .setPullCodecValue(push.getPullCodecValue())
+        .build();
+  }
+
   /** The fields of a header that its acknowledgement needs, kept in 12 bytes for each block. */
   static Supplier<PushHeader> compact(PushHeader push) {
-    PushHeader bare =
-        PushHeader.newBuilder()
-            .setSession(push.getSession())
-            .setSeq(push.getSeq())
-            .setShard(push.getShard())
-            .setPullCodecValue(push.getPullCodecValue())
-            .build();
+    PushHeader bare = envelope(push);
     long[] parameters = new long[push.getBlocksCount()];
     int[] blocks = new int[parameters.length];
     Arrays.setAll(parameters, i -> push.getBlocks(i).getParameterId());
@@ -238,21 +257,19 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     return push != null && push.waitsForRanks() ? CompletableFuture.completedFuture(null) : null;
   }
 
-  private void countWhileApplied(
+  private void countWhileHeld(
       CompletableFuture<PushAck> waiting, CompletableFuture<?> answered, long bytes) {
     var _ =
-        waiting.thenAccept(
-            ack -> {
-              if (ack.logIndex() > 0 || ack.duplicate()) { // else it waits for its turn
-                countApplied(bytes);
-                var _ = answered.whenComplete((answer, failure) -> countApplied(-bytes));
-                requestNext();
-              }
+        waiting.thenRun(
+            () -> {
+              countHeld(bytes);
+              var _ = answered.whenComplete((answer, failure) -> countHeld(-bytes));
+              requestNext();
             });
   }
 
-  private synchronized void countApplied(long bytes) {
-    bytesApplied += bytes;
+  private synchronized void countHeld(long bytes) {
+    bytesHeld += bytes;
   }
 
   private synchronized void allowStepOf(int messages) {
@@ -357,7 +374,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     synchronized (this) {
       if (requested
           || halfClosed
-          || bytesInFlight - (withinStep ? bytesApplied : 0) >= IN_FLIGHT_BYTES
+          || bytesInFlight - (withinStep ? bytesHeld : 0) >= IN_FLIGHT_BYTES
           || pushesInFlight >= pushesLimit
           || !takesAcknowledgements()) {
         return;
