@@ -192,8 +192,8 @@ public enum Codec {
       long entries = Math.multiplyExact(DType.I8.bytes(elements), TopK.ENTRY_BYTES);
       return Math.addExact(TopK.HEADER_BYTES, entries);
     }
-    long groups = Math.ceilDiv(DType.I8.bytes(elements), group); // which refuses a negative number
-    return Math.multiplyExact(groups, groupBytes);
+    long checked = DType.I8.bytes(elements); // which refuses a negative number
+    return Math.multiplyExact(group == 1 ? checked : Math.ceilDiv(checked, group), groupBytes);
   }
 
   /**

@@ -115,6 +115,9 @@ public enum DType {
     if (elements < 0) {
       throw new IllegalArgumentException("elements is negative: value=" + elements + " limit>=0");
     }
+    if (group == 1) { // asked for each row of a push, where divisions cost as much as its step
+      return Math.multiplyExact(elements, groupBytes);
+    }
     if (elements % group != 0 && this != I4 && this != U4) {
       throw new IllegalArgumentException(
           "%d elements of %s are not a multiple of %d, and do not fill whole bytes"

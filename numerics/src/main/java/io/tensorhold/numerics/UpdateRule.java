@@ -209,8 +209,8 @@ public record UpdateRule(
     Optimizer.Step step = optimizerStep(command);
     if (stateCodec == StateCodec.F32 || optimizer.slots() == 0) {
       int row = optimizer.row();
-      long at = stateOff + 4L * (first / row);
-      long stride = 4L * Math.ceilDiv(elements, row);
+      long at = stateOff + 4L * (row == 1 ? first : first / row);
+      long stride = 4L * (row == 1 ? elements : Math.ceilDiv(elements, row));
       optimizer.step(k, step, w, wOff, g, gOff, state, at, stride, n);
       return;
     }

@@ -107,7 +107,10 @@ abstract class ElementUpdate implements AutoCloseable {
     boolean inPlace = codec == Codec.F32;
     int group = codec.group();
     int from = inPlace ? first : first / group * group;
-    int to = (int) Math.min(elements, Math.ceilDiv((long) first + length, group) * group);
+    int to =
+        inPlace
+            ? first + length
+            : (int) Math.min(elements, Math.ceilDiv((long) first + length, group) * group);
     long encodedAt = weightsAt + codec.bytes(DType.F32, from);
     MemorySegment weights = memory;
     long at = encodedAt;
