@@ -104,7 +104,7 @@ public final class OffHeap {
       memory =
           bytes < MAPPED_BYTES
               ? (MemorySegment) MALLOC.invokeExact(Math.max(1, bytes))
-              : MemorySegment.ofAddress(map(bytes));
+              : MemorySegment.ofAddress(map(padding(bytes) + bytes));
     } catch (Throwable t) {
       throw new AssertionError(t);
     }
@@ -115,7 +115,15 @@ public final class OffHeap {
       TRIM.allocated(bytes);
     }
     ALLOCATED.addAndGet(bytes);
-    return memory.reinterpret(bytes);
+    return MemorySegment.ofAddress(memory.address() + padding(bytes)).reinterpret(bytes);
+  }
+
+  /**
+   * Whole words in front of a mapped piece, so that it ends with a cache line. The weights behind a
+   * block's header then begin with one, and no vector of them lies in two.
+   */
+  private static long padding(long bytes) {
+    return bytes < MAPPED_BYTES ? 0 : -bytes & (LINE_BYTES - Long.BYTES);
   }
 
   /**
@@ -228,7 +236,8 @@ public final class OffHeap {
         FREE.invokeExact(memory);
         TRIM.freed(memory.byteSize());
       } else {
-        unmap(memory.address(), memory.byteSize());
+        long padding = padding(memory.byteSize());
+        unmap(memory.address() - padding, padding + memory.byteSize());
       }
     } catch (Throwable t) {
       throw new AssertionError(t);

@@ -1,5 +1,6 @@
 package io.tensorhold.server.base;
 
+import io.tensorhold.server.store.BlockLayout;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
@@ -29,6 +30,13 @@ class OffHeapTest {
     assertThat(OffHeap.allocated()).isEqualTo(before + 65);
     OffHeap.free(larger);
     assertThat(OffHeap.allocated()).isEqualTo(before);
+  }
+
+  @Test
+  void weightsOfALargeBlockBeginWithACacheLine() {
+    MemorySegment block = OffHeap.allocate(BlockLayout.bytes(65 << 20, 0)); // too large to be kept
+    assertThat((block.address() + BlockLayout.HEADER_BYTES) % 64).isZero();
+    OffHeap.free(block.fill((byte) 1));
   }
 
   @Test
