@@ -213,3 +213,28 @@ def test_a_pull_from_another_parameter_is_an_edit(client, name, net, worker, key
     _ = RemoteOptimizer(net, worker)
     pull_state_dict(client, name, {"0.bias": net.state_dict()[key]}, strict=False)
     assert pull_state_dict(client, name)[key].equal(net[0].bias)
+
+
+def test_an_edit_of_later_columns_during_an_overlapping_step_is_warned_of(net, worker):
+    optimizer = RemoteOptimizer(net, worker, overlap=True)
+    backward(net)
+    net[0].weight.data[:, 1:16].zero_()
+    with pytest.warns(UserWarning, match="0.weight was changed between"):
+        optimizer.step()
+
+
+def test_the_dropped_state_of_frozen_layers_is_warned_of(client, name, net):
+    plain = torch.optim.Adam(net.parameters())
+    backward(net)
+    plain.step()
+    net[0].requires_grad_(False)
+    with pytest.warns(UserWarning, match="state of 2 frozen"):
+        create_from_module(client, name, net, optimizer=plain)
+    with client.join(name, 0, 1) as joined, pytest.warns(UserWarning, match="state of 2 frozen"):
+        RemoteOptimizer(net.parameters(), joined).load_state_dict(plain.state_dict())
+
+
+def test_an_added_group_keeps_the_names_of_its_caller(net, worker):
+    optimizer = RemoteOptimizer(net[0].named_parameters("body"), worker)
+    optimizer.add_param_group({"params": net[2].named_parameters("head")})
+    assert optimizer.param_groups[1]["param_names"] == ["head.weight", "head.bias"]

@@ -316,3 +316,22 @@ def test_several_ranks_take_scaled_gradients_of_float16(client, name):
             scaler.step(optimizer)
             scaler.update()
     assert (net[0].item(), scaler.get_scale()) == (-1, 2)
+
+
+@pytest.mark.parametrize("overflows", ["tensor", "rows"])
+def test_a_diloco_leaves_out_the_whole_step_under_accelerates_scaler(client, name, overflows):
+    net = torch.nn.ParameterList([torch.zeros(1)])
+    options = {"tables": {"rows": TableSpec(1)}, "consistency": "bsp", "workers": 1}
+    rule = Optimizer("sgd", {"lr": 1})
+    table = create_from_module(client, name, net, optimizer=rule, **options).table("rows")
+    accelerator = pytest.importorskip("accelerate").Accelerator(cpu=True)
+    accelerator.scaler = torch.amp.GradScaler("cpu")  # its own needs a GPU
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, table, worker=worker, scaler=accelerator.scaler)
+        outer = DiLoCo(net, accelerator.prepare(torch.optim.SGD(net.parameters(), 1)), worker, 1)
+        for factor in 1e38, 0:
+            outer.zero_grad()
+            terms = {"tensor": net[0].sum(), "rows": words([1]).sum()}
+            accelerator.backward(sum(terms.values()) + factor * terms[overflows])
+            outer.step()
+    assert client.pull(name)["0"].item() == client.pull_rows(table, [1]).item() == -1

@@ -173,6 +173,8 @@ def as_array(parameter: Parameter, values: Any) -> Array:
     if not isinstance(values, np.ndarray):
         given = values
         dtype = np.float32 if parameter.computable else parameter.numpy_dtype
+        if parameter.dtype == "BF16" and str(getattr(given, "dtype", "")) == "torch.uint16":
+            dtype = np.dtype("<u2")
         try:
             values = np.asarray(given, dtype)
         except (TypeError, ValueError, RuntimeError, OverflowError) as failure:
@@ -181,6 +183,12 @@ def as_array(parameter: Parameter, values: Any) -> Array:
                 f"values of {parameter.name} ({parameter.dtype}): value={type(given).__name__} "
                 f"allowed=a NumPy array, or what NumPy can convert: {failure}",
             ) from None
+        if parameter.dtype.startswith("F8") and np.asarray(given).dtype.kind == "f":
+            raise error(
+                "DTYPE_INVALID",
+                f"values of {parameter.name} ({parameter.dtype}): value=floats allowed=their bits, "
+                f"as uint8",
+            )
         if values.dtype.kind in "biu" and not np.array_equal(values, np.asarray(given)):
             raise error(
                 "DTYPE_INVALID",

@@ -12,9 +12,8 @@ from concurrent.futures import Future
 
 import numpy as np
 
-from tensorhold._arrays import Array, checked, first_nonfinite, push_parts
+from tensorhold._arrays import Array, checked, first_nonfinite
 from tensorhold._blocks import BlockPart
-from tensorhold._layout import whole
 from tensorhold._model import Model, Parameter, Table
 from tensorhold._rows import RowMessage
 from tensorhold._threads import IoThread
@@ -105,32 +104,58 @@ def _check_in_order(operation: str, parts: Iterable[BlockPart]) -> None:
 
 
 def check_range(parameter: Parameter, values: Array) -> None:
-    """Raises InvalidError for finite values of a tensor that would be stored as NaN or infinite."""
-    limit = OVERFLOWS.get(parameter.codec)
-    if limit is None or parameter.model.spec.allow_nonfinite:
+    """Raises InvalidError if finite values of a tensor or slice would be stored as not finite.
+
+    With `allow_nonfinite`, only where a value takes the others of its group along.
+    """
+    array, source = checked(parameter, values, values.shape)
+    if source is not parameter.codec and _limit(parameter) is not None:
+        flat = array.reshape(-1)
+        for at in range(0, len(flat), parameter.block_elements):
+            some = flat[at : at + parameter.block_elements]
+            check_magnitudes(parameter, decode(source, some.view(np.uint8), len(some)))
+
+
+def check_assigned(parts: Iterable[BlockPart]) -> None:
+    """Raises InvalidError for finite values that overflow when a server encodes them."""
+    for part in parts:
+        parameter = part.parameter
+        if part.codec is not parameter.codec and parameter.codec in OVERFLOWS:
+            check_magnitudes(parameter, decode(part.codec, _payload(part), part.elements))
+
+
+def check_magnitudes(of: Parameter | Table, values: Array) -> None:
+    """As `check_range`, for float32."""
+    if (limit := _limit(of)) is None:
         return
-    array, source = checked(parameter, values, parameter.shape)
-    if source is parameter.codec:
-        return
-    for part in push_parts(parameter, whole(parameter.shape), array, source):
-        block = decode(source, np.frombuffer(part.pieces[0], np.uint8), part.elements)
-        largest = float(max(-block.min(initial=0), block.max(initial=0)))
-        if limit <= largest < np.inf:
-            raise error(
-                "NONFINITE",
-                f"a magnitude in {parameter.name} overflows as {parameter.codec.label}: "
-                f"value={largest:g} allowed=below {limit:g}; store this tensor as f32",
-            )
+    largest = float(max(-values.min(initial=0), values.max(initial=0)))
+    if limit <= largest and (largest < np.inf or of.model.spec.allow_nonfinite):
+        raise error(
+            "NONFINITE",
+            f"a magnitude in {of.name} overflows as {of.codec.label}: "
+            f"value={largest:g} allowed=below {limit:g}; store this tensor as f32",
+        )
+
+
+def _limit(of: Parameter | Table) -> float | None:
+    if of.model.spec.allow_nonfinite:
+        return OVERFLOWS.get(of.codec, np.inf) if of.codec.group > 1 else None
+    return OVERFLOWS.get(of.codec)
+
+
+def _payload(part: BlockPart) -> Array:
+    sent = part.pieces[0] if len(part.pieces) == 1 else b"".join(part.pieces)
+    return np.frombuffer(sent, np.uint8)
 
 
 def _first_bad(part: BlockPart) -> int | None:
-    sent = part.pieces[0] if len(part.pieces) == 1 else b"".join(part.pieces)
+    sent = _payload(part)
     if part.codec is Codec.F32:
-        return first_nonfinite(np.frombuffer(sent, "<f4"))
+        return first_nonfinite(sent.view("<f4"))
     if bits := EXPONENTS.get(part.codec):
-        bad = np.equal(np.frombuffer(sent, "<u2") & bits, bits)
+        bad = np.equal(sent.view("<u2") & bits, bits)
         return int(bad.argmax()) if bad.any() else None
-    return first_nonfinite(decode(part.codec, np.frombuffer(sent, np.uint8), part.elements))
+    return first_nonfinite(decode(part.codec, sent, part.elements))
 
 
 def check_rows(table: Table, messages: Iterable[RowMessage]) -> None:

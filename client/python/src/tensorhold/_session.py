@@ -18,7 +18,7 @@ from tensorhold._layout import bounds_of, whole
 from tensorhold._loop import together, uninterrupted
 from tensorhold._model import Model, Table
 from tensorhold._push import METHODS, Push, PushStream, SequenceNumbers, Updated
-from tensorhold._push_check import check_blocks, check_rows
+from tensorhold._push_check import check_assigned, check_blocks, check_magnitudes, check_rows
 from tensorhold._rows import RowPush, eviction_messages, row_messages
 from tensorhold._texts import encoded
 from tensorhold._two_phase import clips_alone, own_factors
@@ -158,6 +158,8 @@ class SessionCore:
             header.factors.CopyFrom(own_factors(model, parts))
         if operation != "gradient":
             parts = [few for part in parts for few in part.with_few_runs()]
+        if operation == "assign" and not model.spec.allow_nonfinite:
+            check_assigned(parts)
         # A small window would hold too few large messages to keep all shards busy, or none.
         most = PUSH_BYTES if self._window >= 8 * PUSH_BYTES else PAYLOAD_BYTES
         cut = messages(parts, model.shard_count, most)
@@ -184,7 +186,9 @@ class SessionCore:
         rows = row_messages(table, keys, values, number, shards)
         if len(rows) > 1 or table.texts is not None:
             check_rows(table, rows)
-        for header, _ in rows:
+        for header, some in rows:
+            if operation == "assign" and not table.model.spec.allow_nonfinite:
+                check_magnitudes(table, some)
             header.hyper.extend(hyper_groups(table.model, hyper))
         factors = None
         if operation == "gradient" and clips_alone(table.model):

@@ -22,6 +22,7 @@ from tensorhold import aio
 from tensorhold._catalog import Catalog
 from tensorhold._copy import differing
 from tensorhold._loop import Started, in_thread
+from tensorhold._push_check import check_range
 from tensorhold._threads import IN_STATE_DICT, in_io_thread
 from tensorhold._waits import training_status
 from tensorhold.errors import (
@@ -583,6 +584,7 @@ def _merged(model: Model, name: str, stored: Array, tensor: torch.Tensor) -> Arr
 def _is_valid(model: Model, name: str, values: Array) -> bool:
     try:
         _check_assignment(model[name], values)
+        check_range(model[name], values)
     except InvalidError:
         return False
     return True

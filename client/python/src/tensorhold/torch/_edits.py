@@ -15,6 +15,7 @@ import torch
 from tensorhold import aio
 from tensorhold._arrays import Array
 from tensorhold._loop import in_thread
+from tensorhold._push_check import check_magnitudes
 from tensorhold.errors import InvalidError, error
 from tensorhold.model import Model
 from tensorhold.torch._bulk import copy, same
@@ -400,6 +401,7 @@ class Edits:
             wanted = torch.where(changed, now.float(), there)
             if wanted.equal(there):
                 continue
+            check_magnitudes(model[name], wanted.numpy())
             if latest.itemsize < now.itemsize <= there.itemsize:
                 self._tell_of_rounding(name, latest.dtype, changed)
             if not together and not self._told_of_overwriting:

@@ -89,9 +89,8 @@ def names_given(parameters: Any, module: Any, members: Sequence[Any]) -> dict[to
     Args:
         module: what `module_of` has made of the parameters.
     """
-    if (
-        getattr(parameters, "__qualname__", "") == "Module.named_parameters"
-        and module is not parameters
+    if getattr(parameters, "__qualname__", "") == "Module.named_parameters" and isinstance(
+        module, torch.nn.Module
     ):
         members = list(module.named_parameters())
     named_all = all(isinstance(one, tuple) for one in members)

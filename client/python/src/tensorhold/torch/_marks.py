@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 from typing import Any
 
 import torch
@@ -79,6 +80,7 @@ def _bytes(tensor: torch.Tensor) -> Array:
 def sample(tensor: torch.Tensor) -> Any:
     """Some elements, and autograd's counter of changes."""
     flat = tensor.detach().reshape(-1)
-    some = flat[:: max(1, len(flat) // SAMPLES)]
+    strides = itertools.count(max(1, len(flat) // SAMPLES))
+    some = flat[:: next(one for one in strides if math.gcd(one, len(flat)) == 1)]  # of many columns
     counter = None if tensor.is_inference() else tensor._version
     return counter, _bytes(some).tobytes()

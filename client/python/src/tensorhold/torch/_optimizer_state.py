@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import warnings
 from collections import defaultdict
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any
 
 import numpy as np
@@ -339,7 +340,21 @@ async def store_states(
 def create_states(client: Client, model: Model, states: Mapping[str, Mapping[str, Any]]) -> None:
     """Gives a new model the state that torch.optim has for its parameters, by their names."""
     made = {key: _state(model[key], one) for key, one in states.items() if model[key]._trainable}
+    warn_of_dropped(one for key, one in states.items() if key not in made)
     client._loop.run(_push(client.core, model, {}, made, ()))
+
+
+def warn_of_dropped(states: Iterable[Mapping[str, Any]]) -> None:
+    """Tells of the states of tensors that have made steps, and that the model can't train."""
+    if count := sum(
+        any(slot is not None for slot in one.values()) and bool(one.get("step", 1))
+        for one in states
+    ):
+        warnings.warn(
+            f"the optimizer's state of {count} frozen tensors is dropped, since the model can't "
+            f"train them: to keep it, freeze them after the model is created",
+            stacklevel=1,
+        )
 
 
 async def _push(

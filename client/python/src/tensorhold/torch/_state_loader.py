@@ -12,7 +12,14 @@ import torch
 
 from tensorhold.torch._exchange import Exchange
 from tensorhold.torch._identity import Group
-from tensorhold.torch._optimizer_state import Origin, States, StoredState, of_tensors, store_states
+from tensorhold.torch._optimizer_state import (
+    Origin,
+    States,
+    StoredState,
+    of_tensors,
+    store_states,
+    warn_of_dropped,
+)
 
 
 class StateLoader:
@@ -68,6 +75,8 @@ class StateLoader:
         tensors = (one for group in groups for one in group["params"])
         given = {one: loaded["state"].get(i, {}) for i, one in zip(ids, tensors, strict=True)}
         self._warn_of_overwritten()
+        trained = set(self._exchange.tensors.values())
+        warn_of_dropped(state for one, state in given.items() if one not in trained)
         self._store(given)
         self._stored_state.note_replaced()
 

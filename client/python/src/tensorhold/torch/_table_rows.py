@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from tensorhold._push_check import _not_finite
+from tensorhold._push_check import _not_finite, check_magnitudes
 from tensorhold._rows import Keys, Values
 from tensorhold._texts import decoded
 from tensorhold.client import Client
@@ -60,9 +60,10 @@ def rows_of(model: Model, state: Mapping[str, torch.Tensor]) -> dict[str, torch.
                 f"allowed=torch.float32; leave them out when a state dict is converted",
             )
         portions = values.detach().split(max(1, _PORTION // table.dim))  # type: ignore[no-untyped-call]
-        finite = (one.float().isfinite().all() for one in portions)
-        if not model.spec.allow_nonfinite and not all(finite):
-            raise _not_finite(f"an element of {pair[1]}")
+        for portion in (one.float().cpu() for one in portions):
+            if not model.spec.allow_nonfinite and not portion.isfinite().all():
+                raise _not_finite(f"an element of {pair[1]}")
+            check_magnitudes(table, portion.numpy())
         rows |= {pair[0]: keys, pair[1]: values}
     return rows
 

@@ -49,6 +49,7 @@ from torch.distributed.checkpoint.storage import StorageReader, StorageWriter, W
 from torch.futures import Future
 from torch.torch_version import TorchVersion
 
+from tensorhold._push_check import check_range
 from tensorhold._specs import with_codecs
 from tensorhold.client import Client
 from tensorhold.errors import TensorholdError, error
@@ -242,6 +243,7 @@ class StoreWriter(StorageWriter):
                 self._client.push(model, values, index=index)
                 values, index = {}, {}
             values[fqn] = to_numpy(fqn, tensor)
+            check_range(model[fqn], values[fqn])
             assert item.tensor_data is not None
             chunk = item.tensor_data.chunk
             if tuple(chunk.sizes) != model[fqn].shape:

@@ -369,6 +369,7 @@ class DiLoCo:
         self._warn_of_untrainable()
         self._warn_of_left_out()
         require_own_memory(self._tensors)
+        self._share_overflow_with_wrapper()
         arguments = () if closure is None else (partial(self._evaluate, closure),)
         loss = None if overflow else self._optimizer.step(*arguments)
         take_tables(self._worker)
@@ -379,6 +380,13 @@ class DiLoCo:
         if self.inner_steps % self._every == 0:
             self.sync()
         return loss
+
+    def _share_overflow_with_wrapper(self) -> None:
+        """Has rows and tensors step together if Accelerate's scaler steps the inner optimizer."""
+        scaler, inner = (getattr(self._optimizer, one, None) for one in ("scaler", "optimizer"))
+        if isinstance(scaler, torch.amp.GradScaler) and scaler.is_enabled() and inner is not None:
+            share_overflow_of_rows(scaler, inner, self._worker)
+            drop_rows_on_overflow(scaler, inner, self._worker)
 
     def _evaluate(self, closure: Any, *arguments: Any, **named: Any) -> Any:
         loss = closure(*arguments, **named)

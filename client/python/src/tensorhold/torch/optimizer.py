@@ -254,9 +254,10 @@ class RemoteOptimizer(torch.optim.Optimizer):
         param_group = with_tables(param_group, model)
         options |= {key: value for key, value in param_group.items() if key != "params"}
         self._follow_groups()
-        given = self._named(groups_of([param_group])[0]["params"])
+        listed = groups_of([param_group])[0]["params"]
+        given = self._named(listed)
         members = trained(model, given, self._exchange.tensors)
-        called = {tensor: name for name, tensor in given}
+        called = {one[1]: one[0] for one in (*given, *listed) if isinstance(one, tuple)}
         shared = torch_options(model.spec.optimizer.kind, model.hyper)
         for group in split(options, given, model):
             if self.param_groups and "param_names" in self.param_groups[0]:  # of a loaded state
