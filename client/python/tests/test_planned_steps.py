@@ -188,3 +188,25 @@ def test_texts_of_rows_are_kept(client, name):
         step.add_rows({"rows": (["ann"], np.ones((1, 1), np.float32))})
         worker.finish(step)
     assert client.pull_texts(model.table("rows"), ["ann"]) == ["ann"]
+
+
+@pytest.mark.parametrize("codec", ["f32", "bf16"])
+def test_an_array_can_be_used_again_once_it_is_sent(client, name, codec):
+    held_back = tensorhold.Optimizer("sgd", {"lr": 1}, clip_norm=100)
+    model = client.create_model(name, {"a": (4,), "b": (4,)}, optimizer=held_back)
+    with client.join(model, gradients=codec) as worker:
+        step, array = worker.begin(worker.plan([[model["a"]], [model["b"]]])), np.zeros(4, "f4")
+        for bucket, key in enumerate("ab"):
+            array += 1
+            worker.send(step, bucket, {key: array})
+        worker.finish(step)
+    assert {key: one[0] for key, one in client.pull(name).items()} == {"a": -1, "b": -2}
+
+
+def test_a_step_that_is_given_up_after_a_part_is_logged(client, name, caplog):
+    model = client.create_model(name, {"a": ONES.shape, "b": ONES.shape}, optimizer="sgd")
+    with client.join(model) as worker:
+        worker.send(worker.begin(worker.plan([[model["a"]], [model["b"]]])), 0, {"a": ONES})
+        until(lambda: client.pull(name)["a"].any())
+        worker.step({"a": ONES, "b": ONES})
+    assert "was given up, and parts of it may be applied" in caplog.text

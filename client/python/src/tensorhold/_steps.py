@@ -167,6 +167,7 @@ class StepCore:
         """Number of messages for each shard; those of rows follow those of blocks."""
         self._announced: dict[int, int] | None = None
         """The same, as its first messages have told the shards."""
+        self._told_partial = False
         self._used = False
         """Whether it was given anything, or was to be made."""
         self._clips = clips_alone(model)
@@ -293,19 +294,30 @@ class StepCore:
         encode = self._encode(bucket, flat)
         self._encodes.append(asyncio.get_running_loop().create_task(encode))
 
-    async def send_all(self, buckets: Mapping[int, Mapping[str, Any]]) -> None:
+    async def send_all(
+        self, buckets: Mapping[int, Mapping[str, Any]], copied: bool = False
+    ) -> None:
         """Pushes buckets as `send` does, and returns when they are encoded.
 
-        A bad gradient is refused before any is sent.
+        A bad gradient is refused before any is sent. With `copied`, none is read afterwards.
         """
+        take = self._copied if copied else self.checked
 
         def check() -> dict[int, Gradients]:
-            return {bucket: self.checked(bucket, some) for bucket, some in buckets.items()}
+            return {bucket: take(bucket, some) for bucket, some in buckets.items()}
 
         self._require_intact()
         for bucket, flat in (await self._computed(buckets, QUICK_F32, check)).items():
             await self._encode(bucket, flat)
             await asyncio.sleep(0)  # it leaves while the next one is encoded
+
+    def _copied(self, bucket: int, gradients: Mapping[str, Any]) -> Gradients:
+        """As `checked`; copies those that are sent as they are, or with another bucket."""
+        plain, own = self._encoder.codec.form is Codec.F32, self._plan._bucket_of
+        return {
+            key: one.copy() if plain or own[key] != bucket else one
+            for key, one in self.checked(bucket, gradients).items()
+        }
 
     async def _encode(self, bucket: int, flat: Gradients) -> None:
         """Encodes a bucket and begins to push it, once. The first gradient of a tensor counts."""
@@ -518,13 +530,14 @@ class StepCore:
             return
         warnings.warn(f'a step of model "{model.name}" {what}', stacklevel=1)
 
-    def _log_if_partial(self, refusal: TensorholdError) -> None:
-        """Tells that the servers have refused only some of its messages."""
-        if self.taken:
+    def _log_if_partial(self, fate: str) -> None:
+        """Tells once that the servers may have applied some of its messages."""
+        if self.taken and not self._told_partial:
+            self._told_partial = True
             logger.warning(
-                'step %d of model "%s" was refused (%s), and parts of it may be applied. The next '
+                'step %d of model "%s" was %s, and parts of it may be applied. The next '
                 "step only adds what is missing: give it the same batch",
-                self.number, self._model.name, refusal.reason,
+                self.number, self._model.name, fate,
             )  # fmt: skip
 
     def record(self) -> StepRecord:

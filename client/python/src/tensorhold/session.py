@@ -360,6 +360,8 @@ class WorkerCore:
                 await self._join_again()
             if begun.number <= self.last_step:
                 self.encoder.made()
+            elif any(begun._applied_blocks()):
+                begun._log_if_partial("given up")
         self._begun = self.unfinished = None
 
     async def _is_made(self, number: int) -> bool:
@@ -534,7 +536,7 @@ class WorkerCore:
             elif isinstance(failure, TensorholdError) and failure.reason in REFUSED_FOR_ALL:
                 await self._withdraw()  # before other ranks' next gradients complete the step
             elif isinstance(failure, LimitError | DamagedError):
-                step._log_if_partial(failure)
+                step._log_if_partial(f"refused ({failure.reason})")
             raise
         replaced = step.number <= self.last_step
         self.made(step)

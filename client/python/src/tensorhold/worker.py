@@ -244,8 +244,8 @@ class Worker(Closing):
         return self._loop.run(self.core.start(plan, targets, hyper))
 
     def send(self, step: StepCore, bucket: int, gradients: Mapping[str, Any]) -> None:
-        """Sends a bucket of a step that has begun; returns when it is encoded."""
-        self._loop.run(step.send_all({bucket: gradients}))
+        """Sends a bucket of a step that has begun; its arrays are free when this returns."""
+        self._loop.run(step.send_all({bucket: gradients}, copied=True))
 
     def finish(self, step: StepCore, gradients: Mapping[str, Any] | None = None) -> None:
         """Waits until a step is made; `gradients` are sent first, as its only bucket.

@@ -152,7 +152,7 @@ class Overlap:
                     if name not in self._copies:
                         self._copies[name] = torch.empty_like(sent)
                     gradients[name] = self._copies[name].copy_(sent).numpy()
-        exchange.worker.send(self._step, bucket, gradients)
+        exchange.worker._loop.run(self._step.send_all({bucket: gradients}))
         self._sent += 1
         del gradients
         for name in exchange.buckets[bucket]:

@@ -95,6 +95,11 @@ final class GoneRanks {
       return new Mark(rounds, finished, true, goesOn ? program : "", process, only, lost);
     }
 
+    /** This mark when another rank has shown that its job goes on. */
+    Mark inSameJob() {
+      return new Mark(rounds, finished, false, program, process, ownProcess, lost);
+    }
+
     int count() {
       return rounds.count();
     }
@@ -173,9 +178,19 @@ final class GoneRanks {
       known.clear(); // the next job begins with all ranks
     }
     Mark mark = known == null ? null : take(known, rank, request);
-    if (mark == null || (mark.interrupted && !mark.continuedBy(request) && earliest.isPresent())) {
-      // A job that was interrupted begins anew with all ranks alike.
+    if (known == null || mark == null) {
       return EndedRounds.of(earliest.orElse(0));
+    }
+    if (mark.interrupted && mark.continuedBy(request)) {
+      known.replaceAll((other, one) -> one.finished ? one : one.inSameJob());
+    } else if (mark.interrupted && earliest.isPresent()) {
+      return EndedRounds.of(earliest.getAsInt()); // the job begins anew with all ranks alike
+    } else if (mark.interrupted && mark.finished) { // as if a lost rank had come first
+      OptionalInt lost =
+          known.values().stream().filter(one -> !one.finished).mapToInt(Mark::count).min();
+      if (lost.isPresent()) {
+        return EndedRounds.of(lost.getAsInt()).restarted();
+      }
     }
     boolean goesOn = mark.finished && mark.process == request.getProcess();
     return goesOn ? mark.rounds : mark.rounds.restarted();

@@ -1,9 +1,9 @@
 package io.tensorhold.server.base;
 
-import io.tensorhold.server.store.BlockLayout;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.tensorhold.server.store.BlockLayout;
 import java.io.IOException;
 import java.io.RandomAccessFile;
 import java.lang.foreign.MemorySegment;

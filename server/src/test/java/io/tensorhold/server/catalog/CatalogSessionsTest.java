@@ -349,6 +349,27 @@ class CatalogSessionsTest {
             Map.of(model, Map.of(0, ahead ? GoneRank.FINISHED_BEFORE : GoneRank.BETWEEN_ROUNDS)));
   }
 
+  /** Rank 0 is lost last, in an epoch that the others have ended; rank 1's process lives or not. */
+  @ParameterizedTest
+  @CsvSource({"0, 2", "1, 2", "0, 5", "1, 5"})
+  void epochsDoNotDependOnWhoComesBackFirst(int first, long process) {
+    long model = model("m");
+    long killed = joinAs("p1", 1, model, 0);
+    finish(joinAs("p2", 2, model, 1), 2);
+    finish(joinAs("p3", 3, model, 2), 2);
+    end(killed, false);
+    long[] processes = {4, process};
+    long[] sessions = new long[2];
+    for (int rank : new int[] {first, 1 - first}) {
+      sessions[rank] = joinAs("p" + processes[rank], processes[rank], model, rank);
+      state.restore(state.snapshot());
+    }
+    assertThat(state.goneRanks()).isEqualTo(Map.of(model, Map.of(2, GoneRank.FINISHED_BEFORE)));
+    finish(sessions[0], 4);
+    assertThat(state.goneRanks().get(model))
+        .containsEntry(0, process == 2 ? GoneRank.BETWEEN_ROUNDS : GoneRank.FINISHED);
+  }
+
   @Test
   void oneClientTakesNoMoreWorkersThanItLeavesToOthers() {
     int joined = 0;
