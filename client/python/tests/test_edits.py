@@ -238,3 +238,10 @@ def test_an_added_group_keeps_the_names_of_its_caller(net, worker):
     optimizer = RemoteOptimizer(net[0].named_parameters("body"), worker)
     optimizer.add_param_group({"params": net[2].named_parameters("head")})
     assert optimizer.param_groups[1]["param_names"] == ["head.weight", "head.bias"]
+
+
+def test_a_group_can_have_the_second_name_of_a_tied_weight(client, name, net):
+    net[1].bias = net[0].bias
+    groups = [{"params": ["1.bias"], "lr": 0.25}]
+    model = create_from_module(client, name, net, optimizer="sgd", groups=groups)
+    assert model["0.bias"].hyper["lr"] == 0.25

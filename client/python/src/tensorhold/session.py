@@ -614,6 +614,8 @@ class WorkerCore:
         try:
             if leave and finished and self.before_leaving is not None:
                 await self.before_leaving()
+            elif self.edits is not None and self.edits.diloco is not None:
+                crashed = crashed or self.edits.diloco.have_unsent()  # buffers go with those steps
             if leave and send_local_state and (not crashed or await self.edits.survive_crash()):
                 await send_local_state()
         except ConnectionError:

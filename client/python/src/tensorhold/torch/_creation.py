@@ -134,7 +134,8 @@ def optimizers(
         whole = None
     else:
         whole = Optimizer(optimizer) if isinstance(optimizer, str) else optimizer
-    names = {id(one): name for name, one in parameters_of(module, remove_duplicate=False)}
+    tensors = dict(parameters_of(module, remove_duplicate=False))
+    names = {id(one): name for name, one in tensors.items()}
     names |= {id(one): name for name, one in parameters_of(module)}  # the first of tied ones
     own: dict[str, Optimizer] = {}
     for group in groups:
@@ -144,6 +145,7 @@ def optimizers(
         params = params_of(group)
         for given in [params] if isinstance(params, (str, torch.Tensor)) else params:
             one: Any = given[1] if isinstance(given, tuple) else given
+            one = tensors.get(one, one) if isinstance(one, str) else one
             name = one if isinstance(one, str) else names.get(id(one), "")
             if name not in names.values():
                 what = name or f"a tensor {list(one.shape)}"

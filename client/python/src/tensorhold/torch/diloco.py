@@ -18,6 +18,7 @@ from tensorhold import aio
 from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.model import Model
 from tensorhold.torch._buffers import Buffers
+from tensorhold.torch._bulk import same
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._dilocos import DiLoCos
 from tensorhold.torch._edits import Edits
@@ -366,6 +367,8 @@ class DiLoCo:
             self._take_turn()
         self._settle_pushed()
         self._add_thawed()
+        if not self._unsent_steps and self._pending is None:
+            self._follow_conversions()
         self._warn_of_untrainable()
         self._warn_of_left_out()
         require_own_memory(self._tensors)
@@ -506,6 +509,8 @@ class DiLoCo:
         """Notes what the next outer step sends."""
         require_shapes(self._worker.model, self._tensors)  # a difference would be broadcast
         warn_of_fewer_digits(self._worker, self._tensors)
+        self._require_differences()
+        self._follow_conversions()
         self._sent_work = self._unsent_steps, self._unsent_samples
         self._sent = {
             name: one.detach().to("cpu", torch.float32, copy=True)
@@ -518,6 +523,27 @@ class DiLoCo:
         }
         self._updated = {name: torch.empty_like(one) for name, one in self._received.items()}
         self._pending, self._parts.refused = self._worker.last_step + 1, None
+
+    def _require_differences(self) -> None:
+        for name, one in self._tensors.items() if self._worker.model.spec.allow_nonfinite else ():
+            if (one.cpu().isfinite() & ~self._received[name].isfinite()).any():
+                raise error(
+                    "NONFINITE",
+                    f"no outer step leads from a NaN or an infinity in {name} to the value that it "
+                    f"has now: store that with push_state_dict",
+                )
+
+    def _follow_conversions(self) -> None:
+        """Keeps a conversion within a round from rounding the values that the round began with."""
+        before = dict(self._received)
+        for name, one in before.items():
+            self._receive(name, one)
+        if self._unsent_steps and not all(map(same, before.values(), self._received.values())):
+            warnings.warn(
+                "the module was converted to fewer digits within a round of its DiLoCo, whose "
+                "inner steps are rounded: call sync() before",
+                stacklevel=1,
+            )
 
     @contextmanager
     def _weighted(self) -> Iterator[None]:
@@ -547,12 +573,13 @@ class DiLoCo:
             sent.equal(received.to(dtype).float()) for dtype in conversions
         ):
             return None
-        return (received - sent).numpy()
+        return _difference(received, sent).numpy()
 
     @torch.no_grad()
     def _take_over(self) -> None:
         values = {
-            name: self._updated[name] + (self._tensors[name].to("cpu", torch.float32) - sent)
+            name: self._updated[name]
+            + _difference(self._tensors[name].to("cpu", torch.float32), sent)
             for name, sent in self._sent.items()
         }
         try:
@@ -583,6 +610,11 @@ class DiLoCo:
             stacklevel=3,
         )
         return self
+
+
+def _difference(one: torch.Tensor, other: torch.Tensor) -> torch.Tensor:
+    """It is 0 for equal infinities too, such as those of a mask."""
+    return (one - other).masked_fill_(one == other, 0)
 
 
 def _watch_inner_steps(outer: DiLoCo) -> None:
