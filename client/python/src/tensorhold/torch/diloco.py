@@ -535,10 +535,11 @@ class DiLoCo:
 
     def _follow_conversions(self) -> None:
         """Keeps a conversion within a round from rounding the values that the round began with."""
-        before = dict(self._received)
-        for name, one in before.items():
-            self._receive(name, one)
-        if self._unsent_steps and not all(map(same, before.values(), self._received.values())):
+        rounded = False
+        for name, before in self._received.items():
+            self._receive(name, before)
+            rounded = rounded or not same(before, self._received[name])
+        if rounded and self._unsent_steps:
             warnings.warn(
                 "the module was converted to fewer digits within a round of its DiLoCo, whose "
                 "inner steps are rounded: call sync() before",

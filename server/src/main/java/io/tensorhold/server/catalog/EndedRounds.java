@@ -33,6 +33,10 @@ record EndedRounds(int count, long step, boolean doubtful) {
     return new EndedRounds(count + 1, lastStep, doubtful);
   }
 
+  EndedRounds plus(int more) {
+    return new EndedRounds(count + more, step, doubtful);
+  }
+
   EndedRounds restarted() {
     return new EndedRounds(count, 0, true);
   }
@@ -40,16 +44,20 @@ record EndedRounds(int count, long step, boolean doubtful) {
   /** The correction of each of a model's ranks, now that one has finished after a step. */
   static UnaryOperator<EndedRounds> correction(List<EndedRounds> all, long step) {
     List<EndedRounds> together = all.stream().filter(one -> step > 0 && one.step == step).toList();
-    boolean allDoubtful =
-        together.size() == all.size() && all.stream().allMatch(one -> one.doubtful);
+    boolean trusted = together.stream().anyMatch(one -> !one.doubtful);
+    // Otherwise they only agree with each other: a rank that knows better may still finish.
+    boolean settled =
+        trusted
+            || (together.size() >= Math.min(2, all.size())
+                && all.stream().allMatch(one -> one.doubtful));
     var count =
         together.stream()
-            .filter(one -> allDoubtful || !one.doubtful)
+            .filter(one -> !trusted || !one.doubtful)
             .mapToInt(EndedRounds::count)
             .min();
     return one ->
         count.isPresent() && one.doubtful && one.step == step
-            ? new EndedRounds(count.getAsInt(), step, false)
+            ? new EndedRounds(count.getAsInt(), step, !settled)
             : one;
   }
 }

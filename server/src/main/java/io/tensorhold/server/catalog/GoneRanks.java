@@ -95,9 +95,14 @@ final class GoneRanks {
       return new Mark(rounds, finished, true, goesOn ? program : "", process, only, lost);
     }
 
-    /** This mark when another rank has shown that its job goes on. */
+    /** This mark of a lost rank when another has shown that its job goes on. */
     Mark inSameJob() {
-      return new Mark(rounds, finished, false, program, process, ownProcess, lost);
+      return new Mark(rounds, finished, interrupted, program, process, false, lost);
+    }
+
+    /** Whether another program under its rank may be of a new job. */
+    boolean mayBeginAnew() {
+      return interrupted && (finished || ownProcess);
     }
 
     int count() {
@@ -183,14 +188,14 @@ final class GoneRanks {
     }
     if (mark.interrupted && mark.continuedBy(request)) {
       known.replaceAll((other, one) -> one.finished ? one : one.inSameJob());
-    } else if (mark.interrupted && earliest.isPresent()) {
-      return EndedRounds.of(earliest.getAsInt()); // the job begins anew with all ranks alike
-    } else if (mark.interrupted && mark.finished) { // as if a lost rank had come first
-      OptionalInt lost =
-          known.values().stream().filter(one -> !one.finished).mapToInt(Mark::count).min();
-      if (lost.isPresent()) {
-        return EndedRounds.of(lost.getAsInt()).restarted();
+    } else if (mark.mayBeginAnew() && earliest.isPresent()) { // then with all ranks alike
+      int skipped = earliest.getAsInt() - mark.count();
+      if (!mark.finished && skipped > 0 && mark.process != request.getProcess()) {
+        // Those that had finished before it stay ahead, as if it had come first.
+        known.replaceAll(
+            (other, one) -> one.interrupted ? one.with(one.rounds.plus(skipped)) : one);
       }
+      return EndedRounds.of(earliest.getAsInt()).restarted();
     }
     boolean goesOn = mark.finished && mark.process == request.getProcess();
     return goesOn ? mark.rounds : mark.rounds.restarted();

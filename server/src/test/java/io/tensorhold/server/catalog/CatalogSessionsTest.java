@@ -319,6 +319,21 @@ class CatalogSessionsTest {
   }
 
   @Test
+  void aShorterEpochDoesNotKeepOtherRestartedRanksApart() {
+    long model = model("m");
+    joinAs("a", 1, model, 0);
+    finish(joinAs("b", 2, model, 1), 3);
+    finish(joinAs("c", 3, model, 2), 2);
+    long first = joinAs("d", 4, model, 0);
+    long second = joinAs("e", 5, model, 1);
+    finish(joinAs("f", 6, model, 2), 5);
+    finish(first, 6);
+    joinAs("d", 4, model, 0);
+    finish(second, 6);
+    assertThat(state.goneRanks().get(model)).containsEntry(1, GoneRank.BETWEEN_ROUNDS);
+  }
+
+  @Test
   void epochsOfDifferentLengthsThatEndAtOneStepStayApart() {
     long model = model("m");
     long slow = joinAs("b", 2, model, 1);

@@ -154,7 +154,10 @@ public final class PushQueue implements PushSink {
           case BlockPush blocks -> touched(blocks, parameters);
           case RowPush rows -> (long) rows.keys().length * parameters.iterator().next().rowBytes();
         };
-    return command(ANY_TERM, LogEntry.of(stepPart, push), parameters, touched, stepPart);
+    // Another leader may have made the step since, and a mean that ends no message can't tell.
+    boolean mean = stepPart != null && stepPart.together();
+    return command(
+        mean ? term : ANY_TERM, LogEntry.of(stepPart, push), parameters, touched, stepPart);
   }
 
   private static long touched(BlockPush push, Set<ParameterRecord> parameters) {

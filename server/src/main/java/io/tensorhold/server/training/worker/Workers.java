@@ -55,6 +55,9 @@ public final class Workers implements Roster {
   /** Of all labels in an answer, which must fit a message. Those of one job are never cut. */
   private static final int LABELS_BYTES = Limits.WORKERS * Limits.NAME_BYTES;
 
+  /** Identity of a session that finishes for a lost worker, also if only its lease ends it. */
+  private static final String STAND_IN = "(stand-in)";
+
   private final CatalogLog catalog;
   private final LongSupplier nanos;
 
@@ -341,7 +344,7 @@ public final class Workers implements Roster {
       return CompletableFuture.completedFuture(null);
     }
     CatalogCommand.Builder join = CatalogCommand.newBuilder();
-    join.setNewSession(catalog.state().newSession(0))
+    join.setNewSession(catalog.state().newSession(0).toBuilder().setIdentity(STAND_IN))
         .getJoinModelBuilder()
         .setModelId(lost.getSession().getModelId())
         .setRank(lost.getSession().getRank())
@@ -430,7 +433,8 @@ public final class Workers implements Roster {
           worker.getLeaseMs());
       var _ =
           CompletableFuture.completedFuture(session)
-              .thenCompose(_ -> end(session, false, 0))
+              .thenCompose(
+                  _ -> end(session, catalog.state().workerIdentity(session).equals(STAND_IN), 0))
               .whenComplete((_, _) -> expiring.remove(session))
               .exceptionally(
                   failure -> {

@@ -187,6 +187,13 @@ class PushQueueTest {
   }
 
   @Test
+  void meanOfAFormerTermIsNotLogged() {
+    shard.term++;
+    assertThat(rowsOfStep(0, 1, 10)).isCompletedExceptionally();
+    assertThat(entries).isEmpty();
+  }
+
+  @Test
   void rowsOfAllTablesOfOneStepShareAnEntry() {
     var tables = List.of(rowsOfStep(0, 3, 10), rowsOfStep(1, 3, 10), rowsOfStep(2, 3, 10));
     answer(4); // the table is introduced before them

@@ -11,11 +11,16 @@ import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogReply;
+import io.tensorhold.server.raft.CatalogLog;
+import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.LocalCatalog;
 import io.tensorhold.server.training.AwakeClock;
 import java.lang.management.ManagementFactory;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.BeforeEach;
@@ -109,6 +114,27 @@ class WorkersTest {
     pass(2);
     assertThat(finished()).containsExactly(1);
     assertThat(catalog.state().workers(model)).containsOnlyKeys(0);
+  }
+
+  @Test
+  void rankFinishesAfterItsLeaseThoughTheLeaderIsLostMeanwhile() {
+    join(0);
+    long second = join(1, 1000);
+    pass(2);
+    InvocationHandler losing =
+        (_, method, given) ->
+            method.getName().equals("append") && ((CatalogCommand) given[0]).hasEndSession()
+                ? CompletableFuture.failedFuture(Leadership.NONE.notLeader())
+                : method.invoke(catalog, given);
+    var former =
+        (CatalogLog)
+            Proxy.newProxyInstance(
+                getClass().getClassLoader(), new Class<?>[] {CatalogLog.class}, losing);
+    assertThat(new Workers(former, () -> now).end(second, true, 0)).isCompletedExceptionally();
+    end(second, true);
+    pass(16);
+    pass(2);
+    assertThat(finished()).containsExactly(1);
   }
 
   private JoinModelResponse joinAnyRank(int process) {
