@@ -65,3 +65,9 @@ def test_buffers_are_dropped_with_their_steps(client, name, worker):
     with pytest.warns(UserWarning, match="not stored"), pytest.raises(SystemExit), worker:
         sys.exit(0)
     assert client.pull(name)["num_batches_tracked"] == 0
+
+
+def test_a_compiled_step(net, outer):
+    outer.sync()
+    torch.compile(outer.step, backend="eager", dynamic=True)()
+    assert net.bias[1] == -2

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 import sys
+import warnings
 import weakref
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from types import FrameType
 from typing import Any
 
@@ -34,36 +35,49 @@ class LoadedSchedule:
     def __init__(self, watching: bool) -> None:
         self.watching = watching
         """False from the optimizer's first step or `load_state_dict` on."""
-        self._schedule: weakref.ref[LRScheduler] | None = None
-        self._seen: object = None
-        """Its list of rates, which each step and each load replaces."""
+        self._seen: weakref.WeakKeyDictionary[LRScheduler, object] = weakref.WeakKeyDictionary()
+        """Each schedule's list of rates, which each step and each load replaces."""
         self._left: list[float] = []
-        """The rates as it has left them: others are the program's, and stay."""
+        """The rates as they have left them: others are the program's, and stay."""
 
     @not_compiled
     def before_read(self, groups: Groups) -> None:
         self.watching = False  # the schedule reads them, too
         try:
-            if self._schedule is not None and (known := self._schedule()) is not None:
-                self._follow(known, groups)
-            if (reading := _calling_schedule()) is not None:
-                self._schedule, self._left = weakref.ref(reading), _rates(groups)
-                self._seen = getattr(reading, "_last_lr", None)
+            self._follow(groups)
+            if isinstance(reading := _calling_schedule(), Hashable) and reading is not None:
+                self._seen[reading] = getattr(reading, "_last_lr", None)
+                self._left = _rates(groups)
         finally:
             self.watching = True
 
-    def _follow(self, schedule: LRScheduler, groups: Groups) -> None:
-        loaded = getattr(schedule, "_last_lr", None)
-        is_new, self._seen = loaded is not self._seen, loaded
-        if (
-            is_new
-            and isinstance(loaded, list)
-            and len(loaded) == len(groups)
-            and self._left == _rates(groups) != [*map(float, loaded)]
-            and _began_alike(schedule, groups)
-        ):
-            _restore_groups(schedule, loaded)
+    def _follow(self, groups: Groups) -> None:
+        inner = {id(one) for outer in self._seen for one in getattr(outer, "_schedulers", ())}
+        rates, loaded = {}, False
+        for one, seen in list(self._seen.items()):
+            last = self._seen[one] = getattr(one, "_last_lr", None)
+            if id(one) not in inner and isinstance(last, list) and len(last) == len(groups):
+                rates[one] = [*map(float, last)]
+                loaded |= last is not seen and rates[one] != self._left
+        if not loaded or self._left != _rates(groups):
+            return
+        most = max(map(_activity, rates))
+        *others, latest = (one for one in rates if _activity(one) == most)
+        if _began_alike(latest, groups):
+            _restore_groups(latest, latest._last_lr)
             self._left = _rates(groups)
+        if any(rates[one] != rates[latest] for one in others):
+            warnings.warn(
+                f"loaded schedules have different rates, and the optimizer goes on with "
+                f"{self._left}: give the one that was stepped last to resume_schedule, last",
+                stacklevel=1,
+            )
+
+
+def _activity(schedule: LRScheduler) -> int:
+    """0 before its first step, 1 after its last change of the rates, 2 in between."""
+    steps = getattr(schedule, "last_epoch", 1)
+    return 0 if steps <= 0 else 1 if steps >= getattr(schedule, "total_iters", math.inf) else 2
 
 
 def _rates(groups: Groups) -> list[float]:
@@ -75,7 +89,8 @@ def _began_alike(schedule: LRScheduler, groups: Groups) -> bool:
     if inner := getattr(schedule, "_schedulers", None):  # OneCycleLR replaces the others' base
         return any(_began_alike(one, groups) for one in inner)
     if isinstance(schedule, ReduceLROnPlateau):  # which notes no base rates
-        each = zip(_rates(groups), schedule.get_last_lr(), schedule.min_lrs, strict=False)
+        bases = (float(group.get("initial_lr", group["lr"])) for group in groups)
+        each = zip(bases, schedule.get_last_lr(), schedule.min_lrs, strict=False)
         return all(
             rate == least or _is_reduced(first, float(rate), schedule.factor)
             for first, rate, least in each

@@ -344,6 +344,7 @@ class DiLoCo:
         """Outer steps of this rank, including those before a restart."""
         return self._worker.last_step
 
+    @not_compiled
     def step(self, closure: Any = None, *, samples: int = 1) -> Any:
         """An inner step, and after every H-th an outer one, which waits for other ranks.
 
@@ -537,7 +538,7 @@ class DiLoCo:
         """Keeps a conversion within a round from rounding the values that the round began with."""
         rounded = False
         for name, before in self._received.items():
-            self._receive(name, before)
+            self._received[name] = before.to(self._tensors[name].dtype).float()
             rounded = rounded or not same(before, self._received[name])
         if rounded and self._unsent_steps:
             warnings.warn(

@@ -63,7 +63,7 @@ from tensorhold.torch._scaling import (
     take_tables,
 )
 from tensorhold.torch._schedules import offer
-from tensorhold.torch._state_loader import StateLoader
+from tensorhold.torch._state_loader import StateLoader, _is_accelerate_preparing
 from tensorhold.torch.embedding import hand_over
 from tensorhold.worker import Worker
 
@@ -606,7 +606,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 self.param_groups = before
                 raise
             self._stored_state.load_own(loaded)
-            self._loaded_schedule.watching = False
+            self._loaded_schedule.watching &= _is_accelerate_preparing()
 
         self._follow_groups()
         self._origins.follow(self.param_groups)  # their dicts are replaced

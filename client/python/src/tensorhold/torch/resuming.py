@@ -30,6 +30,7 @@ def resume_schedule(schedule: lr_scheduler.LRScheduler, at: Mapping[str, Any] | 
     """
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step|To get the last")
+        warnings.filterwarnings("ignore", "loaded schedules have different")
         if isinstance(at, Mapping):
             _load(_unwrapped(schedule), at)
         else:
@@ -62,8 +63,10 @@ def _load(schedule: lr_scheduler.LRScheduler, state: Mapping[str, Any]) -> None:
             f"each group of its optimizer: give what the former schedule's state_dict() returned",
         )
     _warn_of_other_bases(schedule, state)
+    idle = state.get("last_epoch") == 0 and rates == getattr(schedule, "_last_lr", None)
     schedule.load_state_dict(dict(state))
-    _restore_groups(schedule, rates)
+    if not idle:  # else the rates may be those of another schedule
+        _restore_groups(schedule, rates)
 
 
 def _restore_groups(schedule: lr_scheduler.LRScheduler, rates: Sequence[Any]) -> None:
