@@ -59,8 +59,7 @@ async def made_steps(cluster: Cluster, model: Model, version: int, step: int) ->
             (await cluster.shard_leader(shard, method, request, answer, CALL_SECONDS)).steps
         )
 
-    asked = () if bsp and not model.checkpointed else model.shards()
-    shards = await all_ended(*map(sealed, asked))
+    shards = await all_ended(*map(sealed, model.shards()))
     ranks = max([len(begun), *(1 + rank for one in shards for rank in one)])
     begun += [0] * (ranks - len(begun))
     steps = [
@@ -68,10 +67,10 @@ async def made_steps(cluster: Cluster, model: Model, version: int, step: int) ->
         for rank, before in enumerate(begun)
     ]
     twice = max((made - steps[rank] for one in shards for rank, made in one.items()), default=0)
-    if model.checkpointed and twice > 1:
+    if twice > 1:
         warnings.warn(
             f'the version of "{model.name}" has up to {twice} steps on some shards that others '
-            f"have lost. A fork or rollback may give their blocks these steps twice: repeat them "
+            f"lack. A fork or rollback may give their blocks these steps twice: complete them "
             f'in "{model.name}" first, and seal it again',
             stacklevel=1,
         )

@@ -229,6 +229,7 @@ class WorkerCore:
         former = self.session
         self._beat.cancel()
         self._hold(joined)
+        self.unfinished = None  # only the former session could send it again
         self.session.continues(former)
         await former.aclose()
         last, _ = await self._claim(self.cluster, self.model, joined)

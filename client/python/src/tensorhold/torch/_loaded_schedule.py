@@ -89,7 +89,7 @@ def _began_alike(schedule: LRScheduler, groups: Groups) -> bool:
     if inner := getattr(schedule, "_schedulers", None):  # OneCycleLR replaces the others' base
         return any(_began_alike(one, groups) for one in inner)
     if isinstance(schedule, ReduceLROnPlateau):  # which notes no base rates
-        bases = (float(group.get("initial_lr", group["lr"])) for group in groups)
+        bases = (float(group.get("initial_lr") or group["lr"]) for group in groups)
         each = zip(bases, schedule.get_last_lr(), schedule.min_lrs, strict=False)
         return all(
             rate == least or _is_reduced(first, float(rate), schedule.factor)

@@ -1,7 +1,6 @@
 package io.tensorhold.client;
 
 import io.tensorhold.proto.v1.Consistency;
-import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.GetSealedStepsRequest;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.SealedSteps;
@@ -34,9 +33,7 @@ final class SealedRanks {
   static List<Long> ask(ClusterConnection cluster, ModelHandle model, Version version) {
     ModelSpec spec = model.model().getSpec();
     boolean bsp = spec.getConsistency() == Consistency.BSP;
-    boolean checkpointed = spec.getDurability() == Durability.CHECKPOINTED;
-    List<SortedMap<Integer, Long>> shards =
-        bsp && !checkpointed ? List.of() : clocksOfShards(cluster, model, version);
+    List<SortedMap<Integer, Long>> shards = clocksOfShards(cluster, model, version);
     List<Long> begun = spec.getMadeStepsList();
     long together = Math.max(version.getStep(), begun.isEmpty() ? 0 : begun.getFirst());
     List<Long> steps = bsp ? List.of(together) : least(shards, begun);
@@ -46,9 +43,9 @@ final class SealedRanks {
             .mapToLong(clock -> clock.getValue() - steps.get(bsp ? 0 : clock.getKey()))
             .max()
             .orElse(0);
-    if (checkpointed && twice > 1) {
+    if (twice > 1) {
       logger.warn(
-          "version {} of {} has up to {} steps on some shards that others have lost. A fork, rollback or restored backup of it may give their blocks these steps twice: repeat them in {} first, and seal it again",
+          "version {} of {} has up to {} steps on some shards that others lack. A fork, rollback or restored backup of it may give their blocks these steps twice: complete them in {} first, and seal it again",
           version.getName(),
           model.name(),
           twice,

@@ -270,6 +270,14 @@ public final class Worker implements AutoCloseable {
     return progress;
   }
 
+  /** Whether a step is of before a fork or restore. It counts: programs may begin a fork at 1. */
+  private boolean isOfAnotherModel(long step) {
+    ModelSpec spec = model.model().getSpec();
+    return spec.getConsistency() != Consistency.BSP
+        && rank() < spec.getMadeStepsCount()
+        && step <= spec.getMadeSteps(rank());
+  }
+
   /**
    * What the messages of a step say of it.
    *
@@ -279,10 +287,11 @@ public final class Worker implements AutoCloseable {
       long step, StepProgress.Attempt attempt, @Nullable UpdatedValues updated) {
     if (step > 0 && step <= lastStep && !warnedOfMadeStep.getAndSet(true)) {
       logger.warn(
-          "step {} of model \"{}\" changes nothing: rank {} had made {} steps when it joined. Go on"
+          "step {} of model \"{}\" {}: rank {} had made {} steps when it joined. Go on"
               + " after lastStep()",
           step,
           model.name(),
+          isOfAnotherModel(step) ? "may count a second time" : "changes nothing",
           rank(),
           lastStep);
     }

@@ -295,9 +295,9 @@ final class SspBarrier {
     long waiting = clock(spec, rank, ranks) + spec.getStaleness() + 1;
     boolean left =
         beside > waiting
-            && others.stream()
+            && ranks.entrySet().stream()
                 .anyMatch(
-                    other -> clock(spec, other, ranks) > Math.max(waiting, made(spec, other)));
+                    one -> one.getValue().step() > Math.max(waiting, made(spec, one.getKey())));
     return left ? beside : restoredBase(spec, rank);
   }
 

@@ -316,6 +316,15 @@ class SspBarrierTest {
   }
 
   @Test
+  void aRankIsNotLeftBehindByOneThatWasOnlyPlacedFurther() {
+    ModelSpec fork =
+        TWO_WORKERS.toBuilder().setWorkers(3).addAllMadeSteps(List.of(2L, 10L, 30L)).build();
+    Map<Integer, RankProgress> ranks =
+        Map.of(0, new RankProgress(1, 0, 30), 1, new RankProgress(2, 11, 11));
+    assertThat(SspBarrier.base(fork, 1, ranks, workers(0, 1))).isEqualTo(10);
+  }
+
+  @Test
   void newRankOfARestoredModelForAnyNumberOfWorkersBeginsBesideTheOthers() {
     ModelSpec open = TWO_WORKERS.toBuilder().clearWorkers().build();
     ModelSpec restored = open.toBuilder().addMadeSteps(20).addMadeSteps(5).build();
