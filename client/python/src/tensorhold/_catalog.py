@@ -117,8 +117,8 @@ class Catalog:
         request = catalog_pb2.ListModelsRequest()
         with contextlib.suppress(TensorholdError):
             page = await self._cluster.catalog("Catalog/ListModels", request, answer)
-            if page.more:
-                request.prefix = name[:3]
+            while page.more and request.prefix != name:
+                request.prefix = name[: max(3, 2 * len(request.prefix))]
                 page = await self._cluster.catalog("Catalog/ListModels", request, answer)
             near = _similar(name, [one.name for one in page.models])
             return error("MODEL_UNKNOWN", f"{unknown.args[0]}{near}")
