@@ -8,6 +8,7 @@ import io.tensorhold.client.Parameter;
 import io.tensorhold.client.RowGradients;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
+import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.Durability;
 import java.lang.foreign.MemorySegment;
 import java.util.Arrays;
@@ -20,7 +21,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
-/** Forks of an ASP version in which a rank has come further on one shard than on the others. */
+/** Forks of a version in which a rank has come further on one shard than on the others. */
 @Timeout(600)
 @Tag("long")
 class ForkedStepsTest {
@@ -36,13 +37,13 @@ class ForkedStepsTest {
   }
 
   @ParameterizedTest
-  @CsvSource({"LOGGED,1", "LOGGED,2", "CHECKPOINTED,1"})
-  void repeatedStepsCountOnce(Durability durability, int generations) {
+  @CsvSource({"LOGGED,1,ASP", "LOGGED,2,ASP", "CHECKPOINTED,1,ASP", "LOGGED,1,BSP", "LOGGED,2,BSP"})
+  void repeatedStepsCountOnce(Durability durability, int generations, Consistency consistency) {
     Arrays.fill(ones, 1);
     NewModel spec =
         new NewModel("m").tensor("w", ELEMENTS).table("t", 1).optimizer("sgd", Map.of("lr", 1.0));
     spec.spec().setDurability(durability).getParametersBuilder(0).setBlockElements(256);
-    ModelHandle model = client.create(spec);
+    ModelHandle model = client.create(consistency == Consistency.BSP ? spec.bsp(1) : spec);
     assertThat(step(model, 1)).containsOnly(-1);
     try (Worker worker = client.joinModel("m", 0, 0)) {
       for (long step = 2; step <= 3; step++) {

@@ -1,7 +1,7 @@
 package io.tensorhold.server.training;
 
 import io.tensorhold.proto.v1.Base;
-import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.server.catalog.CatalogState;
@@ -13,12 +13,15 @@ import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushSink;
 
 /**
- * The whole steps that a shard of an ASP fork has from its parent, beyond those of all shards.
+ * The whole steps that a shard of an ASP or BSP fork has from its parent, beyond those of all
+ * shards.
  *
  * <p>A rank resumes after the last step of all shards, {@code made_steps}, and so repeats steps
  * that some of them have. Its claim logs how far the shard had come, which then outlives the
  * parent. The leader logs the repeated steps without their gradients, so they are counted like any
  * others.
+ *
+ * <p>Under BSP the claim closes them, so that they are duplicates, as in the parent.
  *
  * <p>Not for SSP: there a claim also moves a rank past steps that it has never made.
  */
@@ -41,7 +44,11 @@ final class ForkedSteps {
       return 0;
     }
     byte[] steps = shard.seal(parent.ids().first(), base.getVersion()).steps();
-    RankProgress sealed = steps.length == 0 ? null : ModelSteps.of(steps).rank(rank);
+    ModelSteps all = steps.length == 0 ? new ModelSteps() : ModelSteps.of(steps);
+    if (all.closedStep() > 0) {
+      return all.closedStep();
+    }
+    RankProgress sealed = all.rank(rank);
     // A parent that the rank has never joined may be a fork itself.
     return sealed != null
         ? sealed.clock()
@@ -63,7 +70,11 @@ final class ForkedSteps {
     ModelSpec spec = model.getSpec();
     return model.hasBase()
         && !model.getBase().getWeightsOnly()
-        && spec.getConsistency() == Consistency.ASP
-        && rank < spec.getMadeStepsCount();
+        && switch (spec.getConsistency()) {
+          case ASP -> rank < spec.getMadeStepsCount();
+          case BSP ->
+              spec.getDurability() != Durability.CHECKPOINTED && spec.getMadeStepsCount() > 0;
+          default -> false;
+        };
   }
 }
