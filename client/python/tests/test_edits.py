@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import copy
+import os
+import subprocess
+import sys
 
 import pytest
 import torch
@@ -245,3 +248,39 @@ def test_a_group_can_have_the_second_name_of_a_tied_weight(client, name, net):
     groups = [{"params": ["1.bias"], "lr": 0.25}]
     model = create_from_module(client, name, net, optimizer="sgd", groups=groups)
     assert model["0.bias"].hyper["lr"] == 0.25
+
+
+CRASHING = """
+import sys, threading, torch, tensorhold.torch as th, tensorhold
+from concurrent.futures import ThreadPoolExecutor
+
+def train(name):
+    client, net = tensorhold.connect(sys.argv[1]), torch.nn.ParameterList([torch.zeros(1)])
+    th.create_from_module(client, name, net, optimizer="sgd")
+    th.RemoteOptimizer(net, client.join(name)).step()
+    net[0].data.fill_(7)
+    raise ValueError
+
+ThreadPoolExecutor().submit(train, sys.argv[2] + "-pool").exception()
+threading.Thread(target=train, args=sys.argv[2:]).start()
+"""
+
+
+def test_edits_of_a_thread_that_has_crashed_are_dropped_at_exit(client, server, name):
+    command = [sys.executable, "-c", CRASHING, server.address, name]
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    told = subprocess.run(
+        command, env=environment, capture_output=True, text=True, check=True
+    ).stderr
+    assert client.pull(name)["0"] == 0
+    assert "is not stored" in told
+    assert "a task of a pool" in told
+
+
+def test_a_state_is_loaded_through_lightnings_wrapper(net, worker):
+    wrapper = pytest.importorskip("lightning.pytorch.core.optimizer").LightningOptimizer
+    optimizer = RemoteOptimizer(net, worker)
+    state = optimizer.state_dict()
+    optimizer.param_groups[0]["lr"] = 0.1
+    wrapper(optimizer).load_state_dict(state)
+    assert optimizer.param_groups[0]["lr"] == 0.5

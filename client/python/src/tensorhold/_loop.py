@@ -128,6 +128,8 @@ class Leaving(Protocol):
         self, leave: bool = True, finished: bool = True, patient: bool = True, crashed: bool = False
     ) -> None: ...
 
+    async def _close_at_exit(self, finished: bool) -> None: ...
+
 
 class LoopThread:
     """An event loop in a thread of its own."""
@@ -191,10 +193,7 @@ class LoopThread:
         """
         finished = not (failed or _failed(cls._child))
         workers = list(cls.to_close.items())
-        closing = [
-            thread.start(one.close(finished=finished, patient=False, crashed=not finished))
-            for one, thread in workers
-        ]
+        closing = [thread.start(one._close_at_exit(finished)) for one, thread in workers]
         pending = set(cls._to_finish)
         concurrent.futures.wait([*closing, *pending])
         for failure in [one.failure() for one in closing]:

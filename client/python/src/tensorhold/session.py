@@ -14,6 +14,7 @@ from typing import Any
 
 from tensorhold._arrays import Array
 from tensorhold._cluster import Cluster
+from tensorhold._fate import Fate
 from tensorhold._heartbeat import keep_alive
 from tensorhold._hyper import Hyper
 from tensorhold._kept_rows import KeptRows
@@ -88,6 +89,8 @@ class WorkerCore:
         self.before_leaving: Callable[[], Awaitable[None]] | None = None
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
         self._on_close: Callable[[], None] = lambda: None
+        self._fate: Fate | None = None
+        """Of the thread that made its last step."""
         self._kept = KeptRows()
         self._refusals = cluster.unsaved.refusals[model.id]
         """Of the client's checkpoints, when it joined."""
@@ -626,6 +629,18 @@ class WorkerCore:
             await self._end(leave, finished, patient)
         if leave and finished:
             self._warn_of_unsent_rows()
+
+    async def _close_at_exit(self, finished: bool) -> None:
+        fate = self._fate
+        crashed = not finished or bool(fate and fate.crashed)
+        if not crashed and fate and fate.unknown and self.edits and (names := self.edits.changes()):
+            logger.warning(
+                'a task of a pool has left a worker of "%s" open: what it has set in %s is stored, '
+                "also if it has failed; use the worker in a with block",
+                self.model.name,
+                ", ".join(list(names)[:5]),
+            )
+        await self.close(finished=finished, patient=False, crashed=crashed)
 
     async def _end(self, leave: bool, finished: bool, patient: bool) -> None:
         self._beat.cancel()

@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from tensorhold._arrays import Array, new_array
+from tensorhold._fate import Fate
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, closing_after, is_crash
 from tensorhold._steps import StepCore, StepRecord
@@ -216,6 +217,7 @@ class Worker(Closing):
 
     def _run(self, step: Coroutine[Any, Any, T]) -> T:
         """Runs a step, or its end. When a signal interrupts it (Ctrl-C), it is withdrawn."""
+        self.core._fate = Fate.here()
         interrupted = threading.Event()
         try:
             return self._loop.run(step, interrupted)

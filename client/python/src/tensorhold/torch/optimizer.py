@@ -592,6 +592,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
         That of rank 0 counts, and the store takes over the values that the parameters have there.
         So a job goes on from its files with `load_state_dict` of module and optimizer.
         """
+        if isinstance(wrapped := vars(self).get("_optimizer"), RemoteOptimizer):
+            wrapped.load_state_dict(state_dict)  # Lightning's wrapper would keep the groups
+            return
         loaded: dict[str, Any] = {}
 
         def take_state(_: object, hooked: dict[str, Any]) -> dict[str, Any]:
