@@ -616,7 +616,7 @@ class WorkerCore:
         self._on_close()
         _, send_local_state = self.cluster.local_state.pop(self, (0, None))
         try:
-            if leave and finished and self.before_leaving is not None:
+            if leave and finished and not crashed and self.before_leaving is not None:
                 await self.before_leaving()
             elif self.edits is not None and self.edits.diloco is not None:
                 crashed = crashed or self.edits.diloco.have_unsent()  # buffers go with those steps
