@@ -10,7 +10,7 @@ from collections.abc import Hashable, Sequence
 from types import FrameType
 from typing import Any
 
-from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
+from torch.optim.lr_scheduler import ConstantLR, LinearLR, LRScheduler, ReduceLROnPlateau
 
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch.resuming import _restore_groups
@@ -75,9 +75,12 @@ class LoadedSchedule:
 
 
 def _activity(schedule: LRScheduler) -> int:
-    """0 before its first step, 1 after its last change of the rates, 2 in between."""
+    """0 before its first step, 1 for a warm-up that is over, else 2."""
     steps = getattr(schedule, "last_epoch", 1)
-    return 0 if steps <= 0 else 1 if steps >= getattr(schedule, "total_iters", math.inf) else 2
+    rises = isinstance(schedule, ConstantLR) or (
+        isinstance(schedule, LinearLR) and schedule.start_factor < schedule.end_factor
+    )
+    return 0 if steps <= 0 else 1 if rises and steps >= vars(schedule)["total_iters"] else 2
 
 
 def _rates(groups: Groups) -> list[float]:
@@ -89,11 +92,14 @@ def _began_alike(schedule: LRScheduler, groups: Groups) -> bool:
     if inner := getattr(schedule, "_schedulers", None):  # OneCycleLR replaces the others' base
         return any(_began_alike(one, groups) for one in inner)
     if isinstance(schedule, ReduceLROnPlateau):  # which notes no base rates
-        bases = (float(group.get("initial_lr") or group["lr"]) for group in groups)
-        each = zip(bases, schedule.get_last_lr(), schedule.min_lrs, strict=False)
+        each = zip(groups, schedule.get_last_lr(), schedule.min_lrs, strict=False)
         return all(
-            rate == least or _is_reduced(first, float(rate), schedule.factor)
-            for first, rate, least in each
+            rate == least
+            or any(
+                _is_reduced(float(group.get(key, 0)), float(rate), schedule.factor)
+                for key in ("lr", "initial_lr")
+            )
+            for group, rate, least in each
         )
     pairs = zip(getattr(schedule, "base_lrs", ()), groups, strict=False)
     return all(math.isclose(base, group.get("initial_lr", base)) for base, group in pairs)

@@ -15,6 +15,7 @@ import torch
 from torch.amp.grad_scaler import OptState
 
 from tensorhold import aio
+from tensorhold._fate import Fate
 from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.model import Model
 from tensorhold.torch._buffers import Buffers
@@ -361,6 +362,7 @@ class DiLoCo:
         if self._accumulates():
             self._unsent_samples += counted
             return None
+        self._worker.core._fate = Fate.here()
         _warn_of_accumulation()
         if self._worker.core.closed:
             self._warn_of_unsent("its worker is closed; make a new DiLoCo with the next one")

@@ -11,6 +11,7 @@ import io.tensorhold.server.shard.metadata.ModelSteps;
 import io.tensorhold.server.shard.metadata.RankProgress;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushSink;
+import io.tensorhold.wire.StepNeeds;
 
 /**
  * The whole steps that a shard of an ASP or BSP fork has from its parent, beyond those of all
@@ -21,7 +22,8 @@ import io.tensorhold.server.training.sink.PushSink;
  * parent. The leader logs the repeated steps without their gradients, so they are counted like any
  * others.
  *
- * <p>Under BSP the claim closes them, so that they are duplicates, as in the parent.
+ * <p>Under BSP the claim closes them, so that they are duplicates, as in the parent. Not if steps
+ * have factors: a version keeps none, and the other shards could not follow.
  *
  * <p>Not for SSP: there a claim also moves a rank past steps that it has never made.
  */
@@ -73,7 +75,9 @@ final class ForkedSteps {
         && switch (spec.getConsistency()) {
           case ASP -> rank < spec.getMadeStepsCount();
           case BSP ->
-              spec.getDurability() != Durability.CHECKPOINTED && spec.getMadeStepsCount() > 0;
+              spec.getDurability() != Durability.CHECKPOINTED
+                  && spec.getMadeStepsCount() > 0
+                  && !StepNeeds.of(spec).any();
           default -> false;
         };
   }
