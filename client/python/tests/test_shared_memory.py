@@ -101,6 +101,26 @@ def test_tensors_with_short_last_blocks_come_each_time(server, name, moved, code
     assert moved["read"] > 3 * len(pushed) * value.nbytes // 2
 
 
+@pytest.mark.parametrize("consistency", ["asp", "bsp"])
+@pytest.mark.parametrize("codec", ["f32", "bf16"])
+def test_updated_values_take_the_slots_of_gradients_if_they_fit(
+    server, name, moved, consistency, codec
+):
+    gradient = (np.arange(ELEMENTS - 7) % 251).astype(np.float32)  # bf16 has them exactly
+    updated = np.zeros_like(gradient)
+    sgd = tensorhold.Optimizer("sgd", {"lr": 1})
+    with tensorhold.connect(server.address) as client:
+        client.create_model(name, {"w": updated}, optimizer=sgd, consistency=consistency, workers=1)
+        memory = slots_of(client, server.address)._memory
+        with client.join(name, 0, 1, gradients=tensorhold.GradientCodec(codec)) as worker:
+            for step in 1, 2, 3:
+                worker.step_and_pull({"w": gradient}, {"w": updated})
+                np.testing.assert_array_equal(updated, -step * gradient)
+        assert moved["read"] > gradient.nbytes if codec == "f32" else moved["read"] == 0
+        assert memory is not None
+        assert (memory.taken, memory.lost) == (0, 0)
+
+
 def test_without_such_memory_the_socket_does_it_all(server, name, moved, monkeypatch):
     monkeypatch.setattr(_shared, "FOLDER", Path("/nowhere"))
     with tensorhold.connect(server.address) as client:

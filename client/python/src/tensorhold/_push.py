@@ -22,7 +22,7 @@ from tensorhold._calls import (
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._loop import LoopThread, uninterrupted
 from tensorhold._loop_call import COPIED_BYTES
-from tensorhold._shared import SharedSlots, Slot
+from tensorhold._shared import HeldSlots
 from tensorhold._sockets import Piece
 from tensorhold._waits import StepWaits
 from tensorhold.errors import TensorholdError, error, of_status
@@ -37,10 +37,6 @@ Answer = data_pb2.PushResponse | TensorholdError
 
 SEND_AGAIN = "send-again"
 """Detail of a refusal with which a server asks for a single push again, on the same call."""
-
-SLOT_SECONDS = 0.05
-"""How long a push waits for shared memory that the answer of an earlier one frees. That costs less
-than the socket. Answers of steps that wait for other ranks may take any time."""
 
 SMALL_BYTES, SMALL_PUSHES = 64 << 10, 32
 """So many pushes with at most such a payload share a write to the socket, and take no shared
@@ -78,6 +74,8 @@ class Push:
         """Of a CHECKPOINTED model: a retry names a term that was not known when it was made."""
         self.waits: StepWaits | None = None
         """Of a step whose acknowledgement waits for other ranks."""
+        self.urgent = False
+        """Whether it is of a step that can come too late, or is only answered as a whole."""
         self.expiry: asyncio.TimerHandle | asyncio.Task[None] | None = None
         self.written = False
         """Whether it was ever given to a stream."""
@@ -91,23 +89,18 @@ class Push:
         """Its pieces. Completes the header: checksums are computed right before they are sent."""
         raise NotImplementedError
 
-    def encoded(self, slots: SharedSlots | None, held: dict[int, Slot]) -> Sequence[Piece]:
-        """The pieces of its message, for a thread that has registered with `use`.
-
-        Args:
-            slots: of memory shared with the server.
-            held: slots of pushes that are not answered, by their numbers.
-        """
+    def encoded(self, held: HeldSlots) -> Sequence[Piece]:
+        """The pieces of its message, for a thread that has registered with `use`."""
         payload = self.payload()
         slot = None
-        if slots is not None and self.nbytes > SMALL_BYTES:
+        if self.nbytes > SMALL_BYTES:
             in_thread = not LoopThread.runs_here()  # the loop would wait for itself
-            patience = SLOT_SECONDS if held and self.waits is None and in_thread else 0
-            slot = slots.take(self.nbytes, another=bool(held), patience=patience)
+            slot = held.take(self.header.seq, self.nbytes, waits=in_thread and not self.urgent)
+        if self.updated is not None:
+            self.header.answer_in_room = slot is not None
         if slot is None:
             self.header.ClearField("room")
             return [frame_prefix(self.header, self.nbytes), *payload]
-        held[self.header.seq] = slot
         slot.write(payload)
         self.header.room.CopyFrom(slot.room(self.nbytes))
         return [frame_prefix(self.header, 0)]
@@ -135,12 +128,12 @@ class Push:
 
 
 def _send(
-    pushes: Sequence[Push], slots: SharedSlots | None, held: dict[int, Slot], send: Send
+    pushes: Sequence[Push], held: HeldSlots, send: Send
 ) -> None:
     """Encodes and sends pushes at once, but for those that were withdrawn."""
     used = [push for push in pushes if push.use()]
     try:
-        send([push.encoded(slots, held) for push in used])
+        send([push.encoded(held) for push in used])
     finally:
         for push in used:
             push.release()
@@ -270,16 +263,15 @@ class PushStream:
     async def _send_to(self, leader: str) -> None:
         with_blocks = self._method == PUSH_PULL
         kind: Callable[[], Any] = data_pb2.PushPullHeader if with_blocks else data_pb2.PushResponse
-        receive = self._receive if with_blocks else None
+        held = HeldSlots(self._cluster.transport.slots(leader))
+        receive = partial(self._receive, held) if with_blocks else None
         # One stream keeps all pushes in order, so the first ones choose how it is served.
         small = self._method == PUSH_ROWS and all(
             push.nbytes <= COPIED_BYTES for push in self._unacked.values()
         )
         call = self._cluster.transport.call(leader, self._method, kind, receive, small=small)
         self._call = call
-        held: dict[int, Slot] = {}
-        send = partial(self._write, call, self._cluster.transport.slots(leader), held)
-        writer = asyncio.get_running_loop().create_task(send())
+        writer = asyncio.get_running_loop().create_task(self._write(call, held))
         answers = self._cluster.answers(
             call, leader, lambda: [self._shard] if self._unacked else []
         )
@@ -288,8 +280,7 @@ class PushStream:
                 async for header in answers:
                     ack = header.ack if with_blocks else header
                     self._take(ack)
-                    if (slot := held.pop(ack.seq, None)) is not None:
-                        slot.end()
+                    held.answered(ack.seq)
             raise error("UNAVAILABLE", "the server ended the stream")
         finally:
             self._call = None
@@ -297,23 +288,17 @@ class PushStream:
             await uninterrupted(asyncio.wait([writer]))
             for push in self._unacked.values():
                 push.taken = push.written  # whatever becomes of the next attempt
-            for slot in held.values():
-                slot.end(lost=True)
+            held.lose()
             withdrawn, self._withdrawn = self._withdrawn, []
             for push, why in withdrawn:  # the call's threads have ended
                 push.end(why)
 
-    async def _write(
-        self,
-        call: Call[Any],
-        slots: SharedSlots | None,
-        held: dict[int, Slot],
-    ) -> None:
+    async def _write(self, call: Call[Any], held: HeldSlots) -> None:
         self._unsent = collections.deque(self._unacked)
         while True:
             self._wake.clear()
             while pushes := self._next():
-                await call.write(partial(_send, pushes, slots, held))
+                await call.write(partial(_send, pushes, held))
             await self._wake.wait()
 
     def _next(self) -> list[Push]:
@@ -333,9 +318,11 @@ class PushStream:
             self._unsent.popleft()
         return pushes
 
-    def _receive(self, header: data_pb2.PushPullHeader, fill: Fill) -> None:
+    def _receive(self, held: HeldSlots, header: data_pb2.PushPullHeader, fill: Fill) -> None:
         """Receives the blocks of an answer, in a thread of the call."""
         push = self._unacked.get(header.ack.seq)
+        if header.in_room:
+            fill = held.slot_of(header.ack.seq).read
         if push is None or push.updated is None or not header.blocks or not push.use():
             for block in header.blocks:
                 fill(memoryview(bytearray(block.payload_bytes)))

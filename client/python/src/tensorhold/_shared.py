@@ -16,7 +16,7 @@ import secrets
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sized
 from pathlib import Path
 
 import numpy as np
@@ -39,6 +39,8 @@ SPACE_BYTES = 8 * CHUNKS * CHUNK_BYTES
 """What has to be free: PyTorch's DataLoader ends with a bus error where it finds too little."""
 PAUSE_SECONDS = 1.0
 """Between two attempts to share memory."""
+SLOT_SECONDS = 0.05
+"""How long a push waits for the answer that frees a slot. That costs less than the socket."""
 
 
 class _Memory:
@@ -87,6 +89,7 @@ class Slot:
         """Copies pieces into it, one after another."""
         for piece in pieces:
             np.copyto(self._next(piece.nbytes), np.frombuffer(piece, np.uint8))
+        self._at = self._offset  # an answer may replace them
 
     def read(self, target: memoryview) -> None:
         """Fills a view with the next bytes."""
@@ -137,18 +140,19 @@ class SharedSlots:
                     work.start()
             return self._memory is not None
 
-    def take(self, nbytes: int, *, another: bool = False, patience: float = 0) -> Slot | None:
+    def take(self, nbytes: int, *, another: bool | Sized = False, patience: float = 0) -> Slot | None:
         """Allocates a slot; None if none is free.
 
         Args:
-            another: the caller has one already: half of the memory is for callers without.
+            another: whether the caller has one already, or those that it has, which may end while
+                it waits: half of the memory is for callers without.
             patience: seconds to wait for one.
         """
         if nbytes < LEAST_BYTES or not self.ready():
             return None
         ends = time.monotonic() + patience
         with self._lock:
-            while (slot := self._take(-(-nbytes // CHUNK_BYTES), another)) is None:
+            while (slot := self._take(-(-nbytes // CHUNK_BYTES), bool(another))) is None:
                 left = ends - time.monotonic()
                 if left <= 0 or self._memory is None:
                     break
@@ -201,6 +205,46 @@ class SharedSlots:
             memory, self._memory = self._memory, None
         if memory is not None:
             memory.connection.close()
+
+
+class HeldSlots:
+    """The slots of one call's pushes that are not answered, by their numbers.
+
+    Args:
+        slots: None: the server is on another host.
+    """
+
+    def __init__(self, slots: SharedSlots | None) -> None:
+        self._slots = slots
+        self._held: dict[int, Slot] = {}
+        self._stalled = False
+        """Whether a push has waited in vain since the last answer: a rank may be late."""
+
+    def take(self, seq: int, nbytes: int, *, waits: bool) -> Slot | None:
+        """A slot for a push; None: it takes the socket."""
+        if self._slots is None:
+            return None
+        patience = SLOT_SECONDS if waits and self._held and not self._stalled else 0
+        slot = self._slots.take(nbytes, another=self._held, patience=patience)
+        if slot is not None:
+            self._held[seq] = slot
+        elif patience:
+            self._stalled = True
+        return slot
+
+    def slot_of(self, seq: int) -> Slot:
+        return self._held[seq]
+
+    def answered(self, seq: int) -> None:
+        """Frees the slot of a push, if it has one."""
+        if (slot := self._held.pop(seq, None)) is not None:
+            self._stalled = False
+            slot.end()
+
+    def lose(self) -> None:
+        """The call has ended; the server may still use the slots."""
+        for slot in self._held.values():
+            slot.end(lost=True)
 
 
 def _share(

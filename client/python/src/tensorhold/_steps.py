@@ -74,6 +74,12 @@ def _codec_of_all(model: Model, targets: Mapping[str, Array]) -> Codec:
     return NATIVE[dtypes.pop()]
 
 
+def _answered_in_turn(model: Model) -> bool:
+    """Whether each message of a step is answered without later ones, however late it comes."""
+    timed = model.spec.on_straggler in (types_pb2.PROCEED, types_pb2.FAIL)
+    return model.consistency == "asp" or (model.consistency == "bsp" and not timed)
+
+
 def _receivers(plan: StepPlan, targets: Mapping[str, Array]) -> dict[str, Array]:
     """The arrays that updated values are received into: the targets, or contiguous copies."""
     stepped = {parameter.id for bucket in plan.buckets for parameter in bucket}
@@ -398,7 +404,7 @@ class StepCore:
     ) -> Coroutine[Any, Any, list[data_pb2.PushResponse]]:
         self._pushes += pushes
         for push in pushes:
-            push.waits = self._waits
+            push.waits, push.urgent = self._waits, not _answered_in_turn(self._model)
         return self._session.send(self._model, pushes, again=again)
 
     async def run(self) -> None:

@@ -16,6 +16,7 @@ import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.ClusterGrpc;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Durability;
+import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.PullRowsRequest;
@@ -39,6 +40,7 @@ import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.Random;
 import java.util.Set;
 import java.util.concurrent.atomic.AtomicReference;
@@ -165,6 +167,37 @@ class SharedMemoryTest {
       }
     }
     assertThat(Path.of("/dev/shm", name)).doesNotExist();
+  }
+
+  @Test
+  void valuesOfStepsReplaceTheirGradientsInTheSlots() {
+    float[] gradient = new float[5 << 20];
+    float[] updated = new float[gradient.length];
+    float[] expected = new float[gradient.length];
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName("trained");
+    spec.getOptimizerBuilder().setKind("sgd").putHyper("lr", 1);
+    spec.addParametersBuilder().setName("w").setDtype(DType.F32).addDims(gradient.length);
+    try (TensorholdClient own = server.connect();
+        Session session = own.openSession("steps")) {
+      ModelHandle trained = own.create(spec.build());
+      Parameter w = trained.parameter("w");
+      untilShared(own, trained);
+      for (int step = 1; step <= 3; step++) {
+        for (int i = 0; i < gradient.length; i++) {
+          gradient[i] = i % (250 + step);
+          expected[i] -= gradient[i];
+        }
+        session
+            .stepAndPull(
+                trained,
+                step,
+                0,
+                Map.of(w, MemorySegment.ofArray(gradient)),
+                Map.of(w, MemorySegment.ofArray(updated)))
+            .join();
+        assertThat(Arrays.mismatch(updated, expected)).isEqualTo(-1);
+      }
+    }
   }
 
   /** Sixteen MiB as stored, and a thousand blocks, are what one answer is made of at most. */

@@ -214,6 +214,9 @@ final class BlockMessage extends PushMessage {
             .setExpectTerm(expectedTerm)
             .setAttempt(step.repetition().attempt())
             .setOpenStep(step.open());
-    return (room == null ? sent : sent.setRoom(room)).build();
+    if (room != null) {
+      sent.setRoom(room).setAnswerInRoom(step.updated() != null);
+    }
+    return sent.build();
   }
 }

@@ -280,8 +280,34 @@ final class PushStream extends ReopenedStream<Frame<Message>, Object> {
       return;
     }
     try (Frame<PushPullHeader> frame = (Frame<PushPullHeader>) answer) {
-      answered(from, frame.header().getAck(), frame);
+      if (frame.header().getInRoom() == 0) {
+        answered(from, frame.header().getAck(), frame);
+      } else {
+        answeredInSlot(from, frame.header());
+      }
     }
+  }
+
+  /** Ends a message whose values have replaced its payload in shared memory. */
+  private void answeredInSlot(int from, PushPullHeader header) {
+    PushMessage message;
+    SharedSlots.Slot slot;
+    synchronized (this) {
+      slot = from == generation ? slots.remove(header.getAck().getSeq()) : null;
+      if (slot == null) {
+        return; // lost with its call; the message is on its way again
+      }
+      attempt = 0;
+      progressAt = System.nanoTime();
+      message = remove(header.getAck().getSeq(), false);
+    }
+    try (var values =
+        Frame.lying(header, slot.memory().asSlice(0, header.getInRoom()), slot::free)) {
+      if (message != null) {
+        message.end(header.getAck(), null, values);
+      }
+    }
+    sendBoth();
   }
 
   private void answered(int from, PushResponse ack, @Nullable Frame<PushPullHeader> values) {

@@ -26,14 +26,13 @@ public final class VectorFloats {
 
     @Override
     public int firstNonFinite(MemorySegment encoded, long offset, int n) {
-      int i = 0;
-      for (; i < F.loopBound(n); i += LANES) {
-        IntVector exponent =
-            VectorLanes.ints(encoded, offset + 4L * i).and(LittleEndian.F32_EXPONENT);
-        if (exponent.compare(VectorOperators.EQ, LittleEndian.F32_EXPONENT).anyTrue()) {
-          break;
-        }
+      // No exit from the loop, so that it is unrolled: nearly all payloads are finite.
+      int bound = F.loopBound(n);
+      IntVector highest = IntVector.zero(VectorLanes.I);
+      for (long at = offset; at < offset + 4L * bound; at += 4L * LANES) {
+        highest = highest.max(VectorLanes.ints(encoded, at).and(LittleEndian.F32_EXPONENT));
       }
+      int i = highest.compare(VectorOperators.EQ, LittleEndian.F32_EXPONENT).anyTrue() ? 0 : bound;
       int found = super.firstNonFinite(encoded, offset + 4L * i, n - i);
       return found < 0 ? -1 : i + found;
     }

@@ -6,6 +6,7 @@ import io.tensorhold.proto.v1.IdentityLimits;
 import io.tensorhold.proto.v1.PullHeader;
 import io.tensorhold.proto.v1.PullRowsHeader;
 import io.tensorhold.proto.v1.PushHeader;
+import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.proto.v1.PushRowsHeader;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.rpc.call.CallerLimits;
@@ -206,6 +207,7 @@ final class IdentityUsage {
         switch (frame.header()) {
           case PushHeader push -> push.getRoom().getBytes();
           case PushRowsHeader push -> push.getRoom().getBytes();
+          case PushPullHeader updated -> updated.getInRoom();
           case PullHeader pull -> pull.getInRoom();
           case PullRowsHeader pull -> pull.getInRoom();
           default -> 0;

@@ -7,6 +7,7 @@ import io.tensorhold.proto.v1.PullRequest;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.proto.v1.PushResponse;
+import io.tensorhold.proto.v1.Room;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.lookup.CachedModel;
 import io.tensorhold.server.rpc.call.CallHeap;
@@ -15,6 +16,7 @@ import io.tensorhold.server.rpc.call.FrameWindow;
 import io.tensorhold.server.rpc.call.FrameWindow.Response;
 import io.tensorhold.server.rpc.call.SendWindow;
 import io.tensorhold.server.rpc.call.ServiceContext;
+import io.tensorhold.server.rpc.call.SharedMemories;
 import io.tensorhold.server.rpc.check.BlockChecks;
 import io.tensorhold.server.rpc.check.RequestChecks;
 import io.tensorhold.server.rpc.pull.BlockBatch;
@@ -199,8 +201,26 @@ public final class PushPullStream extends PushStream<PushHeader> {
       return Response.of(header.setAck(failed(next.ack, e)).build());
     }
     server.traffic().addPulled(blocks.bytes(), false);
-    return new Response<>(
-        header.addAllBlocks(blocks.headers()).build(), blocks.pieces(), blocks::release);
+    header.addAllBlocks(blocks.headers());
+    if (push.getAnswerInRoom() && copied(blocks, push.getRoom())) {
+      header.setInRoom((int) blocks.bytes());
+      blocks.release();
+      return Response.of(header.build());
+    }
+    return new Response<>(header.build(), blocks.pieces(), blocks::release);
+  }
+
+  /** Copies blocks into a slot, if they fit and its memory is still shared. */
+  private boolean copied(BlockBatch blocks, Room room) {
+    if (blocks.bytes() > room.getBytes()) {
+      return false;
+    }
+    try (SharedMemories.Held slot = server.memory().hold(room)) {
+      Frame.copy(blocks.pieces(), slot.memory());
+      return true;
+    } catch (Refusal notShared) {
+      return false;
+    }
   }
 
   private PushResponse failed(PushResponse ack, Throwable why) {

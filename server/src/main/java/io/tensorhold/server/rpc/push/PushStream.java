@@ -7,6 +7,7 @@ import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushResponse;
+import io.tensorhold.proto.v1.Room;
 import io.tensorhold.server.base.DurationHistogram;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Refusal;
@@ -224,12 +225,23 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   }
 
   private static PushHeader envelope(PushHeader push) {
-    return PushHeader.newBuilder()
-        .setSession(push.getSession())
-        .setSeq(push.getSeq())
-        .setShard(push.getShard())
-        .setPullCodecValue(push.getPullCodecValue())
-        .build();
+    PushHeader.Builder bare =
+        PushHeader.newBuilder()
+            .setSession(push.getSession())
+            .setSeq(push.getSeq())
+            .setShard(push.getShard())
+            .setPullCodecValue(push.getPullCodecValue());
+    if (push.getAnswerInRoom()) {
+      Room slot =
+          push.getRoom(); // field by field: unknown ones would take heap that is not counted
+      bare.setAnswerInRoom(true)
+          .setRoom(
+              Room.newBuilder()
+                  .setMemory(slot.getMemory())
+                  .setOffset(slot.getOffset())
+                  .setBytes(slot.getBytes()));
+    }
+    return bare.build();
   }
 
   /** The fields of a header that its acknowledgement needs, kept in 12 bytes for each block. */
