@@ -306,7 +306,7 @@ final class SspBarrier {
    * new rank begins beside the one that came furthest: the others would wait for all their steps.
    */
   private static long restoredBase(ModelSpec spec, int rank) {
-    if (spec.getWorkers() > 0 || rank < spec.getMadeStepsCount()) {
+    if (spec.getWorkers() > 0 || made(spec, rank) > 0) {
       return made(spec, rank);
     }
     long furthest = spec.getMadeStepsList().stream().reduce(0L, Math::max);

@@ -120,6 +120,14 @@ class StepsTest {
     assertThat(metadata.steps.get(MODEL).ranks().get(0)).isEqualTo(new RankProgress(5, 2, 2));
   }
 
+  @Test
+  void shardWithNothingOfAStepCallsNoRankLateThatHasNothingForIt() {
+    assertThat(metadata.apply(new Command.Claim(MODEL, 1, 9, true, 0))).isEqualTo(Outcome.APPLIED);
+    assertThat(push(5, StepParts.together(MODEL, 1, 0))).isNull();
+    assertThat(push(9, StepParts.together(MODEL, 1, 1))).isEqualTo(Outcome.DUPLICATE);
+    assertThat(push(9, StepParts.together(MODEL, 1, 1), List.of(0))).isEqualTo(Outcome.CLOSED);
+  }
+
   private Outcome claim(int rank, long session, long base) {
     return metadata.apply(new Command.Claim(MODEL, rank, session, false, base));
   }

@@ -308,6 +308,12 @@ class SspBarrierTest {
   }
 
   @Test
+  void rankThatNoWorkerHadBeforeAForkBeginsBesideTheOthers() {
+    ModelSpec any = TWO_WORKERS.toBuilder().clearWorkers().addMadeSteps(0).addMadeSteps(20).build();
+    assertThat(SspBarrier.base(any, 0, Map.of(), workers(0))).isEqualTo(20);
+  }
+
+  @Test
   void ranksOfARestoredModelThatAreFarApartMakeAllTheirSteps() {
     ModelSpec restored = TWO_WORKERS.toBuilder().addMadeSteps(20).addMadeSteps(5).build();
     Map<Integer, RankProgress> ranks = Map.of(0, new RankProgress(1, 0, 20));

@@ -163,6 +163,12 @@ public final class ModelSteps {
           ? Outcome.CLOSED
           : !step.numbered() && own.contents.hasAll(push) ? Outcome.DUPLICATE : Outcome.CONFLICT;
     }
+    if (step.step() == closed.latest()
+        && members == null
+        && !step.numbered()
+        && !step.hasContent(push)) {
+      return Outcome.DUPLICATE; // the step has nothing here: other shards know who is in it
+    }
     // What it had sent before it was started again may have completed the step.
     return ofMember(step, message);
   }

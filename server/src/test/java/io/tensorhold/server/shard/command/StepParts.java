@@ -18,6 +18,11 @@ public final class StepParts {
     return of(model, step, part, parts, false, rank, crc, false);
   }
 
+  /** The only message of a rank in a step that ranks make together. */
+  public static StepPart together(long model, long step, int rank) {
+    return of(model, step, 0, 1, true, rank, 0, false);
+  }
+
   private static StepPart of(
       long model,
       long step,
