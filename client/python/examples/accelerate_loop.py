@@ -21,7 +21,8 @@ def train(servers, epochs):
     rank, workers = accelerator.process_index, accelerator.num_processes
     set_seed(0)
     net = torch.nn.Sequential(torch.nn.Linear(64, 128), torch.nn.ReLU(), torch.nn.Linear(128, 10))
-    net.to(accelerator.device)
+    # Without DistributedDataParallel, since the store averages gradients. The module still trains.
+    net = accelerator.prepare_model(net, evaluation_mode=True)
     x, y = load_digits(return_X_y=True)
     data = TensorDataset(torch.tensor(x, dtype=torch.float32) / 16, torch.tensor(y))
     loader = DataLoader(data, batch_size=32, shuffle=True, drop_last=True)
@@ -34,7 +35,6 @@ def train(servers, epochs):
             optimizer = th.RemoteOptimizer(net, worker)
             steps = epochs * len(loader) // 2
             schedule = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, steps)
-            # Without the module: the store averages gradients, not DistributedDataParallel.
             loader, optimizer, schedule = accelerator.prepare(loader, optimizer, schedule)
             for _ in range(epochs):
                 for inputs, labels in loader:

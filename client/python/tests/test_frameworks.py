@@ -79,6 +79,13 @@ def test_accelerate(example, server, torch_optim):
     assert losses == pytest.approx(train(server.address, 2), rel=1e-3)
 
 
+def test_accelerate_saves_the_weights_of_the_example(example, server, monkeypatch, tmp_path):
+    accelerate = pytest.importorskip("accelerate")
+    monkeypatch.setattr(accelerate.Accelerator, "print", lambda own, _: own.save_state(tmp_path))
+    example("accelerate_loop").train(server.address, 1)
+    assert {"model.safetensors", "optimizer.bin"} <= {one.name for one in tmp_path.iterdir()}
+
+
 def test_two_workers_of_accelerate(example, server, quick_start, capfd):
     accelerate = pytest.importorskip("accelerate")
     train = example("accelerate_loop").train

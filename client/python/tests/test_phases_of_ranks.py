@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import copy
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import torch
 from test_habits import PLAIN
+from test_quorum import diloco, line, lower
 from torch import nn
 
 from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module, pull_state_dict
@@ -96,3 +98,32 @@ def test_buffers_beside_a_replaced_parameter_are_refreshed(client, name):
         client.push(name, {"1.running_var": torch.full([1], 7.0).numpy()})
         RemoteOptimizer(net, worker)
         assert (net[1].weight.item(), net[1].running_var.item()) == (3, 7)
+
+
+def test_an_ssp_rank_that_is_ahead_keeps_a_loaded_layer_through_its_phases(client, name):
+    net = nn.Sequential(line(), line().requires_grad_(False))
+    options = {"consistency": "ssp", "workers": 2, "staleness": 5}
+    create_from_module(client, name, net, optimizer=PLAIN, **options)
+    with client.join(name, 1, 2) as worker:
+        RemoteOptimizer(net, worker)
+        net[1].weight.fill_(7)
+        for _ in range(3):
+            RemoteOptimizer(net, worker).step()
+            assert net[1].weight == 7
+
+
+def test_a_rank_with_fewer_batches_ends_its_dilocos_in_the_order_of_the_others(client, name):
+    options = {"consistency": "bsp", "workers": 2, "on_straggler": "fail"}
+    create_from_module(client, name, nn.Sequential(line(), line()), optimizer=PLAIN, **options)
+
+    def train(rank: int, batches: int) -> None:
+        net = nn.Sequential(line(), line())
+        with client.join(name, rank, 2) as worker:
+            generator, critic = diloco(net[0], worker, 2), diloco(net[1], worker, 2)
+            for _ in range(batches):
+                lower(critic, 2)
+                lower(generator)
+
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(train, (0, 1), (3, 4)))
+    assert [one.item() for one in client.pull(name).values()] == [-3.5, -7]

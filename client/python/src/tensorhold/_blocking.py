@@ -14,7 +14,8 @@ import numpy as np
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, Started
 from tensorhold._session import SessionCore, Terms
-from tensorhold._threads import closes
+from tensorhold._threads import closes, in_io_thread
+from tensorhold._trainers import after_push, before_push, trainers
 from tensorhold.errors import TensorholdError
 from tensorhold.model import Model, codec_of
 from tensorhold.tables import Table
@@ -107,7 +108,18 @@ class Session(Closing):
         """Begins a push as `Client.push` makes it; the arrays must stay unchanged till it ends."""
         asked = None if codec is None else codec_of(codec)
         parts = self.core.parts(model, values, index or {}, asked)
-        return self._begin(self.core.push(model, operation, parts))
+        cluster = self.core.cluster
+        if not trainers(cluster, model.id):
+            return self._begin(self.core.push(model, operation, parts))
+        if not in_io_thread():  # here, or later pushes of the session could overtake this one
+            self._loop.run(before_push(cluster, model, values))
+        given, sliced = dict(values), set(index or ())
+
+        async def push() -> None:
+            await self.core.push(model, operation, parts)
+            await after_push(cluster, model, given, operation, sliced)
+
+        return self._begin(push())
 
     def push_rows(
         self,

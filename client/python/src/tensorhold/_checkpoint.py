@@ -7,6 +7,7 @@ import logging
 
 from tensorhold._cluster import Cluster
 from tensorhold._loop import all_ended
+from tensorhold._trainers import before_saving
 from tensorhold.errors import StaleError, TensorholdError
 from tensorhold.v1 import data_pb2
 
@@ -19,7 +20,7 @@ async def checkpoint(cluster: Cluster, model_id: int, catalog_index: int) -> int
     Raises:
         StaleError: OVERLAY_LOST, a leader was lost since this client's last pushes.
     """
-    await cluster.send_local_state(model_id)
+    await before_saving(cluster, model_id)
 
     async def save(shard: int) -> int:
         pushes = cluster.unsaved.of(model_id, shard)

@@ -293,12 +293,6 @@ class Cluster:
                 if not named:
                     await attempts.after(failure)
 
-    async def send_local_state(self, model_id: int) -> None:
-        """Sends what workers of this process have changed of a model, before it is saved."""
-        for of_model, send in list(self.local_state.values()):
-            if of_model == model_id:
-                await send()
-
     async def close(self) -> None:
         for lease in self.leases:
             lease.cancel()

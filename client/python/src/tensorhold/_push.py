@@ -127,9 +127,7 @@ class Push:
         self.done(self)
 
 
-def _send(
-    pushes: Sequence[Push], held: HeldSlots, send: Send
-) -> None:
+def _send(pushes: Sequence[Push], held: HeldSlots, send: Send) -> None:
     """Encodes and sends pushes at once, but for those that were withdrawn."""
     used = [push for push in pushes if push.use()]
     try:

@@ -140,7 +140,9 @@ class SharedSlots:
                     work.start()
             return self._memory is not None
 
-    def take(self, nbytes: int, *, another: bool | Sized = False, patience: float = 0) -> Slot | None:
+    def take(
+        self, nbytes: int, *, another: bool | Sized = False, patience: float = 0
+    ) -> Slot | None:
         """Allocates a slot; None if none is free.
 
         Args:

@@ -24,7 +24,7 @@ from tensorhold._checkpoint import checkpoint
 from tensorhold._cluster import Cluster
 from tensorhold._existing import require_same
 from tensorhold._hyper import Hyper
-from tensorhold._loop import LoopThread, is_crash
+from tensorhold._loop import is_crash
 from tensorhold._map import MAP_SECONDS
 from tensorhold._rows import Keys, RowStream, pending_key, pull_rows, row_of
 from tensorhold._scan import RowScan, export
@@ -33,6 +33,7 @@ from tensorhold._specs import enum_of, parameter_specs
 from tensorhold._successor import Successor
 from tensorhold._tensors import pull_slice, pull_tensors, updated_arrays
 from tensorhold._token import Token
+from tensorhold._trainers import REPLACEABLE, after_push, before_push, send_unsent
 from tensorhold.errors import ExistsError, TensorholdError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor, codec_of
 from tensorhold.serving import ModelSnapshot, ServingCopy
@@ -336,7 +337,15 @@ class AsyncClient:
         known = await self._known(model)
         session = await self.own_session()
         asked = None if codec is None else codec_of(codec)
-        await session.push(known, operation, session.parts(known, values, index or {}, asked))
+        parts = session.parts(known, values, index or {}, asked)
+        await before_push(self.cluster, known, values)
+        await session.push(known, operation, parts)
+        await after_push(self.cluster, known, values, operation, index or ())
+
+    async def _assign(self, model: Model, values: Mapping[str, Array]) -> None:
+        """Pushes tensors for a caller that sees to the process's trainers itself."""
+        session = await self.own_session()
+        await session.push(model, "assign", session.parts(model, values, {}, None))
 
     async def push_pull(
         self,
@@ -354,7 +363,9 @@ class AsyncClient:
         parts = session.parts(known, values, {}, asked)
         into = updated_arrays(known, values, out or {})
         places = {known[name].id: memory_of(array) for name, array in into.items()}
+        await before_push(self.cluster, known, values)
         await session.push(known, operation, parts, session.updated_into(known, places))
+        await after_push(self.cluster, known, values, operation)
         fill_aliases(known, into)
         return into
 
@@ -501,9 +512,8 @@ class AsyncClient:
         known = await self._known(model)
         if known.consistency == "quorum":  # what others pull must not make its gradients on time
             known = Model(known.message, known.shard_count)
-        for cluster in self._with_other_clients():  # the rank may be taken from a worker here
-            with contextlib.suppress(TensorholdError):
-                await cluster.send_local_state(known.id)
+        with contextlib.suppress(TensorholdError):  # the rank may be taken from a worker here
+            await send_unsent(self.cluster, known.id, REPLACEABLE)
         worker = await WorkerCore.join(
             self.cluster,
             known,
@@ -520,16 +530,6 @@ class AsyncClient:
 
     def _forget_closed(self) -> None:
         self._workers = [one for one in self._workers if not one.closed]
-
-    def _with_other_clients(self) -> set[Cluster]:
-        """Its connections to the cluster, and those of this process's other open workers."""
-        others = (
-            one.cluster
-            for one, thread in LoopThread.to_close.copy().items()
-            if isinstance(one, WorkerCore) and thread.is_current()
-        )
-        own = self.cluster.map.latest.cluster_id
-        return {self.cluster, *(one for one in others if one.map.latest.cluster_id == own)}
 
 
 __all__ = ["AsyncClient", "connect"]

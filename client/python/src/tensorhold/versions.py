@@ -23,6 +23,7 @@ from tensorhold._layout import BACKUP_VERSION
 from tensorhold._loop import LoopThread
 from tensorhold._pull import BlockPull, Key, Target
 from tensorhold._sealed import made_steps
+from tensorhold._trainers import before_saving
 from tensorhold.codecs import Codec
 from tensorhold.engine_folder import Engine, EngineFolder
 from tensorhold.errors import TensorholdError, _similar, error
@@ -101,7 +102,7 @@ class AsyncVersions:
 
     async def seal(self, name: str) -> Version:
         """Names the present state of the model; see `Versions.seal`."""
-        await self._cluster.send_local_state(self.model.id)
+        await before_saving(self._cluster, self.model.id)
         request = versions_pb2.SealVersionRequest(model_id=self.model.id, name=name, nonce=nonce())
         sealed = await self._cluster.catalog(
             "Versions/SealVersion", request, versions_pb2.Version, CALL_SECONDS

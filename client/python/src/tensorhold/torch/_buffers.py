@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 import warnings
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Set
 from functools import partial
 from typing import NamedTuple
 
@@ -343,7 +343,9 @@ class Buffers:
             latest.stepped()
             return
         self.viewed.clear()
-        self._kept.clear()
+        if self._core.model.consistency == "bsp":  # rank 0 has come as far
+            self._kept.clear()
+        self._kept.difference_update(self._edits.tensors)
         self._looked_at.clear()
         self._warn_of_stale()
         self._note_writes(self._edits.tensors)
@@ -368,6 +370,17 @@ class Buffers:
             if all_of_them
             or (isinstance(held.get(name), Parameter) and name not in self._looked_at)
         ]
+
+    def has_unsent(self, names: Set[str]) -> bool:
+        """Whether any of these tensors may have changes that the store is yet to get."""
+        if not self.is_sender():
+            return False
+        self._marks.update(dict.fromkeys(self._pushed.take_written()))
+        return self._turn.locked() or any(
+            (mark := self._marks.get(name)) is None or mark.differs(one, exactly=True)
+            for name, one in self.held().items()
+            if name in names and not self._is_trained(name)
+        )
 
     async def send_all(self) -> None:
         """Sends what has changed; returns when the store has it.

@@ -26,6 +26,8 @@ class DiLoCos:
         self.all: list[DiLoCo] = []
         self.refused: int | None = None
         """Number of the latest outer step, if it was refused, as for a NaN."""
+        self.inner_steps = 0
+        """Of all of them together."""
         self.in_round = False
         """Whether inner steps were made since another optimizer last ended the round."""
 
@@ -81,6 +83,8 @@ class DiLoCos:
         self.end(names)
 
     async def __call__(self) -> None:
+        # In the order in which ranks with more batches come to their outer steps.
+        self.all = sorted(self.all, key=lambda one: one._next_outer_step())
         for one in self.all:
             await one._sync_rest()
         self.in_round = False

@@ -13,13 +13,20 @@ from typing import Protocol
 import torch
 
 from tensorhold import aio
-from tensorhold._arrays import Array
+from tensorhold._arrays import Array, checked
 from tensorhold._loop import in_thread
 from tensorhold._push_check import check_magnitudes
+from tensorhold.codecs import Codec
 from tensorhold.errors import InvalidError, error
 from tensorhold.model import Model
 from tensorhold.torch._bulk import copy, same
-from tensorhold.torch._holders import Filled, add_holder, holders_of_model, holders_of_process
+from tensorhold.torch._holders import (
+    Filled,
+    add_holder,
+    holders_of_model,
+    holders_of_process,
+    tell_pushed,
+)
 from tensorhold.torch._pushed import Pushed
 from tensorhold.worker import Worker
 
@@ -61,6 +68,8 @@ class Untrained(Protocol):
     def before_step(self) -> None: ...
 
     def in_doubt(self) -> list[str]: ...
+
+    def has_unsent(self, names: Set[str]) -> bool: ...
 
     def stepped(self) -> None: ...
 
@@ -353,13 +362,27 @@ class Edits:
         """Whether there are changes that were not sent."""
         return bool(self.changes() or self._edited_states())
 
-    def changes(self) -> dict[str, torch.Tensor]:
-        """Copies of the values that have changed, by name."""
+    def has_unsent(self, names: Set[str]) -> bool:
+        """Whether any of these tensors has changes that were not sent, be it a buffer."""
+        return bool(self.changes(names) or (self.buffers and self.buffers.has_unsent(names)))
+
+    def tell_assigned(self, arrays: Mapping[str, object]) -> None:
+        """Tells all trainers of the model of arrays that the program has pushed."""
+        model, values = self._core.model, {}
+        for name, one in arrays.items():
+            array, codec = checked(model[name], one, model[name].shape)
+            tensor = torch.tensor(array, device="cpu").reshape(model[name].shape)
+            values[name] = tensor.view(torch.bfloat16) if codec is Codec.BF16 else tensor
+        tell_pushed(self._core.cluster, model, values)
+
+    def changes(self, of: Set[str] | None = None) -> dict[str, torch.Tensor]:
+        """Copies of the values that have changed, by name; of all tensors, or of some."""
         self._latest.update(self._pushed.take_written())
         # A peer that is being closed sends its inner steps before its heartbeats end.
         live = [one for one in list(self._peers) if not one._core._beat.done()]
         outer = [self.outer, *(one.outer for one in live)]
         names = [name for name in list(self._latest) if not any(name in one for one in outer)]
+        names = [name for name in names if of is None or name in of]
         return {name: one for name in names if (one := self._change(name)) is not None}
 
     def _change(self, name: str) -> torch.Tensor | None:

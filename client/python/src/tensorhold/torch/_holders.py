@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import threading
-import warnings
 import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol, runtime_checkable
@@ -15,8 +14,8 @@ from typing import Protocol, runtime_checkable
 import torch
 
 from tensorhold._cluster import Cluster
+from tensorhold._trainers import REPLACEABLE, send_unsent, warn_of_unsent
 from tensorhold.client import Client
-from tensorhold.errors import TensorholdError
 from tensorhold.model import Model
 from tensorhold.worker import Worker
 
@@ -146,25 +145,5 @@ def place_of(tensor: torch.Tensor) -> object:
 
 
 def send_before_restoring(client: Client, model: Model) -> None:
-    """Sends what the client's trainers have changed, which would undo the restoring if it followed.
-
-    A module that has diverged is a reason to restore, so what is not finite stays behind. So do
-    the changes of a worker that has lost its rank.
-    """
-
-    async def send_all() -> list[TensorholdError]:
-        refused = []
-        for of_model, send in list(client.core.cluster.local_state.values()):
-            try:
-                if of_model == model.id:
-                    await send()
-            except TensorholdError as failure:
-                if failure.reason not in ("NONFINITE", "SESSION_EXPIRED"):
-                    raise
-                refused.append(failure)
-        return refused
-
-    for failure in client._loop.run(send_all()):
-        warnings.warn(
-            f'model "{model.name}" lacks the latest changes of its module: {failure}', stacklevel=3
-        )
+    """Sends what trainers have changed, which would undo the restoring if it followed."""
+    warn_of_unsent(client._loop.run(send_unsent(client.core.cluster, model.id, REPLACEABLE)), 3)

@@ -136,6 +136,8 @@ class DiLoCo:
         self._assigning: Mapping[str, torch.Tensor] | None = None
         """The values of an outer step, while only some tensors may have them."""
         self.inner_steps = 0
+        self._stepped_at = 0
+        """Inner steps of all the worker's DiLoCos at its last one."""
         self._take_turn()
         add_holder(worker, parts)
         worker.core.before_leaving = parts
@@ -381,11 +383,17 @@ class DiLoCo:
         take_tables(self._worker)
         self._accept_rows()
         self.inner_steps += 1
+        self._parts.inner_steps += 1
+        self._stepped_at = self._parts.inner_steps
         self._unsent_steps += 1
         self._unsent_samples += counted
         if self.inner_steps % self._every == 0:
             self.sync()
         return loss
+
+    def _next_outer_step(self) -> tuple[int, int]:
+        """Orders DiLoCos that step in turns by when that is due."""
+        return self._every - self.inner_steps % self._every, self._stepped_at
 
     def _share_overflow_with_wrapper(self) -> None:
         """Has rows and tensors step together if Accelerate's scaler steps the inner optimizer."""

@@ -24,6 +24,7 @@ from tensorhold._model import TIED as TIED
 from tensorhold._push_check import check_blocks, check_range
 from tensorhold._rates import at_base_rate
 from tensorhold._specs import parameter_specs, with_codecs
+from tensorhold._trainers import before_saving
 from tensorhold.client import Client
 from tensorhold.errors import ExistsError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Tensor
@@ -378,7 +379,7 @@ def push_state_dict(
         if place == 0:  # a push checks only its own portion
             for key in list(arrays)[len(some) :]:
                 _check_assignment(model[key], arrays[key])
-        client.push(model, {key: arrays[key] for key in some})
+        client._loop.run(client.core._assign(model, {key: arrays[key] for key in some}))
     tell_pushed(client.core.cluster, model, {name: state[key] for name, key in names.items()})
     _table_rows.push(client, model, rows)
     if rows:
@@ -413,7 +414,7 @@ def pull_state_dict(
         dtype: of the floating-point tensors; None: the model's own, or that of `into`.
         codec: what travels; None: the stored form.
         version: as it was in this one; None: as it is now, with the latest buffers of a module that
-            this client trains.
+            this process trains.
         progress: show a bar; None: of long transfers, in a terminal or notebook with tqdm.
         rows: add the written rows of each table as NAME.keys and NAME.values, which
             `push_state_dict` takes back; None: leave them out, with a warning if the model, or a
@@ -436,7 +437,7 @@ def pull_state_dict(
     values = _Destination(known, into, strict, dtype)
     own = under_own_names(client.core.cluster, present, values.named())
     if version is None and into is None:
-        client._loop.run(client.core.cluster.send_local_state(known.id))
+        client._loop.run(before_saving(client.core.cluster, known.id))
     elif into is not None:
         before_pull(client, present, own, version=version is not None)
     for some in in_portions(values.arrays, f"from {known.name}", progress):

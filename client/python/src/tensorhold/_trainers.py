@@ -1,0 +1,99 @@
+"""The order between calls of the program and what its trainers have yet to send.
+
+A worker sends its module's buffers and edits some time after they were made. A call that saves or
+changes the model comes after them, through whichever client of the process it is made.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import warnings
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+from tensorhold._cluster import Cluster
+from tensorhold._loop import LoopThread, in_thread
+from tensorhold._model import Model
+from tensorhold._threads import IN_STATE_DICT
+from tensorhold.errors import TensorholdError
+
+if TYPE_CHECKING:
+    from tensorhold.session import WorkerCore
+
+REPLACEABLE = "NONFINITE", "SESSION_EXPIRED"
+"""Changes that are refused so stop no restoring: a diverged module is a reason for it."""
+
+
+def trainers(cluster: Cluster, model_id: int) -> list[WorkerCore]:
+    """The process's open blocking workers of a model."""
+    of = cluster.map.latest.cluster_id, model_id
+    workers = cast("list[WorkerCore]", list(LoopThread.to_close.copy()))
+    return [one for one in workers if (one.cluster.map.latest.cluster_id, one.model.id) == of]
+
+
+async def send_unsent(
+    cluster: Cluster, model_id: int, tolerated: Container[str] = ()
+) -> list[TensorholdError]:
+    """Sends what this process has changed of a model.
+
+    Returns:
+        The failures that are not raised: those of other clients, and with tolerated reasons.
+    """
+    failures = []
+    for owner in dict.fromkeys([cluster, *(one.cluster for one in trainers(cluster, model_id))]):
+        for of_model, send in list(owner.local_state.values()):
+            try:
+                if of_model == model_id:
+                    await _in_own_loop(send)
+            except TensorholdError as failure:
+                if owner is cluster and failure.reason not in tolerated:
+                    raise
+                failures.append(failure)
+    return failures
+
+
+async def _in_own_loop(send: Callable[[], Awaitable[None]]) -> None:
+    async def sent() -> None:
+        await send()
+
+    thread = LoopThread.shared()
+    await (sent() if thread.is_current() else asyncio.wrap_future(thread.start(sent())))
+
+
+def warn_of_unsent(failures: Iterable[TensorholdError], stacklevel: int = 1) -> None:
+    for failure in failures:
+        text = f"the model lacks the latest changes of its module: {failure}"
+        warnings.warn(text, stacklevel=stacklevel + 1)
+
+
+async def before_saving(cluster: Cluster, model_id: int) -> None:
+    """Sends all changes, or raises why those of this client can't be sent."""
+    warn_of_unsent(await send_unsent(cluster, model_id))
+
+
+def _edits(cluster: Cluster, model: Model) -> list[Any]:
+    if IN_STATE_DICT.get():  # a hook of the module pushes, which a look would call again
+        return []
+    return [one.edits for one in trainers(cluster, model.id) if one.edits is not None]
+
+
+async def before_push(cluster: Cluster, model: Model, names: Iterable[str]) -> None:
+    """Sends the changes first if some are of these tensors: they would undo the push."""
+    for edits in _edits(cluster, model):
+        if await in_thread(partial(edits.has_unsent, {model[name].name for name in names})):
+            warn_of_unsent(await send_unsent(cluster, model.id, REPLACEABLE))
+            return
+
+
+async def after_push(
+    cluster: Cluster,
+    model: Model,
+    values: Mapping[str, Any],
+    operation: str,
+    sliced: Container[str] = (),
+) -> None:
+    """Tells the trainers of whole tensors that were assigned, as `push_state_dict` does."""
+    if operation == "assign" and (edits := _edits(cluster, model)):
+        whole = {model[name].name: one for name, one in values.items() if name not in sliced}
+        await in_thread(partial(edits[0].tell_assigned, whole))
