@@ -49,6 +49,7 @@ from tensorhold.torch.state import (
     _Destination,
     _is_float8,
     _to_stored,
+    _unconverted,
     tied_names,
     torch_dtype,
 )
@@ -146,6 +147,7 @@ class Buffers:
         is_source = module is not None and module is source_of(worker.model)
         added = {key for key in known if is_source and key not in worker.model}
         self._structure = Structure(worker, self._modules, added)
+        self._structure.warn_of_unknown(known, is_source)
         self._is_trained = self._structure.is_trained
         self._trained_first = trained
         self._pulled_into = origins_of(self._modules)
@@ -541,7 +543,9 @@ class Buffers:
                 self._structure.warn_of_moved(moved[stored], stored)
                 continue
             key = model[stored].name
-            converted = self._dtypes.setdefault(key, tensor.dtype) != tensor.dtype
+            if key not in self._dtypes:
+                self._dtypes[key] = _unconverted(model[key], tensor.dtype)
+            converted = self._dtypes[key] != tensor.dtype
             # A layer that is added may have the name of one that another process trains.
             appeared = stored not in self._structure.first
             is_new = appeared and (not model[stored]._trainable or self._structure.had(stored))

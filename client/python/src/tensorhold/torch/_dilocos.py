@@ -78,7 +78,7 @@ class DiLoCos:
     def abandon(self, names: Set[str]) -> None:
         """Ends those that train any of these tensors, for another worker."""
         for one in self.all:
-            if one._unsent_steps and not names.isdisjoint(one._tensors):
+            if not names.isdisjoint(one._tensors) and (one._unsent_steps or one._has_changed()):
                 one._warn_of_unsent("another worker takes over its tensors; call sync() before")
         self.end(names)
 

@@ -345,9 +345,10 @@ def layout(
     names = {id(one): name for name, one in parameters_of(module)}
 
     def kept(group: Group) -> Group:
-        # No parameter of the model has the options of an empty group.
         own = optimizer.defaults if group["params"] else ()
         values = {key: _plain(one) for key, one in group.items() if key not in (*own, "params")}
+        if not any(one.requires_grad for one in group["params"]):
+            values |= _plain_options(group)  # no parameter of the model has them
         return {key: one for key, one in values.items() if one is not None}
 
     groups = [
@@ -377,9 +378,11 @@ def _plain_options(group: Group) -> Group:
 def defaults_of(model: Model) -> Group:
     """`defaults` of the optimizer that the model was created with, or else the model's options."""
     other = json.loads(model.metadata.get(DEFAULTS, "{}"))
-    return torch_options(model.spec.optimizer.kind, model.hyper) | {
-        key: tuple(one) if key == "betas" else one for key, one in other.items()
-    }
+    return torch_options(model.spec.optimizer.kind, model.hyper) | _from_plain(other)
+
+
+def _from_plain(options: Group) -> Group:
+    return {key: tuple(one) if key == "betas" else one for key, one in options.items()}
 
 
 def warn_of_layout(model: Model, asked: Mapping[str, str]) -> None:
@@ -414,7 +417,7 @@ def laid_out(model: Model, module: torch.nn.Module, names: Mapping[str, str]) ->
     stored = [*stored, {"params": later}] if later else stored
     members = [[known[name] for name in group["params"] if name in known] for group in stored]
     return [
-        {**group, "params": some}
+        {**_from_plain(group), "params": some}
         for group, some in zip(stored, members, strict=True)
         if some or not group["params"]
     ]

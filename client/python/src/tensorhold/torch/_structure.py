@@ -64,6 +64,32 @@ class Structure:
         forms = f"{name}_", f"{layer}{dot}parametrizations.{attribute}."
         return any(one.startswith(forms) and one not in self._core.model for one in self.first)
 
+    def warn_of_unknown(self, state: Mapping[str, torch.Tensor], is_source: bool) -> None:
+        """Tells once of tensors whose names the model lacks when an optimizer is made.
+
+        Args:
+            is_source: the model was created of this module. What was only added to it since is
+                told of when the model is saved.
+        """
+        model = self._core.model
+        unfilled = [name for name in model if name not in self.first]
+        stored = {id(one) for name, one in state.items() if name in model}
+        unknown = [
+            name
+            for name, one in state.items()
+            if torch.is_tensor(one) and id(one) not in stored and name not in self._left_out
+        ]
+        if unknown and (unfilled or not is_source):
+            self._left_out.update(unknown)
+            hint = (
+                f"; the module lacks {unfilled[0]}, as if a wrapper renamed it" if unfilled else ""
+            )
+            warnings.warn(
+                f'model "{model.name}" has no {", ".join(unknown[:5])} ({len(unknown)} in all), so '
+                f"these are not loaded and not stored{hint}",
+                stacklevel=4,
+            )
+
     def warn_of_appeared(self, name: str) -> None:
         warnings.warn(
             f"{name} was added after the optimizer was made, and its present values are not stored "

@@ -253,7 +253,7 @@ class DiLoCo:
         if thawed:
             warnings.warn(
                 f"outer steps leave out {', '.join(thawed[:5])} ({len(thawed)} in all), so each "
-                f"rank trains its own, and rank 0's are stored. {FROZEN}",
+                f"rank trains its own, and rank 0's are stored if the model has them. {FROZEN}",
                 stacklevel=3,
             )
 

@@ -113,6 +113,8 @@ def _to_stored(parameter: Parameter, tensor: torch.Tensor) -> Array:
     elif parameter.computable and tensor.is_floating_point():
         if tensor.dtype not in (torch.float16, torch_dtype(parameter)):
             tensor = tensor.detach().float()
+    elif parameter.computable and tensor.dtype == torch.bool:
+        tensor = tensor.float()
     elif tensor.dtype == torch.bfloat16:  # whose bits would pass for integers
         tensor = tensor.detach().float()
     values = to_numpy(parameter.name, tensor)
@@ -121,6 +123,13 @@ def _to_stored(parameter: Parameter, tensor: torch.Tensor) -> Array:
         if converted is not values and np.array_equal(converted, values):
             return converted
     return values
+
+
+def _unconverted(parameter: Parameter, dtype: torch.dtype) -> torch.dtype:
+    """A tensor's dtype if all its values can be pushed to a parameter; else the parameter's."""
+    stored = _TORCH.get(parameter.dtype.lower(), dtype)
+    floats = stored.is_floating_point and dtype.is_floating_point
+    return dtype if floats or _AS_BITS.get(stored) == dtype else stored
 
 
 def _is_integer(dtype: torch.dtype | None) -> bool:
@@ -588,7 +597,8 @@ def _place(
     wanted = torch_dtype(parameter)
     if dtype in allowed:
         wanted = dtype
-    elif target is not None and target.dtype != wanted:  # the codec may have more digits
+    elif dtype is not None or (target is not None and target.dtype != wanted):
+        # The codec may have more digits.
         wanted = torch.float32
     made = wanted if parameter.computable else allowed[0]
     fresh = torch.empty(parameter.shape, dtype=made, device="cpu")  # whatever the default device

@@ -1,0 +1,76 @@
+"""Modules whose names or dtypes are not those that their model was created with."""
+
+from __future__ import annotations
+
+import copy
+
+import pytest
+import torch
+from test_habits import PLAIN
+from test_quorum import diloco, line
+from torch import nn
+
+from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict, push_state_dict
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize("is_source", [False, True])
+def test_a_frozen_layer_that_a_wrapper_has_renamed_is_warned_of(client, name, is_source):
+    net = nn.ModuleDict({"backbone": line().requires_grad_(False), "head": line()})
+    create_from_module(client, name, net if is_source else copy.deepcopy(net), optimizer=PLAIN)
+    net["backbone"] = nn.DataParallel(net.backbone)
+    said = r"no backbone.module.weight .* not loaded .* lacks backbone.weight"
+    with client.join(name) as worker, pytest.warns(UserWarning, match=said):
+        RemoteOptimizer(net, worker)
+
+
+def test_a_buffer_that_the_creator_did_not_have_is_warned_of(client, name):
+    create_from_module(client, name, line(), optimizer=PLAIN)
+    net = line()
+    net.register_buffer("seen", torch.zeros(1))
+    with client.join(name) as worker, pytest.warns(UserWarning, match="has no seen"):
+        RemoteOptimizer(net, worker)
+
+
+KINDS = torch.float32, torch.bfloat16, torch.int64, torch.bool
+
+
+@pytest.mark.parametrize("created", KINDS, ids=str)
+@pytest.mark.parametrize("later", KINDS, ids=str)
+def test_a_converted_mask_is_stored_in_each_round(client, name, created, later):
+    net = line()
+    net.register_buffer("mask", torch.ones(4, dtype=created))
+    create_from_module(client, name, net, optimizer=PLAIN)
+    for kept in 3, 2, 1:
+        with client.join(name) as worker:
+            RemoteOptimizer(net, worker)
+            net.mask = (torch.arange(4) < kept).to(later)
+        assert client.pull(name)["mask"].sum() == kept
+
+
+def test_a_frozen_group_keeps_its_options(client, name):
+    net = nn.Sequential(line(), line().requires_grad_(False))
+    own = {"lr": 0.001, "weight_decay": 0.3, "betas": (0.5, 0.6)}
+    groups = [{"params": net[0].weight}, {"params": net[1].weight, **own}]
+    adam = torch.optim.Adam(groups, lr=0.1)
+    create_from_module(client, name, net, optimizer=adam)
+    with client.join(name) as worker:
+        state = RemoteOptimizer(net, worker).state_dict()
+    assert state["param_groups"] == adam.state_dict()["param_groups"]
+
+
+def test_joining_again_warns_of_weights_that_a_diloco_has_not_sent(client, name):
+    net = line()
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=1)
+    with client.join(name, 0) as former:
+        diloco(net, former, 2)
+        net.weight.data.fill_(3)
+        with client.join(name, 0) as worker, pytest.warns(UserWarning, match="are not sent"):
+            diloco(net, worker, 2)
+
+
+def test_a_float64_pull_has_all_stored_digits(client, name):
+    create_from_module(client, name, line().bfloat16(), codec="f32")
+    push_state_dict(client, name, {"weight": torch.tensor([[1 + 2**-20]])})
+    assert pull_state_dict(client, name, dtype=torch.float64)["weight"].item() == 1 + 2**-20
