@@ -114,6 +114,12 @@ class Encoder:
             raise error(
                 "DTYPE_INVALID", f"{parameter.name} is {parameter.dtype}: it takes no gradients"
             )
+        if self.codec.fraction < 1 and parameter.optimizer == "average":
+            raise error(
+                "CODEC_INVALID",
+                f"{parameter.name} has the optimizer average, which would take what topk leaves "
+                f"out for weights of 0: use another codec",
+            )
         values, source = checked(parameter, gradient, parameter.shape)
         flat = values.reshape(-1)
         if source is not Codec.F32:

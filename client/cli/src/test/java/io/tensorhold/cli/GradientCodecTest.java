@@ -156,6 +156,18 @@ class GradientCodecTest {
     }
   }
 
+  @Test
+  void weightsToAverageAreNotThinnedOut() {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName(name).addParameters(tensor("w", 0));
+    spec.getOptimizerBuilder().setKind("average");
+    Parameter w = client.create(spec.build()).parameter("w");
+    try (Worker worker = client.joinModel(name, 0, 0)) {
+      worker.session().encodeGradients(GradientCodec.topK(0.1));
+      assertThatThrownBy(() -> worker.step(1, Map.of(w, MemorySegment.ofArray(gaussian()))).join())
+          .hasMessageContaining("weights of 0");
+    }
+  }
+
   /** The mean of what is small on the wire is f32 in the log, whose entries have a limit. */
   @Test
   void aStepOfManyLargeBlocksFitsTheLogHoweverFewBytesAreSent() {

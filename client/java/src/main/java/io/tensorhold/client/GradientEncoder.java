@@ -213,6 +213,14 @@ final class GradientEncoder {
       return;
     }
     Parameter.requireBytes(parameter.name(), 4 * parameter.elements(), gradient);
+    if (form.codec() == Codec.TOPK
+        && form.fraction() < 1
+        && parameter.optimizerKind().equals("average")) {
+      throw new TensorholdException(
+          "CODEC_INVALID",
+          "%s has the optimizer average, which would take what topk leaves out for weights of 0: use another codec"
+              .formatted(parameter.name()));
+    }
     if (form.errorFeedback()) {
       int bad = Codec.F32.firstNonFinite(kernels, gradient, 0, (int) (gradient.byteSize() / 4));
       if (bad >= 0) {

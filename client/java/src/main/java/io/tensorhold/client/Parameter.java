@@ -135,10 +135,14 @@ public final class Parameter {
 
   /** Whether it has an optimizer, and so takes gradients. */
   boolean trained() {
-    String own = spec.getOptimizer().getKind();
-    String shared = model.model().getSpec().getOptimizer().getKind();
-    String kind = own.isEmpty() ? shared : own;
+    String kind = optimizerKind();
     return !kind.isEmpty() && !kind.equals("none");
+  }
+
+  /** Its own optimizer's, or else the model's. */
+  String optimizerKind() {
+    String own = spec.getOptimizer().getKind();
+    return own.isEmpty() ? model.model().getSpec().getOptimizer().getKind() : own;
   }
 
   /** Elements of one block. */

@@ -121,6 +121,9 @@ final class PushPipeline {
     PushSink sink = checkpointed ? overlay : queue;
     if (push.step() == null) {
       takeAssignedRows(push);
+      if (push.spec().hasQuorum() && push.push().operation() == Operation.ASSIGN) {
+        rounds.closeBefore(push, term);
+      }
       return sink.append(term, push.stepModel(), null, push.push(), push.parameters());
     }
     if (push.spec().getConsistency() == Consistency.BSP) {

@@ -155,12 +155,20 @@ public final class BlockChecks extends RequestChecks<PushHeader> {
         contributes(cached, operation)
             ? received.with(contribution(cached, push))
             : together(cached, operation) ? received : received.withoutAbsent();
+    ClientPush.Step step = step(push, command, ofStep, hyper); // of the bytes that were sent
+    if (cached.model().getSpec().hasDelayCompensation()
+        && operation == Operation.GRADIENT
+        && command.gradientScale() < 1
+        && command.heldBytes() > 0
+        && decoded <= WireLimits.PUSH_BYTES) {
+      command = ClippedGradients.of(cached, command, decoded);
+    }
     return new ClientPush(
         cached,
         push.getShard(),
         command,
         parameters,
-        step(push, command, ofStep, hyper),
+        step,
         push.getExpectTerm(),
         decoded,
         new CompletableFuture<>());

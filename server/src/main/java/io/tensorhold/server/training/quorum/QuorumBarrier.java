@@ -128,6 +128,47 @@ public final class QuorumBarrier {
             });
   }
 
+  /**
+   * Closes the open rounds of the blocks that a push is about to assign. Their gradients may be
+   * acknowledged, and must not move the new values later.
+   */
+  public void closeBefore(ClientPush assignment, long term) {
+    Map<BlockKey, OpenRound> rounds = new LinkedHashMap<>();
+    List<Part> parts = new ArrayList<>();
+    for (Part part : ((BlockPush) assignment.push()).parts()) {
+      Stored stored = withGradients(assignment.model().record(part.parameter()), part.block());
+      BlockKey key = new BlockKey(part.parameter(), part.block());
+      if (stored != null && !rounds.containsKey(key)) {
+        synchronized (this) {
+          OpenRound round = open.get(key);
+          if (round == null) { // of a former leader, or of a version
+            round =
+                new OpenRound(
+                    assignment.model(),
+                    assignment.model().record(part.parameter()),
+                    part.block(),
+                    stored.number);
+          }
+          rounds.put(key, round);
+          parts.add(round.closingPart().at(stored.number));
+        }
+      }
+    }
+    if (!parts.isEmpty()) {
+      close(List.copyOf(rounds.values()), parts, term);
+    }
+  }
+
+  /** The round of a block; null if it has none with gradients. */
+  private @Nullable Stored withGradients(ParameterRecord parameter, int block) {
+    try {
+      Stored stored = parameter.rounds() == null ? null : stored(parameter, block);
+      return stored == null || stored.empty ? null : stored;
+    } catch (Refusal lost) { // an assignment is what replaces such a block
+      return null;
+    }
+  }
+
   /** Looks at the rounds of a contribution that is applied; completes when it waits for none. */
   private CompletableFuture<PushAck.Rounds> enter(ClientPush push, long term) {
     Answer answer = new Answer(push, nanos.getAsLong());
