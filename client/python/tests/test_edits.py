@@ -197,7 +197,8 @@ def test_inner_steps_of_a_weight_under_its_alias_count_once(client, name):
 
 def test_pruning_that_began_before_the_optimizer_is_stored(client, name, net, worker):
     prune.l1_unstructured(net[0].requires_grad_(False), "weight", 0.5)
-    _ = RemoteOptimizer(net[2].parameters(), worker)
+    with pytest.warns(UserWarning, match="has no 0.weight_orig"):
+        _ = RemoteOptimizer(net[2].parameters(), worker)
     prune.remove(net[0], "weight")
     assert pull_state_dict(client, name)["0.weight"].equal(net[0].weight)
 

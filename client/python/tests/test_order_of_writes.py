@@ -13,7 +13,14 @@ from test_quorum import diloco, line, lower
 
 import tensorhold
 from tensorhold import aio
-from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict, push_state_dict
+from tensorhold.torch import (
+    RemoteOptimizer,
+    _buffers,
+    _optimizer_state,
+    create_from_module,
+    pull_state_dict,
+    push_state_dict,
+)
 
 pytestmark = pytest.mark.long
 
@@ -94,3 +101,39 @@ def test_a_load_after_a_push_counts_though_it_changes_nothing_in_the_module(clie
         client.push(name, {"weight": [[5]], "seen": 5})
         net.load_state_dict(copy.deepcopy(net.state_dict()))
     assert numbers(client.pull(name)) == [0, 0]
+
+
+def test_a_buffer_that_is_swapped_while_it_is_sent_ends_right(client, name, net, monkeypatch):
+    to_stored = _buffers._to_stored
+
+    def swapped(*arguments):
+        net.seen.fill_(9)
+        return to_stored(*arguments)
+
+    with client.join(name) as worker:
+        RemoteOptimizer(net, worker)
+        edit(net)
+        with monkeypatch.context() as patch:
+            patch.setattr(_buffers, "_to_stored", swapped)
+            client.versions(name).seal("v")
+        edit(net)
+    assert numbers(client.pull(name)) == [2, 2]
+
+
+def test_a_state_that_is_swapped_while_it_is_sent_ends_right(client, name, monkeypatch):
+    net, store = line(), _optimizer_state.store_states
+
+    def swapped(*arguments, **named):
+        moment.fill_(9)
+        return store(*arguments, **named)
+
+    create_from_module(client, name, net, optimizer="adam")
+    with client.join(name) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        moment = optimizer.state[net.weight]["exp_avg"].fill_(2)
+        with monkeypatch.context() as patch:
+            patch.setattr(_optimizer_state, "store_states", swapped)
+            client.versions(name).seal("v")
+        moment.fill_(2)
+        net.requires_grad_(False)  # a moment counts, also before the first step
+        assert optimizer.state_dict()["state"][0]["exp_avg"] == 2

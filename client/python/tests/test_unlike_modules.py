@@ -60,14 +60,15 @@ def test_a_frozen_group_keeps_its_options(client, name):
     assert state["param_groups"] == adam.state_dict()["param_groups"]
 
 
-def test_joining_again_warns_of_weights_that_a_diloco_has_not_sent(client, name):
+@pytest.mark.parametrize("rebuilt", [False, True])
+def test_joining_again_warns_of_weights_that_a_diloco_has_not_sent(client, name, rebuilt):
     net = line()
     create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=1)
     with client.join(name, 0) as former:
         diloco(net, former, 2)
         net.weight.data.fill_(3)
         with client.join(name, 0) as worker, pytest.warns(UserWarning, match="are not sent"):
-            diloco(net, worker, 2)
+            diloco(line() if rebuilt else net, worker, 2)
 
 
 def test_a_float64_pull_has_all_stored_digits(client, name):

@@ -212,6 +212,7 @@ def test_inner_steps_after_the_workers_end_are_told(client, name):
 
 
 @pytest.mark.parametrize("has_more", [False, True])
+@pytest.mark.filterwarnings("ignore:model .* has no 1.weight")
 def test_a_module_that_is_frozen_at_first_takes_the_models_values(client, name, has_more):
     first, net = (torch.nn.Sequential(torch.nn.Linear(2, 2)) for _ in range(2))
     create_from_module(client, name, first, optimizer=PLAIN, **BSP)

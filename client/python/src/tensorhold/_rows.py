@@ -346,7 +346,14 @@ def checked_rows(table: Table, keys: object, values: Any) -> tuple[Keys, Values]
         InvalidError: KEYS_INVALID, DTYPE_INVALID, SHAPE_INVALID.
     """
     asked = table.checked_keys(keys)
-    given = np.asarray(values)
+    try:
+        given = np.asarray(values, np.float32 if isinstance(values, list | tuple) else None)
+    except (TypeError, ValueError, RuntimeError) as failure:
+        raise error(
+            "DTYPE_INVALID",
+            f"rows of {table.name}: value={type(values).__name__} allowed=a NumPy array, or what "
+            f"NumPy can convert: {failure}",
+        ) from None
     if given.dtype not in (np.float32, np.float16):
         raise error(
             "DTYPE_INVALID",

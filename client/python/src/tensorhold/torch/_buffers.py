@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, S
 from functools import partial
 from typing import NamedTuple
 
-import numpy as np
 import torch
 from torch.nn import Parameter
 
@@ -70,7 +69,7 @@ COMPARED_FROZEN = 16
 class _Change(NamedTuple):
     mark: Mark
     values: Array | torch.Tensor
-    """A copy, or the tensor itself if its dtype was converted."""
+    """A copy; a tensor if its dtype was converted."""
     partial: bool = False
     """Others may train it, so only the elements are sent in which its marks' values differ."""
 
@@ -326,10 +325,11 @@ class Buffers:
             if name in values and not self._is_trained(name):
                 self._pushed.note(name, tensor, values[name])
 
-    def _mark(self, name: str, tensor: torch.Tensor) -> Mark:
+    def _mark(self, name: str, tensor: torch.Tensor, sent: torch.Tensor | None = None) -> Mark:
         if name in self._trained_first:
-            return Mark(tensor, rounded=False)
-        return Mark(tensor, copied=tensor.requires_grad and self._core.model[name]._trainable)
+            return Mark(tensor, rounded=False, sent=sent)
+        copied = tensor.requires_grad and self._core.model[name]._trainable
+        return Mark(tensor, copied, sent=sent)
 
     def send_now(self) -> None:
         """Sends what this worker has changed, whoever keeps it."""
@@ -557,16 +557,17 @@ class Buffers:
             mark = self._marks.get(key)
             whole = exactly or stored in due or not isinstance(tensor, Parameter)
             if mark is None or mark.differs(tensor, whole):
-                if mark is not None and mark.is_only_converted(tensor):
-                    self._marks[key] = self._mark(key, tensor)
+                now = tensor.detach().to("cpu", copy=True)  # another thread may be changing it
+                if mark is not None and mark.is_only_converted(now):
+                    self._marks[key] = self._mark(key, tensor, now)
                     continue
                 self._sent.add(key)
                 if mark is not None and mark.values is not None:
                     changed[key] = _Change(Mark(tensor, copied=True), tensor, partial=True)
                     continue
                 changed[key] = _Change(
-                    self._mark(key, tensor),
-                    tensor if converted else np.array(_to_stored(model[stored], tensor)),
+                    self._mark(key, tensor, now),
+                    now if converted else _to_stored(model[stored], now),
                 )
         return changed
 

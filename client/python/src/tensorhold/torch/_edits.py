@@ -156,6 +156,8 @@ class Edits:
                     and core.joined.catalog_index < joined.catalog_index
                 ):
                     core.cluster.local_state.pop(core, None)
+                    if other.diloco is not None and not core.closed:
+                        other.diloco.abandon(set(core.model))
 
     @classmethod
     def of(cls, worker: Worker) -> Edits:

@@ -8,10 +8,11 @@ from __future__ import annotations
 import os
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, MutableMapping, Sequence
 from typing import Protocol, runtime_checkable
 
 import torch
+from torch.utils.weak import WeakIdKeyDictionary
 
 from tensorhold._cluster import Cluster
 from tensorhold._trainers import REPLACEABLE, send_unsent, warn_of_unsent
@@ -49,6 +50,8 @@ _LOCKS: dict[int, threading.Lock] = {}
 """By process: one of a parent may be held for ever in its fork."""
 _HOLDERS: weakref.WeakKeyDictionary[Holder, tuple[int, str, int]] = weakref.WeakKeyDictionary()
 """With the model of each."""
+ORIGINALS: MutableMapping[torch.Tensor, object] = WeakIdKeyDictionary()
+"""What each copy in a module's state dict stands for: a tensor, or a layer's id and a key."""
 
 
 def _key(cluster: Cluster, model: Model) -> tuple[int, str, int]:
@@ -90,8 +93,8 @@ def under_own_names(
     for viewer in _viewers(cluster, model) if filled else ():
         for name, one in viewer.held().items():
             if name in model:
-                names.setdefault(place_of(one), set()).add(model[name].name)
-    return [one for name, one in filled if name in names.get(place_of(one), {name})]
+                names.setdefault(_identity(one), set()).add(model[name].name)
+    return [one for name, one in filled if name in names.get(_identity(one), {name})]
 
 
 def tell_pulled(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor]) -> None:
@@ -99,9 +102,20 @@ def tell_pulled(cluster: Cluster, model: Model, tensors: Iterable[torch.Tensor])
 
     They are known by their memory, since a module's `state_dict()` has other objects for it.
     """
-    places = {place_of(one) for one in tensors}
-    for holder in holders_of_model(cluster, model) if places else ():
-        holder.pulled(lambda one: place_of(one) in places, model)
+    filled = list(tensors)
+    for holder in holders_of_model(cluster, model) if filled else ():
+        holder.pulled(_among(filled), model)
+
+
+def _identity(tensor: torch.Tensor) -> object:
+    """Equal for all objects that stand for one entry of a module."""
+    original = ORIGINALS.get(tensor, tensor)
+    return place_of(original) if isinstance(original, torch.Tensor) else original
+
+
+def _among(tensors: Sequence[torch.Tensor]) -> Filled:
+    known = {key for one in tensors for key in (place_of(one), _identity(one))}
+    return lambda one: place_of(one) in known or _identity(one) in known
 
 
 def tell_pushed(cluster: Cluster, model: Model, values: Mapping[str, torch.Tensor]) -> None:
@@ -116,9 +130,9 @@ def before_pull(
 
     A version that they were given before is not sent: the program has only looked at it.
     """
-    cluster, places = client.core.cluster, {place_of(one) for one in tensors}
+    cluster, filled = client.core.cluster, _among(tensors)
     held = {
-        holder: {name: one for name, one in holder.held().items() if place_of(one) in places}
+        holder: {name: one for name, one in holder.held().items() if filled(one)}
         for holder in _viewers(cluster, model)
     }
     viewed = [

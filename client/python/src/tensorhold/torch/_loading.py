@@ -16,17 +16,32 @@ from torch.nn.modules.module import _IncompatibleKeys
 
 from tensorhold.torch._bulk import same
 from tensorhold.torch._creation import parameters_of
-from tensorhold.torch._holders import place_of
+from tensorhold.torch._holders import ORIGINALS, place_of
 
 
 def state_of(module: torch.nn.Module) -> dict[str, torch.Tensor]:
     """A module's state dict, with the parameters themselves if its `state_dict` can give them."""
     try:
-        return module.state_dict(keep_vars=True)
+        state = module.state_dict(keep_vars=True)
     except TypeError as failure:  # an override may take no arguments
         if "keep_vars" not in str(failure):
             raise
-    return module.state_dict()
+        state = module.state_dict()
+    _note_copies(module, state)
+    return state
+
+
+def _note_copies(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> None:
+    """Notes what its copies stand for: they have another address in each state dict."""
+    plain = {key: one for key, one in state.items() if type(one) is torch.Tensor}
+    buffers = dict(module.named_buffers(remove_duplicate=False)) if plain else {}
+    if others := {key: one for key, one in plain.items() if buffers.get(key) is not one}:
+        tensors = buffers | dict(parameters_of(module, remove_duplicate=False))
+        layers = dict(module.named_modules(remove_duplicate=False))
+        for name in copies_in(module, others):
+            path, _, key = name.rpartition(".")
+            entry = (id(layers[path]), key) if path in layers else (id(module), name)
+            ORIGINALS[state[name]] = tensors.get(name, entry)
 
 
 def warn_of_renamed(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> None:
@@ -115,7 +130,7 @@ def load_copies(
         filled: names of the entries that have new values.
 
     Returns:
-        The parameters that have got new values through their copies.
+        The copies that were loaded.
     """
     copies = copies_in(module, state)
     if not any(name in filled for name in copies):
@@ -129,7 +144,7 @@ def load_copies(
         if name not in filled:  # it may have fewer digits than the module has
             del loaded[name]
     module.load_state_dict(loaded, strict=False)
-    return [one for name, one in parameters_of(module) if name in copies and name in filled]
+    return [state[name] for name in copies if name in filled]
 
 
 def copies_in(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> set[str]:

@@ -28,10 +28,18 @@ class Mark:
     Args:
         copied: keep its values, which tell the elements that have changed.
         rounded: keep the checksums that tell a conversion to fewer digits from a change.
+        sent: a copy of the tensor, whose values are marked: it may have others by now.
     """
 
-    def __init__(self, tensor: torch.Tensor, copied: bool = False, rounded: bool = True) -> None:
+    def __init__(
+        self,
+        tensor: torch.Tensor,
+        copied: bool = False,
+        rounded: bool = True,
+        sent: torch.Tensor | None = None,
+    ) -> None:
         self._sample = sample(tensor)
+        tensor = tensor if sent is None else sent
         self.values = tensor.detach().to("cpu", copy=True) if copied else None
         marked = tensor if self.values is None else self.values
         self._checksum, self._dtype = checksum(marked), marked.dtype

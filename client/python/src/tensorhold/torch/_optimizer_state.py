@@ -96,6 +96,9 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         now = {one: entries[one] for one in tensors.values() if one in entries}
         sent = Origin(now)
         edited = sent.differing(pulled)
+        copies = {one: _copied(state) for one, state in now.items() if one in edited}
+        sent.add(copies)  # of what is sent: another thread may go on changing the state
+        now |= copies
         tensors = {name: one for name, one in tensors.items() if one in edited or one not in now}
         same_steps = {
             name
@@ -159,6 +162,12 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         dict.__delitem__(self._look(), key)
 
     def clear(self) -> None:
+        if self._worker.core.closed:
+            warnings.warn(
+                "the optimizer's worker is closed, so the store keeps the state: clear that of the "
+                "next RemoteOptimizer",
+                stacklevel=2,
+            )
         dict.clear(self._look())
         self.note_replaced()
 
@@ -249,6 +258,10 @@ class Origin:
         return self._checksums.get((place, "step")) == other._checksums.get((place, "step"))
 
 
+def _copied(state: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: one.clone() if torch.is_tensor(one) else one for key, one in dict(state).items()}
+
+
 def _own(states: Mapping[Any, Any]) -> dict[Any, Any]:
     return {key: one for key, one in states.items() if not torch.is_tensor(key)}
 
@@ -287,7 +300,11 @@ def states_of(worker: Worker, tensors: Mapping[str, torch.Tensor]) -> States:
     for name, tensor in tensors.items():
         step = float(stored[name].pop("step"))
         if step == 0 and not tensor.requires_grad and model[name].optimizer != "adagrad":
-            continue
+            initial = Slots(model[name]).initial()
+            if all(
+                (one.ravel() == initial[key].ravel()).all() for key, one in stored[name].items()
+            ):
+                continue
         made = {"step": torch.tensor(step, dtype=torch.float32, device="cpu")}
         states[tensor] = made if counts else {}
         for slot, values in stored[name].items():

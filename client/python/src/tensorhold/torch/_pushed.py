@@ -5,7 +5,7 @@ from __future__ import annotations
 import torch
 
 from tensorhold.torch._bulk import same
-from tensorhold.torch._holders import writes
+from tensorhold.torch._holders import ORIGINALS, writes
 
 
 class Pushed:
@@ -24,7 +24,9 @@ class Pushed:
         if tensor.shape == values.shape:
             there = values.detach().to("cpu", tensor.dtype)
             if not same(tensor.detach().cpu(), there):
-                self._noted[name] = tensor, writes(tensor), there.clone()
+                original = ORIGINALS.get(tensor)
+                watched = original if isinstance(original, torch.Tensor) else tensor
+                self._noted[name] = watched, writes(watched), there.clone()
 
     def forget(self, name: str) -> None:
         self._noted.pop(name, None)

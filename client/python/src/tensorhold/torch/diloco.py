@@ -612,7 +612,7 @@ class DiLoCo:
     def _assign(self, values: Mapping[str, torch.Tensor]) -> None:
         for name, one in values.items():
             tensor = self._tensors[name]  # autograd refuses a graph of one that was written to
-            if tensor.requires_grad or not same(tensor, one.to(tensor)):
+            if not same(tensor, one.to(tensor)):
                 tensor.copy_(one)
             self._receive(name, self._updated[name])
             Edits.of(self._worker).tell_peers(name, self._tensors[name])

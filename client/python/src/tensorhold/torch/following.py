@@ -11,7 +11,7 @@ import torch
 from tensorhold.client import Client
 from tensorhold.errors import TensorholdError
 from tensorhold.model import Model
-from tensorhold.torch._holders import place_of
+from tensorhold.torch._holders import before_pull, place_of, under_own_names
 from tensorhold.torch._loading import copies_in, has_post_hooks, state_of
 from tensorhold.torch._table_rows import embeddings_in, looked_up, warn_of_related
 from tensorhold.torch.state import _Destination
@@ -66,6 +66,9 @@ def follow(
         try:
             if places != before:
                 values = _Destination(known, into, strict, None, apart)
+            own = under_own_names(client.core.cluster, known, values.named())
+            before_pull(client, known, own, version=True)  # a worker here may train the module
+            if places != before:
                 copy = versions.copy(version, values.arrays)
                 values.fill(copy)
             else:

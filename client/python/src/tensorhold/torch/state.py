@@ -549,7 +549,7 @@ class _Destination:
 
     @torch.no_grad()
     def load(self) -> list[torch.Tensor]:
-        """Ends the load of a module; returns the parameters that were filled through copies."""
+        """Ends the load of a module; returns the entries that were filled through copies."""
         filled = {name for key in self._made for name in self._names[key]}
         return [] if self._load is None else self._load(filled)
 
