@@ -137,3 +137,11 @@ def test_a_state_that_is_swapped_while_it_is_sent_ends_right(client, name, monke
         moment.fill_(2)
         net.requires_grad_(False)  # a moment counts, also before the first step
         assert optimizer.state_dict()["state"][0]["exp_avg"] == 2
+
+
+def test_a_push_sends_no_edits_of_other_tensors(client, name, net):
+    with client.join(name) as worker:
+        RemoteOptimizer(net, worker)
+        edit(net)
+        client.push(name, {"seen": 5})
+        assert numbers(client.pull(name)) == [0, 5]

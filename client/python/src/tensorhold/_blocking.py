@@ -14,8 +14,8 @@ import numpy as np
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, Started
 from tensorhold._session import SessionCore, Terms
-from tensorhold._threads import closes, in_io_thread
-from tensorhold._trainers import after_push, before_push, trainers
+from tensorhold._threads import WorkThread, closes, in_io_thread
+from tensorhold._trainers import after_push, before_push, holding
 from tensorhold.errors import TensorholdError
 from tensorhold.model import Model, codec_of
 from tensorhold.tables import Table
@@ -109,9 +109,10 @@ class Session(Closing):
         asked = None if codec is None else codec_of(codec)
         parts = self.core.parts(model, values, index or {}, asked)
         cluster = self.core.cluster
-        if not trainers(cluster, model.id):
+        if not holding(cluster, model, values):
             return self._begin(self.core.push(model, operation, parts))
-        if not in_io_thread():  # here, or later pushes of the session could overtake this one
+        if not in_io_thread() and not isinstance(threading.current_thread(), WorkThread):
+            # Here, or later pushes of the session could overtake this one.
             self._loop.run(before_push(cluster, model, values))
         given, sliced = dict(values), set(index or ())
 

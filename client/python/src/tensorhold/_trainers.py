@@ -72,18 +72,27 @@ async def before_saving(cluster: Cluster, model_id: int) -> None:
     warn_of_unsent(await send_unsent(cluster, model_id))
 
 
-def _edits(cluster: Cluster, model: Model) -> list[Any]:
+def holding(cluster: Cluster, model: Model, names: Iterable[str]) -> list[tuple[Any, set[str]]]:
+    """The `Edits` of the trainers whose modules have any of these tensors, each with those."""
     if IN_STATE_DICT.get():  # a hook of the module pushes, which a look would call again
         return []
-    return [one.edits for one in trainers(cluster, model.id) if one.edits is not None]
+    found = (
+        (one.edits, {model[name].name for name in names if one.edits.holds(model[name].name)})
+        for one in trainers(cluster, model.id)
+        if one.edits is not None
+    )
+    return [(edits, held) for edits, held in found if held]
 
 
 async def before_push(cluster: Cluster, model: Model, names: Iterable[str]) -> None:
-    """Sends the changes first if some are of these tensors: they would undo the push."""
-    for edits in _edits(cluster, model):
-        if await in_thread(partial(edits.has_unsent, {model[name].name for name in names})):
-            warn_of_unsent(await send_unsent(cluster, model.id, REPLACEABLE))
-            return
+    """Sends the changes of these tensors, which would undo the push."""
+    for edits, held in holding(cluster, model, names):
+        try:
+            await _in_own_loop(partial(edits.buffers.send_some, held))
+        except TensorholdError as failure:
+            if failure.reason not in REPLACEABLE:
+                raise
+            warn_of_unsent([failure])
 
 
 async def after_push(
@@ -94,6 +103,7 @@ async def after_push(
     sliced: Container[str] = (),
 ) -> None:
     """Tells the trainers of whole tensors that were assigned, as `push_state_dict` does."""
-    if operation == "assign" and (edits := _edits(cluster, model)):
+    if operation == "assign" and (found := holding(cluster, model, values)):
         whole = {model[name].name: one for name, one in values.items() if name not in sliced}
-        await in_thread(partial(edits[0].tell_assigned, whole))
+        held = {name: whole[name] for _, names in found for name in names if name in whole}
+        await in_thread(partial(found[0][0].tell_assigned, held))

@@ -162,7 +162,7 @@ class Buffers:
             self._writes = {}
             self._note_writes(self.held())
         self._kept = by_hand.keys() - taken.keys()
-        """What further optimizers keep too, until a step or a pull."""
+        """What further optimizers keep too, until a pull, a step of it, or any BSP step."""
         edits.buffers = self
         if self._may_count:
             self._settle(self._changed())
@@ -347,7 +347,7 @@ class Buffers:
         self.viewed.clear()
         if self._core.model.consistency == "bsp":  # rank 0 has come as far
             self._kept.clear()
-        self._kept.difference_update(self._edits.tensors)
+        self._kept = {name for name in self._kept if not self._is_trained(name)}
         self._looked_at.clear()
         self._warn_of_stale()
         self._note_writes(self._edits.tensors)
@@ -373,16 +373,14 @@ class Buffers:
             or (isinstance(held.get(name), Parameter) and name not in self._looked_at)
         ]
 
-    def has_unsent(self, names: Set[str]) -> bool:
-        """Whether any of these tensors may have changes that the store is yet to get."""
-        if not self.is_sender():
-            return False
-        self._marks.update(dict.fromkeys(self._pushed.take_written()))
-        return self._turn.locked() or any(
-            (mark := self._marks.get(name)) is None or mark.differs(one, exactly=True)
-            for name, one in self.held().items()
-            if name in names and not self._is_trained(name)
-        )
+    def holds(self, name: str) -> bool:
+        return name in self._marks or self._is_trained(name)
+
+    async def send_some(self, names: Set[str]) -> None:
+        """As `send_all`, of some tensors: the others may have their values only for a while."""
+        if self.is_sender():
+            async with self._turn:
+                await self._send_all(await in_thread(partial(self._changed, True, names)), names)
 
     async def send_all(self) -> None:
         """Sends what has changed; returns when the store has it.
@@ -397,8 +395,8 @@ class Buffers:
             await self._send_all(await in_thread(partial(self._changed, exactly=True)))
             self.viewed.clear()
 
-    async def _send_all(self, changed: Changes) -> None:
-        edited = self._edits.any()
+    async def _send_all(self, changed: Changes, of: Set[str] | None = None) -> None:
+        edited = self._edits.any() if of is None else bool(self._edits.changes(of))
         if not changed and not edited:
             return
         self._looked_at.update(changed)
@@ -419,7 +417,7 @@ class Buffers:
         except UnavailableError as failure:
             raise error(failure.reason, f"{self._lacks(changed)}: {failure.args[0]}") from None
         if edited:
-            await self._edits.send_all()
+            await (self._edits.send_all() if of is None else self._edits.send_weights(of))
         try:
             await self._push(changed, time.monotonic())
         except StaleError:  # a checkpointed model went back: all that was sent since is new again
@@ -518,12 +516,13 @@ class Buffers:
                 values[name] = merged
         return values
 
-    def _changed(self, exactly: bool = False) -> Changes:
+    def _changed(self, exactly: bool = False, of: Set[str] | None = None) -> Changes:
         """What differs from its mark.
 
         Args:
             exactly: look at every element; otherwise most parameters, which may be most of a
                 large model, are sampled.
+            of: the names to look at; None: all.
         """
         model = self._core.model
         changed: Changes = {}
@@ -536,6 +535,8 @@ class Buffers:
         moved, due = self._structure.moved(state), self._due(state)
         for stored, tensor in state.items():
             if not fits(model, stored, tensor) or self._is_trained(model[stored].name):
+                continue
+            if of is not None and model[stored].name not in of:
                 continue
             if model.aliases.get(stored) in state:  # the tensor of its first name counts
                 continue

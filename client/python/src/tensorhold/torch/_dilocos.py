@@ -83,8 +83,9 @@ class DiLoCos:
         self.end(names)
 
     async def __call__(self) -> None:
-        # In the order in which ranks with more batches come to their outer steps.
-        self.all = sorted(self.all, key=lambda one: one._next_outer_step())
+        if len({(one._every, one.inner_steps) for one in self.all}) == 1:
+            # In the order in which ranks with more batches come to their outer steps.
+            self.all = sorted(self.all, key=lambda one: one._stepped_at)
         for one in self.all:
             await one._sync_rest()
         self.in_round = False

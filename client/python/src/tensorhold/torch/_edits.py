@@ -69,7 +69,7 @@ class Untrained(Protocol):
 
     def in_doubt(self) -> list[str]: ...
 
-    def has_unsent(self, names: Set[str]) -> bool: ...
+    def holds(self, name: str) -> bool: ...
 
     def stepped(self) -> None: ...
 
@@ -289,11 +289,14 @@ class Edits:
 
     async def send_all(self) -> None:
         """Sends the changes so far, also if a step was begun and has not ended."""
-        async with self._turn:
-            changes = await in_thread(self.changes)
-            if changes:
-                await self._send(changes)
+        await self.send_weights()
         await self._send_states(self._edited_states())
+
+    async def send_weights(self, of: Set[str] | None = None) -> None:
+        """Sends the changes of all trained tensors, or of some."""
+        async with self._turn:
+            if changes := await in_thread(lambda: self.changes(of)):
+                await self._send(changes)
 
     def send_states(self, but: PulledState | None = None) -> None:
         """Sends the changes of all optimizers' states, before one of them is read or replaced."""
@@ -364,9 +367,9 @@ class Edits:
         """Whether there are changes that were not sent."""
         return bool(self.changes() or self._edited_states())
 
-    def has_unsent(self, names: Set[str]) -> bool:
-        """Whether any of these tensors has changes that were not sent, be it a buffer."""
-        return bool(self.changes(names) or (self.buffers and self.buffers.has_unsent(names)))
+    def holds(self, name: str) -> bool:
+        """Whether the worker may send changes of a tensor, be it a buffer."""
+        return self.buffers is not None and self.buffers.holds(name)
 
     def tell_assigned(self, arrays: Mapping[str, object]) -> None:
         """Tells all trainers of the model of arrays that the program has pushed."""

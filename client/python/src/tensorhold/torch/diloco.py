@@ -391,10 +391,6 @@ class DiLoCo:
             self.sync()
         return loss
 
-    def _next_outer_step(self) -> tuple[int, int]:
-        """Orders DiLoCos that step in turns by when that is due."""
-        return self._every - self.inner_steps % self._every, self._stepped_at
-
     def _share_overflow_with_wrapper(self) -> None:
         """Has rows and tensors step together if Accelerate's scaler steps the inner optimizer."""
         scaler, inner = (getattr(self._optimizer, one, None) for one in ("scaler", "optimizer"))

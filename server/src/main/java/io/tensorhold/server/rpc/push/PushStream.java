@@ -164,6 +164,7 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     try (frame) {
       checked = check(push, frame, memory);
       done = apply(push, checked);
+      claimGrowth(checked, payload, done);
     } catch (RuntimeException e) {
       if (e instanceof Refusal why && why.end() != null) {
         memory.release();
@@ -297,6 +298,14 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     long heap = PUSH_HEAP + BLOCK_HEAP * push.getBlocksCount() + frame.header().getSerializedSize();
     long bytes = Math.min(payload, WireLimits.MESSAGE_BYTES) + HEAP_WEIGHT * heap;
     return server.pushes().claim(identity, push.getShard(), bytes);
+  }
+
+  /** Has later pushes wait for the memory of gradients that their check has decoded. */
+  private void claimGrowth(ClientPush push, long payload, CompletableFuture<PushAck> answered) {
+    if (push.spec().hasDelayCompensation() && push.push().heldBytes() > payload) {
+      var more = server.pushes().claim(identity, push.shard(), push.push().heldBytes() - payload);
+      var _ = CompletableFuture.anyOf(push.done(), answered).whenComplete((_, _) -> more.release());
+    }
   }
 
   private static void await(PushMemory.Claim memory, Frame<?> frame) {
