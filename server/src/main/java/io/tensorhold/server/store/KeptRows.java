@@ -9,6 +9,7 @@ import org.rocksdb.ReadOptions;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.RocksIterator;
 import org.rocksdb.Slice;
+import org.rocksdb.Status;
 
 /**
  * Rows on disk that are kept for sealed versions, in the order of tables, keys and seals.
@@ -22,6 +23,9 @@ public final class KeptRows {
 
   /** Steps to the next key that cost about as much as a search for it. */
   private static final int STEPS = 8;
+
+  /** Tombstones that cost about as much as an iterator for a single key. */
+  private static final int TOMBSTONES = 64;
 
   private final ShardStore store;
   private final Database database;
@@ -103,20 +107,36 @@ public final class KeptRows {
     }
   }
 
-  /** Finds the keys from {@code next[0]} up to {@code end}, and advances it past each one found. */
+  /**
+   * Finds the keys from {@code next[0]} up to {@code end}, and advances it past each one found.
+   *
+   * <p>Until a compaction, each row of a deleted version is a tombstone that an iterator has to
+   * pass. Where many lie between the keys, each key gets an iterator that ends with it.
+   */
   private void find(long table, long[] keys, int[] next, int end, long seal, Visitor visitor) {
-    scan(
-        table,
-        at -> {
-          at.seek(StoreKeys.keptRow(table, keys[next[0]], seal));
-          for (int i = next[0]; i < end && at.isValid(); i++) {
-            advance(at, StoreKeys.keptRow(table, keys[i], seal));
-            if (at.isValid() && StoreKeys.rowKey(at.key()).key() == keys[i]) {
-              boolean _ = visit(at, visitor);
-              next[0] = i + 1;
-            }
-          }
-        });
+    boolean whole =
+        scan(
+            behind(table, keys[end - 1]),
+            end - next[0] > 1 ? TOMBSTONES : 0,
+            at -> {
+              at.seek(StoreKeys.keptRow(table, keys[next[0]], seal));
+              for (int i = next[0]; i < end && at.isValid(); i++) {
+                advance(at, StoreKeys.keptRow(table, keys[i], seal));
+                if (at.isValid() && StoreKeys.rowKey(at.key()).key() == keys[i]) {
+                  boolean _ = visit(at, visitor);
+                  next[0] = i + 1;
+                }
+              }
+            });
+    for (int i = next[0]; !whole && i < end; i++) {
+      next[0] = i;
+      find(table, keys, next, i + 1, seal, visitor);
+    }
+  }
+
+  /** Follows the kept rows of a key. */
+  private static byte[] behind(long table, long key) {
+    return StoreKeys.keptRow(table, key, -1);
   }
 
   /** A deletion of those kept rows of a table that a visitor accepts. */
@@ -185,14 +205,26 @@ public final class KeptRows {
   }
 
   private void scan(long table, Use use) {
-    try (Slice end = new Slice(StoreKeys.keptRowsEnd(table));
+    boolean _ = scan(StoreKeys.keptRowsEnd(table), 0, use);
+  }
+
+  /** False if the iterator has ended early, at more than so many tombstones in a row; 0: any. */
+  private boolean scan(byte[] bound, int tombstones, Use use) {
+    try (Slice end = new Slice(bound);
         ReadOptions read = new ReadOptions().setIterateUpperBound(end).setFillCache(false)) {
-      database.read(
+      read.setMaxSkippableInternalKeys(tombstones);
+      return database.read(
           rocks -> {
             try (RocksIterator at = rocks.newIterator(read)) {
               use.of(at);
               at.status();
-              return null;
+              return true;
+            } catch (RocksDBException e) {
+              Status why = e.getStatus();
+              if (tombstones == 0 || why == null || why.getCode() != Status.Code.Incomplete) {
+                throw e;
+              }
+              return false;
             }
           });
     } catch (RocksDBException e) {

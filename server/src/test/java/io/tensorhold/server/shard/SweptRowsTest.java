@@ -1,0 +1,65 @@
+package io.tensorhold.server.shard;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.numerics.Codec;
+import io.tensorhold.numerics.DType;
+import io.tensorhold.numerics.Initializer;
+import io.tensorhold.server.shard.command.Command.VersionChange;
+import io.tensorhold.server.shard.command.EntryFormat;
+import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push.Operation;
+import io.tensorhold.server.shard.command.Push.Tag;
+import io.tensorhold.server.shard.command.RowPush;
+import io.tensorhold.server.shard.command.TableSettings;
+import io.tensorhold.server.store.RocksDbResources;
+import java.io.IOException;
+import java.lang.foreign.MemorySegment;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Map;
+import java.util.stream.LongStream;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Rows of a version lie between the tombstones of a deleted one. */
+class SweptRowsTest {
+  @Test
+  void eachIsFoundOnce(@TempDir Path folder) throws IOException {
+    TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 0);
+    long[] all = LongStream.range(-1000, 1000).toArray();
+    List<byte[]> log =
+        List.of(
+            EntryFormat.register(new ParameterRecord(7, DType.F32, Codec.F32, 0, 256, null, rows)),
+            add(1, all),
+            EntryFormat.version(VersionChange.seal(1, 7, 7)),
+            add(2, all),
+            EntryFormat.version(VersionChange.seal(2, 7, 7)),
+            add(3, -1000, -999, -1, 500, 999),
+            EntryFormat.version(VersionChange.delete(1, 7, 7)));
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks)) {
+      shard.replay(log, 5);
+      shard.flush();
+      shard.replay(log, 6);
+      shard.flush();
+      shard.sweep();
+      List<Long> found = new ArrayList<>();
+      shard
+          .store
+          .keptRows()
+          .find(7, all, all.length, 0, () -> false, (key, _, _) -> found.add(key));
+      assertThat(found).containsExactly(-1000L, -999L, -1L, 500L, 999L);
+    }
+  }
+
+  private static byte[] add(long seq, long... keys) {
+    float[] ones = new float[keys.length];
+    Arrays.fill(ones, 1);
+    MemorySegment values = MemorySegment.ofArray(ones);
+    return EntryFormat.step(
+        null, new RowPush(new Tag(1, seq, 0), Operation.ADD, 7, Codec.F32, keys, values));
+  }
+}
