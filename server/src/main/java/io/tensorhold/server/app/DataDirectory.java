@@ -263,6 +263,52 @@ final class DataDirectory implements AutoCloseable {
         .anyMatch(log -> DataFiles.GROUP.matcher(String.valueOf(log.getFileName())).matches());
   }
 
+  /**
+   * Refuses the logs of another server, such as the one that this one has replaced while their disk
+   * was not mounted. With them, it would forget what it has acknowledged since.
+   */
+  void requireOwnLogs(String serverId) {
+    try {
+      String owner = ownerOfLogs();
+      if (owner.isEmpty() || owner.equals(serverId)) {
+        return;
+      }
+      if (hasLogs()) {
+        throw new StartFailure(
+            ("%s has the logs of server %s, and this is server %s. If a disk is mounted over its own"
+                    + " logs, move those onto it in place of these. Otherwise empty that folder and"
+                    + " start with --join HOST:PORT")
+                .formatted(files.logs(), owner, serverId));
+      }
+      Files.delete(files.ownerOfLogs());
+    } catch (IOException e) {
+      throw new StartFailure("%s can't be used: %s".formatted(files.ownerOfLogs(), e.getMessage()));
+    }
+  }
+
+  /** Notes whose logs these are. On a full disk that is left to the next start. */
+  void markLogs(String serverId) {
+    try {
+      if (ownerOfLogs().isEmpty()) {
+        FileUtil.replace(
+            files.ownerOfLogs(), out -> out.write(serverId.getBytes(StandardCharsets.UTF_8)));
+      }
+    } catch (IOException e) {
+      log.warn("{} can't be written: {}", files.ownerOfLogs(), e.toString());
+    }
+  }
+
+  /** Empty for logs of earlier releases. */
+  private String ownerOfLogs() throws IOException {
+    Path file = files.ownerOfLogs();
+    return Files.exists(file) ? Files.readString(file, StandardCharsets.ISO_8859_1).trim() : "";
+  }
+
+  /** Whether a catalog has told this server its format level, be it as a listener. */
+  boolean hadCatalog() {
+    return format > FormatLevel.RELEASE_0_1;
+  }
+
   /** Whether this server has held replicas of shards. */
   boolean hasShards() {
     return !list(files.shards()).isEmpty();

@@ -74,6 +74,12 @@ final class Membership {
    * @throws StartFailure if the cluster refuses it, or its logs are lost and it can't be replaced
    */
   Identity identity() {
+    Identity decided = decide();
+    data.requireOwnLogs(decided.serverId());
+    return decided;
+  }
+
+  private Identity decide() {
     Identity known = data.identity();
     if (known == null) {
       return firstIdentity();
@@ -92,14 +98,14 @@ final class Membership {
     }
     boolean logs = data.hasLogs();
     ClusterMap map = joins ? sameCluster(known) : null;
-    boolean lostLogs = !logs && (known.founded() || data.hasShards());
+    boolean lostLogs = !logs && (known.founded() || data.hasShards() || data.hadCatalog());
     if (joins && map == null && lostLogs) { // only the others can replace it
       map = retrying(() -> far.rejoin(serverOf.apply(known.serverId()), known.clusterId()));
     }
     if (map != null) {
       secret.expect(map);
     }
-    if (map != null && !logs && holdsReplicas(map, known.serverId())) {
+    if (map != null && !logs && (holdsReplicas(map, known.serverId()) || data.hadCatalog())) {
       return replaced(known);
     }
     if (known.founded() && !logs) {

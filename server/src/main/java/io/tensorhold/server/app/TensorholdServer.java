@@ -167,6 +167,7 @@ public final class TensorholdServer implements AutoCloseable {
       node.introduce(membership.met());
       membership.beforeCreation(node.misaddressed());
       data.identify(identity);
+      data.markLogs(identity.serverId());
       host.follow(data); // of a founder
       if (node.isAlone() && identity.founder()) {
         secret.give(ClusterSecret.draw(), node.catalog().state().formatLevel());

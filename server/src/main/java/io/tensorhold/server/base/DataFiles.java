@@ -120,6 +120,11 @@ public record DataFiles(Path directory) {
     return directory.resolve("raft");
   }
 
+  /** Has the id of the server whose logs and votes these are: they may be on another disk. */
+  public Path ownerOfLogs() {
+    return logs().resolve("SERVER");
+  }
+
   public Path removedLogs() {
     return logs().resolve("removed");
   }

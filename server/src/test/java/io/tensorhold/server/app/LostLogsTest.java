@@ -60,6 +60,39 @@ class LostLogsTest {
   }
 
   @Test
+  void logsOfAnotherServerAreRefused() throws Exception {
+    ServerConfig config = config("only", "--shards=1");
+    String id;
+    try (TensorholdServer server = TensorholdServer.start(config)) {
+      id = server.me().getId();
+    }
+    Path identity = new DataFiles(folder.resolve("only")).identity();
+    Files.writeString(identity, Files.readString(identity).replace(id, "0123abcd"));
+    assertThatThrownBy(() -> TensorholdServer.start(config).close())
+        .hasMessageContaining("has the logs of server %s, and this is server 0123abcd", id);
+  }
+
+  @Test
+  void listenerOfTheCatalogIsReplacedWithoutItsLog() throws Exception {
+    try (TensorholdServer first =
+        TensorholdServer.start(config("first", "--shards=1", "--replication=1"))) {
+      ServerConfig second = config("second", "--join=" + first.me().getAddress());
+      DataFiles files = new DataFiles(folder.resolve("second"));
+      String id;
+      try (TensorholdServer joined = TensorholdServer.start(second)) {
+        id = joined.me().getId();
+        while (Files.readAllLines(files.identity()).contains("format=1")) {
+          Thread.sleep(20);
+        }
+      }
+      FileUtil.delete(files.logs());
+      try (TensorholdServer again = TensorholdServer.start(second)) {
+        assertThat(again.me().getId()).isNotEqualTo(id);
+      }
+    }
+  }
+
+  @Test
   void serverWithAnOnlyReplicaKeepsItsIdUntilItsLogsAreBack() throws Exception {
     try (TensorholdServer first =
         TensorholdServer.start(config("first", "--shards=2", "--replication=1"))) {
