@@ -10,7 +10,14 @@ from test_habits import PLAIN
 from test_quorum import diloco, line
 from torch import nn
 
-from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict, push_state_dict
+from tensorhold import TableSpec
+from tensorhold.torch import (
+    RemoteEmbedding,
+    RemoteOptimizer,
+    create_from_module,
+    pull_state_dict,
+    push_state_dict,
+)
 
 pytestmark = pytest.mark.long
 
@@ -75,3 +82,42 @@ def test_a_float64_pull_has_all_stored_digits(client, name):
     create_from_module(client, name, line().bfloat16(), codec="f32")
     push_state_dict(client, name, {"weight": torch.tensor([[1 + 2**-20]])})
     assert pull_state_dict(client, name, dtype=torch.float64)["weight"].item() == 1 + 2**-20
+
+
+@pytest.mark.parametrize("optimizer", [RemoteOptimizer, lambda *given: diloco(*given, 1)])
+def test_the_given_module_counts_and_not_the_source_with_its_parameters(client, name, optimizer):
+    source = nn.Sequential(line(), line().requires_grad_(False))
+    create_from_module(client, name, source, optimizer=PLAIN, consistency="bsp", workers=1)
+    net = nn.Sequential(source[0], copy.deepcopy(source[1]))
+    with client.join(name) as worker:
+        optimizer(net, worker)
+        net[1].weight.fill_(3)
+    assert client.pull(name)["1.weight"].item() == 3
+
+
+@pytest.mark.parametrize("outer", [False, True])
+def test_an_embedding_beside_the_models_module_goes_to_the_next_worker(client, name, outer):
+    head = line()
+    options = {"tables": {"rows": TableSpec(1)}, "consistency": "bsp", "workers": 1}
+    table = create_from_module(client, name, head, optimizer=PLAIN, **options).table("rows")
+    client.push_rows(table, 7, [5.0])
+    with client.join(name, 0) as former, client.join(name, 0) as worker:
+        net = nn.Sequential(RemoteEmbedding(client, table, worker=former), head)
+        with pytest.warns(UserWarning, match="closed or replaced"):
+            net[0]([7]).backward()
+        made = (
+            diloco(net, worker, 1) if outer else RemoteOptimizer([head.weight], worker, module=net)
+        )
+        net[0]([7]).backward()
+        made.step()
+    assert client.pull_rows(table, 7).item() == 4
+
+
+def test_layers_in_another_order_keep_the_names_of_the_source(client, name):
+    source = nn.Sequential(line(), line())
+    create_from_module(client, name, source, optimizer=PLAIN)
+    with client.join(name) as worker:
+        optimizer = RemoteOptimizer(nn.Sequential(source[1], source[0]), worker)
+        source[0].weight.backward()
+        optimizer.step()
+    assert [one.item() for one in client.pull(name).values()] == [-1, 0]

@@ -360,7 +360,7 @@ def checked_rows(table: Table, keys: object, values: Any) -> tuple[Keys, Values]
             f"rows of {table.name}: value={given.dtype} allowed=float32, float16; convert them "
             f"with astype",
         )
-    if given.shape != (*asked.shape, table.dim):
+    if given.shape != (*asked.shape, table.dim) and (given.shape != (table.dim,) or np.ndim(keys)):  # type: ignore[arg-type]
         raise error(
             "SHAPE_INVALID",
             f"rows of {table.name}: value={list(given.shape)} "

@@ -32,6 +32,15 @@ def trainers(cluster: Cluster, model_id: int) -> list[WorkerCore]:
     return [one for one in workers if (one.cluster.map.latest.cluster_id, one.model.id) == of]
 
 
+def has_ended(worker: WorkerCore) -> bool:
+    """Whether it is closed, or another worker of this process has taken its rank."""
+    return worker.closed or any(
+        one.joined.rank == worker.joined.rank
+        and one.joined.catalog_index > worker.joined.catalog_index
+        for one in trainers(worker.cluster, worker.model.id)
+    )
+
+
 async def send_unsent(
     cluster: Cluster, model_id: int, tolerated: Container[str] = ()
 ) -> list[TensorholdError]:

@@ -175,7 +175,7 @@ def whole_module(
     parts: list[_Holder] = []
     made_of = source_of(model)
     ids, has_buffers = {id(one) for one in wanted}, False
-    for module, known in _live_modules(made_of, given):
+    for module, known in _live_modules(given, made_of):
         has_buffers |= not ids.isdisjoint(known) and bool([*module.buffers()])
         if all(id(one) in known for one in wanted):
             own = [names.get(known[id(one)], known[id(one)]) for one in wanted]
@@ -184,7 +184,8 @@ def whole_module(
             is_whole = set(model) <= has and any(not one.prefix for one in found)
             whole += [one for one in found if is_whole and not one.prefix]
             parts += found
-            if whole and module is made_of:
+            if is_whole and module is made_of:  # its names count, whatever order others have
+                whole = [one for one in whole if one.called == whole[-1].called]
                 break
     whole = [one for one in whole if one.module is given] or whole  # not its traces and copies
     container = None if whole or names else reassembled(model)

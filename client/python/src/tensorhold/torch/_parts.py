@@ -45,6 +45,9 @@ def _part_inside(
             wraps = isinstance(module, torch.nn.parallel.DistributedDataParallel)
             if wraps or name == "_orig_mod":  # of torch.compile
                 return _part_inside(child, model, names)
+        whole = [one for one in module.modules() if _is_whole(one, model, names)]
+        if len(whole) == 1:  # beside embeddings, say
+            return whole[0]
     return module
 
 

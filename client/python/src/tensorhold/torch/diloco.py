@@ -141,7 +141,8 @@ class DiLoCo:
         self._take_turn()
         add_holder(worker, parts)
         worker.core.before_leaving = parts
-        hand_over(self._module, worker)
+        modules = (one for one in (module, given) if isinstance(one, torch.nn.Module))
+        hand_over(torch.nn.ModuleList(modules), worker)
         _watch_inner_steps(self)
 
     def _take_turn(self) -> None:

@@ -20,6 +20,7 @@ from numpy.typing import NDArray
 from tensorhold._hyper import Hyper
 from tensorhold._session import Terms
 from tensorhold._threads import closes, wait_for
+from tensorhold._trainers import has_ended
 from tensorhold.client import Client
 from tensorhold.errors import SessionExpiredError, error
 from tensorhold.tables import Table
@@ -445,10 +446,10 @@ class _Rows(torch.nn.Module):
             report_rows(self.scaler, self._like.device, finite, self._worker, self.table)
             if not finite:
                 return
-        if self._worker is not None and self._worker.core.closed:
+        if self._worker is not None and has_ended(self._worker.core):
             warnings.warn(
                 f"gradients of rows of {self.table.name} are dropped, since their embedding's "
-                f"worker is closed: make it anew with the worker that has joined since",
+                f"worker is closed or replaced: make it anew with the worker that has joined since",
                 stacklevel=1,
             )
         elif self._worker is not None:

@@ -165,7 +165,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 f"a generator or filter() is empty after its first use; make a list of it",
                 stacklevel=2,
             )
-        self.worker = worker
+        self.worker, around = worker, module
         if module is None:
             module, own = whole_module(given, members, worker.model, own)
             if rows and not tensors:
@@ -230,7 +230,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._loader.note_overwritten(buffers.overwritten)
         keep_freed_memory(self._exchange.tensors.values())
         register(worker, self, parts)
-        self._given_modules = [one for one in (module, *parts) if isinstance(one, torch.nn.Module)]
+        self._given_modules = [
+            one for one in (module, around, *parts) if isinstance(one, torch.nn.Module)
+        ]
         offer(worker, self)
         hand_over(torch.nn.ModuleList(self._given_modules), worker)
 
