@@ -102,13 +102,16 @@ class Job:
         else:
             pull_state_dict(self.client, self.name, self.net, version=f"v{len(self.versions)}")
         assert numbers(self.net.state_dict()) == self.versions[-1]
+        if self.draw.random() < 0.5:
+            self.right |= (values := self.some())
+            self.push(values)
         pull_state_dict(self.client, self.name, self.net)
 
     def go_back(self) -> None:
         place = self.draw.randrange(len(self.versions))
         pull_state_dict(self.client, self.name, self.net, version=f"v{place + 1}")
         self.right = dict(self.versions[place])
-        self.draw.choice([self.step, self.seal, self.join])()
+        self.draw.choice([self.step, self.seal, self.join, self.load_state])()
 
     def push(self, values: Values) -> None:
         if self.draw.random() < 0.5:
@@ -119,7 +122,12 @@ class Job:
     def restore(self) -> None:
         self.right |= (values := self.some())
         self.push(values)
+        if self.draw.random() < 0.5:
+            self.load_state()
         pull_state_dict(self.client, self.name, self.net)
+
+    def load_state(self) -> None:
+        self.optimizer.load_state_dict(torch.optim.SGD(self.net.parameters(), lr=1).state_dict())
 
     def undo(self) -> None:
         self.push(self.some(KEYS[:-1]))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import pickle
 
 import pytest
 import torch
@@ -121,3 +122,34 @@ def test_layers_in_another_order_keep_the_names_of_the_source(client, name):
         source[0].weight.backward()
         optimizer.step()
     assert [one.item() for one in client.pull(name).values()] == [-1, 0]
+
+
+def test_each_new_head_that_gets_the_stored_values_is_warned_of(client, name, recwarn):
+    net = nn.Sequential(line(), line())
+    create_from_module(client, name, net, optimizer=PLAIN)
+    with client.join(name) as worker:
+        RemoteOptimizer(net, worker)
+        for _ in range(2):
+            net[1] = nn.Linear(1, 1, bias=False)
+            with pytest.warns(UserWarning, match="new 1.weight got the stored values"):
+                RemoteOptimizer(net, worker)
+
+
+@pytest.mark.filterwarnings("ignore:.*it is not stored")
+def test_a_layer_in_none_of_the_models_groups_is_warned_of(client, name):
+    net = nn.Sequential(line(), line())
+    sgd = torch.optim.SGD([{"params": one} for one in net.parameters()])
+    create_from_module(client, name, net, optimizer=sgd)
+    with client.join(name) as worker, pytest.warns(UserWarning, match=r"2.weight .* not trained"):
+        RemoteOptimizer(net.append(line()), worker)
+
+
+def test_an_embedding_is_pickled_within_a_scaled_step(client, name):
+    table = client.create_model(name, {"rows": TableSpec(1)}, optimizer=PLAIN).table("rows")
+    scaler = torch.amp.GradScaler("cpu", init_scale=4)
+    words = RemoteEmbedding(client, table, scaler=scaler)
+    scaler.scale(words(7).sum()).backward()
+    loaded = pickle.loads(pickle.dumps(words))
+    loaded.client.close()
+    scaler.update()
+    assert (loaded.scaler.get_scale(), words(7).item()) == (4, -1)

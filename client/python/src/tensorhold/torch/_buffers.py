@@ -23,7 +23,7 @@ from tensorhold._copy import differing
 from tensorhold._loop import Started, in_thread
 from tensorhold._push_check import check_range
 from tensorhold._threads import IN_STATE_DICT, in_io_thread
-from tensorhold._waits import training_status
+from tensorhold._waits import logger, training_status
 from tensorhold.errors import (
     InvalidError,
     SessionExpiredError,
@@ -41,7 +41,14 @@ from tensorhold.torch._loading import has_post_hooks, load_copies, state_of, war
 from tensorhold.torch._marks import Mark
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._sources import source_of, warning_of_undone_writes
-from tensorhold.torch._structure import Origin, Structure, fits, origins_of, tensors_by_name
+from tensorhold.torch._structure import (
+    Origin,
+    Structure,
+    fits,
+    origins_of,
+    tensors_by_name,
+    warn_of_overwritten,
+)
 from tensorhold.torch.state import (
     Array,
     _check_assignment,
@@ -127,6 +134,10 @@ class Buffers:
         with warning_of_undone_writes(worker.model):
             self.overwritten = self._take_over(taken)
             """Names of the tensors that had other values than the model."""
+        if any(module is one for one, _ in edits.modules):
+            warn_of_overwritten(
+                {key: known[key] for key in self.overwritten if key in known}, edits
+            )
         self._taken: Iterable[str] = self.overwritten
         self._unconfirmed = set(self.overwritten)
         if module is not None and self.overwritten:
@@ -393,6 +404,12 @@ class Buffers:
         async with self._turn:  # after what is under way, which may fail
             # Not in the loop, which hooks of the module may wait for.
             await self._send_all(await in_thread(partial(self._changed, exactly=True)))
+            if self.viewed:
+                logger.warning(
+                    'model "%s" now has the values of the version that was pulled into its module; '
+                    "to only look at a version, pull it into a copy",
+                    self._core.model.name,
+                )
             self.viewed.clear()
 
     async def _send_all(self, changed: Changes, of: Set[str] | None = None) -> None:

@@ -57,6 +57,8 @@ class PulledState(Protocol):
 class Untrained(Protocol):
     """Keeps the store up to date with what a worker's modules have besides trained tensors."""
 
+    viewed: set[str]
+
     def send_now(self) -> None: ...
 
     def end_round(self) -> None: ...
@@ -243,6 +245,10 @@ class Edits:
             self._loop.run(self.send_all())
         self._sent.clear()
         self._of_last_step.clear()
+
+    def is_pushed_over(self, name: str) -> bool:
+        """Whether a push is newer than the values of a tensor."""
+        return name in self._pushed
 
     def compares_with(self, name: str, memory: torch.Tensor) -> bool:
         """Whether some memory has what the store gave last, so that no step may write to it."""

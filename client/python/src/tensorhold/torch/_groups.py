@@ -412,6 +412,12 @@ def laid_out(model: Model, module: torch.nn.Module, names: Mapping[str, str]) ->
     if stored is None:
         return None
     known = {names.get(name, name): one for name, one in parameters_of(module)}
+    if new := [name for name, one in known.items() if one.requires_grad and name not in model]:
+        warnings.warn(
+            f"{', '.join(new[:5])} ({len(new)} in all) are not trained, since model "
+            f'"{model.name}" has no such names: add, prune or wrap layers before it is created',
+            stacklevel=3,
+        )
     later = [name for name in json.loads(model.metadata.get(ADDED, "[]")) if model[name].optimizer]
     stored = [_with_present_rates(model, place, one) for place, one in enumerate(stored)]
     stored = [*stored, {"params": later}] if later else stored

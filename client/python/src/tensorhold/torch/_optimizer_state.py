@@ -106,7 +106,7 @@ class StoredState(defaultdict[torch.Tensor, Any]):
             if any(slot is not None for slot in now.get(one, {}).values())
             and sent.has_step_of(pulled, one)
         }
-        await store_states(self._worker, tensors, now, with_values=False, same_steps=same_steps)
+        await store_states(self._worker, tensors, now, with_values=(), same_steps=same_steps)
         pulled.become(sent)
 
     def extend(self) -> None:
@@ -329,10 +329,10 @@ async def store_states(
     worker: Worker,
     tensors: Mapping[str, torch.Tensor],
     states: States,
-    with_values: bool,
+    with_values: Container[str],
     same_steps: Container[str] = (),
 ) -> None:
-    """Gives tensors in the store a state, and if asked the values that they have here.
+    """Gives tensors in the store a state, and some the values that they have here.
 
     Args:
         same_steps: as of `push_states`.
@@ -344,7 +344,7 @@ async def store_states(
     made = {name: _state(model[name], states.get(one, {})) for name, one in tensors.items()}
     client = aio.AsyncClient(worker.core.cluster, aio.ROOM)
     # Another Model, because the worker's remembers what its gradients are computed at.
-    some = tensors if with_values else {}
+    some = {name: one for name, one in tensors.items() if name in with_values}
     values = await client.pull(Model(model.message, model.shard_count), some) if some else {}
     changed = {
         name: _to_stored(model[name], one)

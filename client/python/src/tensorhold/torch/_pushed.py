@@ -28,6 +28,9 @@ class Pushed:
                 watched = original if isinstance(original, torch.Tensor) else tensor
                 self._noted[name] = watched, writes(watched), there.clone()
 
+    def __contains__(self, name: object) -> bool:
+        return name in self._noted
+
     def forget(self, name: str) -> None:
         self._noted.pop(name, None)
 

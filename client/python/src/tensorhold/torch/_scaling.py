@@ -53,6 +53,14 @@ def note_divisor(client: Client, table: Table, scaler: torch.amp.GradScaler | No
     return scale
 
 
+def without_step(scaler: torch.amp.GradScaler) -> torch.amp.GradScaler:
+    """A copy that knows nothing of the step under way."""
+    idle = object.__new__(type(scaler))
+    vars(idle).update(vars(scaler), _per_optimizer_states=scaler._per_optimizer_states.copy())
+    idle._per_optimizer_states.clear()
+    return idle
+
+
 def take_tables(worker: Worker) -> Divisors:
     """Removes and returns the noted tables of a worker's model; every step does so."""
     return _DIVISORS.pop((worker.core.cluster.map.latest.cluster_id, worker.model.id), {})

@@ -31,6 +31,7 @@ class StateLoader:
         """What `state_dict` gave last, and at which `_moment`."""
         self._read_groups: object = None
         """The list of its groups, which tells it from a copy."""
+        self._read_order: list[int] = []
         self._overwritten: dict[str, int] = {}
         """Until the first step: autograd's counters of tensors that took the model's values."""
 
@@ -39,10 +40,10 @@ class StateLoader:
         tensors = self._exchange.tensors
         self._overwritten = {name: tensors[name]._version for name in names if name in tensors}
 
-    def note_read(self, state_dict: Mapping[str, Any]) -> None:
+    def note_read(self, state_dict: Mapping[str, Any], groups: Iterable[Group]) -> None:
         """Notes what `state_dict` gives, so that loading it at once stores nothing."""
         self._read = self._moment(), Origin(of_tensors(state_dict))
-        self._read_groups = state_dict.get("param_groups")
+        self._read_groups, self._read_order = state_dict.get("param_groups"), _order(groups)
 
     def note_loading(self, state_dict: Mapping[str, Any]) -> None:
         """Has a copy of what was read be stored, if other workers may have made steps since."""
@@ -67,6 +68,7 @@ class StateLoader:
         if (
             moment == self._moment()
             and ids == sorted(ids)
+            and self._read_order == _order(groups)
             and read.is_of(of_tensors(loaded))
             and not self._exchange.in_diloco()
         ):
@@ -123,15 +125,22 @@ class StateLoader:
             edits, tensors = self._exchange.edits, self._exchange.tensors
             self._worker._loop.run(self._worker.core._require_rank())
             self._worker._loop.run(edits.send_all())  # also those that look like mere rounding
+            if edits.buffers and edits.buffers.viewed:  # a version is stored whole
+                edits.buffers.send_now()
             edits.states_stored += 1
-            self._worker._loop.run(store_states(self._worker, tensors, states, with_values=True))
-            for name, tensor in tensors.items():
+            own = {name: one for name, one in tensors.items() if not edits.is_pushed_over(name)}
+            self._worker._loop.run(store_states(self._worker, tensors, states, with_values=own))
+            for name, tensor in own.items():
                 edits.watch(name, tensor)
         model = self._worker.model
         for name in self._exchange.tensors:  # the state's step count is no number of missed steps
             model._renew_pulls(model[name])
         self._read = None
         self._stored_state.forget()
+
+
+def _order(groups: Iterable[Group]) -> list[int]:
+    return [id(one) for group in groups for one in group["params"]]
 
 
 def _is_accelerate_preparing() -> bool:

@@ -182,6 +182,21 @@ class Structure:
             )
 
 
+def warn_of_overwritten(tensors: Mapping[str, torch.Tensor], edits: Edits) -> None:
+    """Tells of successors of trained tensors that a new optimizer has given the model's values."""
+    trained = edits.tensors | (edits.diloco.tensors() if edits.diloco else {})
+    if new := [
+        name
+        for name, one in tensors.items()
+        if isinstance(one, torch.nn.Parameter) and trained.get(name, one) is not one
+    ]:
+        warnings.warn(
+            f"the module's new {', '.join(new[:5])} got the stored values of the tensors that they "
+            f"have replaced: initialize a layer in place, or after its optimizer is made",
+            stacklevel=5,
+        )
+
+
 def _is_untied(tensor: torch.Tensor, first: torch.Tensor | None) -> bool:
     """Whether a tensor has other values than the one that is stored for both."""
     return first is not None and first is not tensor and checksum(first) != checksum(tensor)

@@ -287,6 +287,7 @@ class DiLoCo:
                 stacklevel=3,
             )
 
+    @not_compiled
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As the inner optimizer's; rows' gradients since the last inner step are dropped too."""
         if not self._accumulates():

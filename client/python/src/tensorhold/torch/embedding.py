@@ -26,7 +26,7 @@ from tensorhold.errors import SessionExpiredError, error
 from tensorhold.tables import Table
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._row_gradients import Backward, Pending, failure_of, logger
-from tensorhold.torch._scaling import drop_rows, note_divisor, report_rows
+from tensorhold.torch._scaling import drop_rows, note_divisor, report_rows, without_step
 from tensorhold.torch._schedules import present
 from tensorhold.v1 import types_pb2
 from tensorhold.versions import Version
@@ -116,6 +116,8 @@ class _Rows(torch.nn.Module):
         state = super().__getstate__()  # type: ignore[no-untyped-call]
         if self._worker is not None:
             state |= {"_worker": None, "_had_worker": True}
+        if getattr(self.scaler, "_per_optimizer_states", None):  # with these it can't be pickled
+            state["scaler"] = without_step(state["scaler"])
         return {name: value for name, value in state.items() if name not in own}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -124,7 +126,7 @@ class _Rows(torch.nn.Module):
 
     def __copy__(self: E) -> E:
         made = type(self).__new__(type(self))
-        made.__setstate__(self.__getstate__() | {"_worker": self._worker})
+        made.__setstate__(self.__getstate__() | {"_worker": self._worker, "scaler": self.scaler})
         return made
 
     def __deepcopy__(self: E, memo: dict[int, Any]) -> E:
@@ -182,6 +184,7 @@ class _Rows(torch.nn.Module):
         self.client._loop.run(versions.core._log_if_replaced())
         return versions.get(name)
 
+    @not_compiled
     def zero_grad(self, set_to_none: bool = True) -> None:
         """Drops its table's gradients that wait for the worker's next step. Call it here: that of a
         module around it clears parameters alone."""
@@ -190,7 +193,7 @@ class _Rows(torch.nn.Module):
             drop_rows(self._worker, self.table)
 
     @not_compiled
-    def prefetch(self, ids: torch.Tensor | Ids) -> None:
+    def prefetch(self, ids: torch.Tensor | Ids | int) -> None:
         """Begins to pull the rows of a batch to come, as they are now; `forward` takes them.
 
         What this or another worker pushes meanwhile is not in them. One batch is kept at a time,
@@ -282,7 +285,7 @@ class _Rows(torch.nn.Module):
     def _begin(self, keys: Keys) -> concurrent.futures.Future[Any]:
         return self.client._loop.start(self.client.core._rows_at(self.table, keys, self._pinned))
 
-    def _distinct(self, ids: torch.Tensor | Ids) -> tuple[Keys, torch.Tensor]:
+    def _distinct(self, ids: torch.Tensor | Ids | int) -> tuple[Keys, torch.Tensor]:
         """The distinct keys, and where each id's stands among them."""
         if not isinstance(ids, torch.Tensor):
             ids = torch.as_tensor(self.table.checked_keys(ids).copy())  # it may be read-only
@@ -293,7 +296,7 @@ class _Rows(torch.nn.Module):
         distinct, places = torch.unique(ids.detach().cpu().long(), return_inverse=True)
         return distinct.numpy(), places.to(ids.device)
 
-    def _rows(self, ids: torch.Tensor | Ids) -> tuple[torch.Tensor, torch.Tensor, int | None]:
+    def _rows(self, ids: torch.Tensor | Ids | int) -> tuple[torch.Tensor, torch.Tensor, int | None]:
         """The distinct rows, where each id's stands among them, and where the padding's does."""
         if self._process != os.getpid():
             self._start()
@@ -561,7 +564,7 @@ class RemoteEmbedding(_Rows):
             scale_grad_by_freq=scale_grad_by_freq, scaler=scaler,
         )  # fmt: skip
 
-    def forward(self, ids: torch.Tensor | Ids) -> torch.Tensor:
+    def forward(self, ids: torch.Tensor | Ids | int) -> torch.Tensor:
         """Rows of ids of any shape: floats of that shape and the table's dim.
 
         Args:

@@ -450,7 +450,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
             warnings.warn(
                 f"the module has no longer the tensors that this optimizer trains as "
                 f"{', '.join(gone[:5])} ({len(gone)} in all): those that have replaced them are "
-                f"not trained; make a new RemoteOptimizer, of a model that has their shapes",
+                f"not trained; make a new RemoteOptimizer, of a model that has their shapes, and "
+                f"initialize them after that",
                 stacklevel=3,
             )
 
@@ -585,7 +586,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                     self._exchange.edits.send_states()
             finally:
                 self._stored_state.forget()
-            self._loader.note_read(state)
+            self._loader.note_read(state, self.param_groups)
         return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
@@ -631,6 +632,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
     def _store_edited(self) -> None:
         self._follow_groups()
         self._loader.store_edited()
+
+    def __copy__(self) -> RemoteOptimizer:
+        return self  # a shallow copy of torch.optim's shares groups and state, too
 
     def __deepcopy__(self, _: object) -> RemoteOptimizer:
         # Not an error: libraries copy what holds an optimizer, such as a module with its trainer.

@@ -24,7 +24,7 @@ from tensorhold._model import TIED as TIED
 from tensorhold._push_check import check_blocks, check_range
 from tensorhold._rates import at_base_rate
 from tensorhold._specs import parameter_specs, with_codecs
-from tensorhold._trainers import before_saving
+from tensorhold._trainers import before_push, before_saving
 from tensorhold.client import Client
 from tensorhold.errors import ExistsError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Tensor
@@ -34,7 +34,6 @@ from tensorhold.torch._creation import existing, optimizers, parameters_of
 from tensorhold.torch._holders import (
     before_pull,
     place_of,
-    send_before_restoring,
     tell_pulled,
     tell_pushed,
     under_own_names,
@@ -383,7 +382,7 @@ def push_state_dict(
     arrays = {key: _to_stored(model[key], state[key]) for key in names.values()}
     for key, values in arrays.items():
         check_range(model[key], values)
-    send_before_restoring(client, model)
+    client._loop.run(before_push(client.core.cluster, model, arrays))
     for place, some in enumerate(in_portions(arrays, f"to {model.name}", progress)):
         if place == 0:  # a push checks only its own portion
             for key in list(arrays)[len(some) :]:
