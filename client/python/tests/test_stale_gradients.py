@@ -30,7 +30,8 @@ def test_delay_compensation_corrects_the_clipped_gradient(client, name, codec, d
 
 @pytest.mark.parametrize("forked", [False, True])
 def test_an_acknowledged_late_gradient_comes_before_an_assignment(client, name, forked):
-    client.create_model(name, of(0, 0), optimizer=Optimizer("sgd", {"lr": 1}), quorum=1)
+    client.create_model(name, of(0, 0), optimizer=Optimizer("sgd", {"lr": 100}), quorum=1)
+    client.set_optimizer(name, {"": {"lr": 1}})
     with client.join(name) as first, client.join(name) as late:
         client.pull(late.model)
         first.step(of(1, 1))
@@ -47,3 +48,15 @@ def test_weights_to_average_are_not_thinned_out(client, name):
     topk = GradientCodec("topk", fraction=0.5)
     with client.join(name, gradients=topk) as worker, pytest.raises(InvalidError, match="of 0"):
         worker.step(of(7, 7))
+
+
+def test_a_round_of_a_version_closes_at_the_present_rate(client, name):
+    client.create_model(name, of(0, 0), optimizer=Optimizer("sgd", {"lr": 1}), quorum=1)
+    with client.join(name) as first, client.join(name) as late:
+        client.pull(late.model)
+        first.step(of(0, 0))
+        late.step(of(8, 8))
+        versions = client.versions(name)
+        fork = versions.fork(versions.seal("v"), f"{name}-fork")
+    client.push(client.set_optimizer(fork, {"": {"lr": 0.5}}), of(100), index={"w": np.s_[:1]})
+    assert list(client.pull(fork)["w"]) == [100, -4]

@@ -57,7 +57,7 @@ final class OpenRound {
   /** Whether a deadlock has made it release its answers and stay open. */
   boolean keptOpen;
 
-  private Map<String, Double> hyper = Map.of();
+  private Map<String, Double> hyper;
   private HyperSource hyperSource = HyperSource.NO_GRADIENT;
   private boolean quorum;
   private long quorumSince;
@@ -67,6 +67,7 @@ final class OpenRound {
     this.parameter = parameter;
     this.block = block;
     this.number = number;
+    this.hyper = model.hyper(parameter.id(), model.hyper(), 0);
   }
 
   /** Takes the ranks that the block has now, after a contribution of one. */
