@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 from tensorhold._cluster import Cluster
 from tensorhold._loop import LoopThread, in_thread
-from tensorhold._model import Model
+from tensorhold._model import Model, Table
+from tensorhold._rows import pending_key
 from tensorhold._threads import IN_STATE_DICT
 from tensorhold.errors import TensorholdError
 
@@ -62,6 +63,14 @@ async def send_unsent(
     return failures
 
 
+async def after_backward(cluster: Cluster, table: Table) -> None:
+    """Waits for the pushes to a table of a client's embeddings, and of those of trainers."""
+    for owner in {cluster, *(one.cluster for one in trainers(cluster, table.model.id))}:
+        _, wait = owner.local_state.get(pending_key(table), (0, None))
+        if wait is not None:
+            await _in_own_loop(wait)
+
+
 async def _in_own_loop(send: Callable[[], Awaitable[None]]) -> None:
     async def sent() -> None:
         await send()
@@ -99,7 +108,7 @@ async def before_push(cluster: Cluster, model: Model, names: Iterable[str]) -> N
         try:
             await _in_own_loop(partial(edits.buffers.send_some, held))
         except TensorholdError as failure:
-            if failure.reason not in REPLACEABLE:
+            if edits._core.cluster is cluster and failure.reason not in REPLACEABLE:
                 raise
             warn_of_unsent([failure])
 

@@ -26,14 +26,14 @@ from tensorhold._existing import require_same
 from tensorhold._hyper import Hyper
 from tensorhold._loop import is_crash
 from tensorhold._map import MAP_SECONDS
-from tensorhold._rows import Keys, RowStream, pending_key, pull_rows, row_of
+from tensorhold._rows import Keys, RowStream, pull_rows, row_of
 from tensorhold._scan import RowScan, export
 from tensorhold._sharing import stored_bytes
 from tensorhold._specs import enum_of, parameter_specs
 from tensorhold._successor import Successor
 from tensorhold._tensors import pull_slice, pull_tensors, updated_arrays
 from tensorhold._token import Token
-from tensorhold._trainers import REPLACEABLE, after_push, before_push, send_unsent
+from tensorhold._trainers import REPLACEABLE, after_backward, after_push, before_push, send_unsent
 from tensorhold.errors import ExistsError, TensorholdError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor, codec_of
 from tensorhold.serving import ModelSnapshot, ServingCopy
@@ -371,16 +371,10 @@ class AsyncClient:
 
     # Rows of tables
 
-    async def _after_backward(self, table: Table) -> None:
-        """Waits for the pushes that this client's embeddings have under way to a table."""
-        _, wait = self.cluster.local_state.get(pending_key(table), (0, None))
-        if wait is not None:
-            await wait()
-
     async def _version(self, table: Table, version: Version | str | None) -> int:
         """The id of a version; 0 for the present rows, once they have this client's gradients."""
         if version is None:
-            await self._after_backward(table)
+            await after_backward(self.cluster, table)
             return 0
         return (await (await self.versions(table.model)).get(version)).id
 
@@ -406,7 +400,7 @@ class AsyncClient:
         asked = table.checked_keys(keys).reshape(-1)
         if table.texts is None:
             return [None] * len(asked)
-        await self._after_backward(table)
+        await after_backward(self.cluster, table)
         return _texts.decoded(await self.pull_rows(table.texts, asked, version))
 
     async def pull_written_rows(
@@ -422,7 +416,7 @@ class AsyncClient:
         self, table: Table, keys: Any, values: Any, operation: str = "assign"
     ) -> None:
         """Pushes rows; see `tensorhold.Client.push_rows`."""
-        await self._after_backward(table)
+        await after_backward(self.cluster, table)
         session = await self.own_session()
         await session.push_rows(table, keys, values, operation)
 
@@ -456,7 +450,7 @@ class AsyncClient:
 
     async def evict_rows(self, table: Table, keys: Any) -> None:
         """Evicts rows; see `tensorhold.Client.evict_rows`."""
-        await self._after_backward(table)
+        await after_backward(self.cluster, table)
         await (await self.own_session()).evict_rows(table, keys)
 
     async def pause_eviction(self, name: str, paused: bool = True) -> Model:
@@ -465,13 +459,13 @@ class AsyncClient:
 
     async def prune_texts(self, table: Table) -> int:
         """Removes the texts of evicted rows; see `tensorhold.Client.prune_texts`."""
-        await self._after_backward(table)
+        await after_backward(self.cluster, table)
         session = await self.own_session()
         return await _upkeep.prune_texts(self.cluster, self._row_streams, session, table)
 
     async def export_rows(self, table: Table, path: str | Path) -> int:
         """Writes a table to a file; see `tensorhold.Client.export_rows`."""
-        await self._after_backward(table)
+        await after_backward(self.cluster, table)
         return await export(RowScan(self.cluster, table), table, Path(path))
 
     # Sessions

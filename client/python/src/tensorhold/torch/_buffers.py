@@ -385,13 +385,18 @@ class Buffers:
         ]
 
     def holds(self, name: str) -> bool:
-        return name in self._marks or self._is_trained(name)
+        """Whether it may send a tensor: a buffer may have been None so far."""
+        unseen = name not in self._structure.first and not self._core.model[name]._trainable
+        return name in self._marks or self._is_trained(name) or unseen
 
     async def send_some(self, names: Set[str]) -> None:
         """As `send_all`, of some tensors: the others may have their values only for a while."""
         if self.is_sender():
             async with self._turn:
                 await self._send_all(await in_thread(partial(self._changed, True, names)), names)
+                self.viewed = {
+                    one for one in self.viewed if self._core.model[one].name not in names
+                }
 
     async def send_all(self) -> None:
         """Sends what has changed; returns when the store has it.
@@ -413,7 +418,9 @@ class Buffers:
             self.viewed.clear()
 
     async def _send_all(self, changed: Changes, of: Set[str] | None = None) -> None:
-        edited = self._edits.any() if of is None else bool(self._edits.changes(of))
+        edited = (
+            self._edits.any() if of is None else await in_thread(partial(self._edits.changes, of))
+        )
         if not changed and not edited:
             return
         self._looked_at.update(changed)
@@ -438,7 +445,7 @@ class Buffers:
         try:
             await self._push(changed, time.monotonic())
         except StaleError:  # a checkpointed model went back: all that was sent since is new again
-            await self._push(await in_thread(self._changed), time.monotonic())
+            await self._push(await in_thread(partial(self._changed, of=of)), time.monotonic())
 
     def _lacks(self, changed: Changes) -> str:
         names = ", ".join([*self._edits.changes(), *changed][:5]) or "its optimizer's state"

@@ -83,7 +83,7 @@ class DiLoCos:
         self.end(names)
 
     async def __call__(self) -> None:
-        if len({(one._every, one.inner_steps) for one in self.all}) == 1:
+        if len({(one._every, one._unsent_steps) for one in self.all if one._unsent_steps}) == 1:
             # In the order in which ranks with more batches come to their outer steps.
             self.all = sorted(self.all, key=lambda one: one._stepped_at)
         for one in self.all:

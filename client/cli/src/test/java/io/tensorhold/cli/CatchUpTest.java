@@ -152,7 +152,8 @@ class CatchUpTest {
     Pattern segment = Pattern.compile("log_(?:inprogress_)?(\\d+).*");
     Map<Path, LongSummaryStatistics> all = new HashMap<>();
     try (Stream<Path> groups = Files.list(logs)) {
-      for (Path group : groups.map(group -> group.resolve("current")).toList()) {
+      for (Path group :
+          groups.filter(Files::isDirectory).map(group -> group.resolve("current")).toList()) {
         try (Stream<Path> files = Files.list(group)) {
           LongSummaryStatistics first =
               files

@@ -67,7 +67,7 @@ final class OpenRound {
     this.parameter = parameter;
     this.block = block;
     this.number = number;
-    this.hyper = model.hyper(parameter.id(), model.hyper(), 0);
+    this.hyper = model.hyper(parameter.id(), model.hyper(), number + 1);
   }
 
   /** Takes the ranks that the block has now, after a contribution of one. */
