@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Container
 
 import numpy as np
 
 from tensorhold._rows import Keys, Values
+from tensorhold._waits import logger
 from tensorhold.tables import Table
 
 Rows = tuple[Keys, Values]
@@ -80,9 +82,20 @@ class KeptRows:
             self._tried.clear()
             self._tried_accepted.clear()
 
-    def refused(self) -> None:
-        """Keeps the tried ones from the step's repetition: they are what is wrong with it."""
+    def refused(self, *, nonfinite: bool = False) -> None:
+        """Keeps the tried ones from the step's repetition: they are what is wrong with it.
+
+        Accepted ones can't be computed anew, and stay; with `nonfinite`, those that are finite.
+        """
         self._step = None
+        self._accepted[:0], self._tried_accepted = self._tried_accepted, []
+        dropped: Counter[str] = Counter()
+        for place, (name, (keys, values)) in enumerate(self._accepted if nonfinite else ()):
+            if not (finite := np.isfinite(values).all(axis=1)).all():
+                self._accepted[place] = name, (keys[finite], values[finite])
+                dropped[name] += int((~finite).sum())
+        for name, count in dropped.items():
+            logger.warning("%d gradients of rows of %s are not finite, and dropped", count, name)
 
     def of_step(self, table: Table, *more: Rows) -> Rows:
         """Those of a table that the step tries, followed by others."""

@@ -82,7 +82,7 @@ def _step_messages(table: Table, asked: Keys, shards: int, ranks: int, one: bool
         "LIMIT",
         f"rows of {table.name} that one of {ranks} ranks sends together, of "
         f"{shards * pieces * cut} slices of a step: value={largest} limit={most}; take smaller "
-        f"batches, or more shards{early}",
+        f"batches or rounds of DiLoCo, or more shards{early}",
     )
 
 

@@ -505,8 +505,8 @@ class WorkerCore:
             rows = {one.name: self._kept.of_step(one, *given.get(one.name, ())) for one in tables}
         try:
             step.add_rows(rows)
-        except TensorholdError:
-            self._kept.refused()
+        except TensorholdError as failure:
+            self._kept.refused(nonfinite=failure.reason == "NONFINITE")
             raise
 
     def _add_kept_rows(self, step: StepCore) -> None:

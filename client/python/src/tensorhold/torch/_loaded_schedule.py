@@ -76,7 +76,8 @@ class LoadedSchedule:
 
 def _activity(schedule: LRScheduler) -> int:
     """0 before its first step, 1 for a warm-up that is over, else 2."""
-    steps = getattr(schedule, "last_epoch", 1)
+    chained = getattr(schedule, "_schedulers", ())
+    steps = getattr(schedule, "last_epoch", max(map(_activity, chained), default=1))
     rises = isinstance(schedule, ConstantLR) or (
         isinstance(schedule, LinearLR) and schedule.start_factor < schedule.end_factor
     )

@@ -331,7 +331,9 @@ class DiLoCo:
         if inner is not None and inner["stage"] is OptState.UNSCALED:
             states[id(self)].update(inner)
         share_overflow_of_rows(scaler, self, self._worker)
-        always = has_waiting_ranks(self._worker)
+        dense = any(one.grad is not None for group in self.param_groups for one in group["params"])
+        rows_alone = bool(self._worker.model.tables) and not dense  # a scaler would refuse it
+        always = has_waiting_ranks(self._worker) or rows_alone
         if always and states[id(self)]["stage"] is OptState.READY:
             scaler.unscale_(given)
         drop_rows_on_overflow(scaler, self, self._worker)
