@@ -127,3 +127,23 @@ def test_a_rank_with_fewer_batches_ends_its_dilocos_in_the_order_of_the_others(c
     with ThreadPoolExecutor() as threads:
         list(threads.map(train, (0, 1), (3, 4)))
     assert [one.item() for one in client.pull(name).values()] == [-3.5, -7]
+
+
+@pytest.mark.parametrize("phases", ["to_diloco", "after_diloco", "beside_diloco", "converted"])
+def test_a_loaded_backbone_is_kept_before_rank_0_sends_it(client, name, phases):
+    net = nn.Sequential(line(), line())
+    net.register_buffer("seen", torch.zeros(()))
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=2)
+    with client.join(name, 1, 2) as worker:
+        if phases == "after_diloco":
+            diloco(net, worker, 2)
+        RemoteOptimizer(net[1], worker)
+        if phases == "beside_diloco":
+            diloco(net[1], worker, 2)
+        elif phases == "converted":
+            net.double()
+        loaded = {"0.weight": torch.full([1, 1], 7), "seen": torch.tensor(7)}
+        net.load_state_dict(loaded, strict=False)
+        diloco(net, worker, 2) if phases == "to_diloco" else RemoteOptimizer(net[1], worker)
+        assert net[0].weight == 7
+        assert net.seen == 7 or phases == "beside_diloco"

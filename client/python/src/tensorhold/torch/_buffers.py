@@ -36,9 +36,9 @@ from tensorhold.errors import (
 from tensorhold.model import Model
 from tensorhold.torch._bulk import same
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
-from tensorhold.torch._holders import Filled, add_holder, tell_pulled, writes
+from tensorhold.torch._holders import Filled, add_holder, tell_pulled
 from tensorhold.torch._loading import has_post_hooks, load_copies, state_of, warn_of_transformed
-from tensorhold.torch._marks import Mark
+from tensorhold.torch._marks import Mark, Writes
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._sources import source_of, warning_of_undone_writes
 from tensorhold.torch._structure import (
@@ -167,8 +167,8 @@ class Buffers:
         self._sending: Started[None] | None = None
         self._may_count = worker.rank == 0 or worker.model.consistency == "quorum"
         self.viewed: set[str] = set()
-        self._writes: dict[str, tuple[int, int]] | None = None
-        """Address and writes of each tensor as the store gave it, if rank 0 is waited for."""
+        self._writes: dict[str, Writes] | None = None
+        """The writes to each tensor as the store gave it, if rank 0 is waited for."""
         if worker.rank > 0 and worker.model.consistency in ("bsp", "ssp"):
             self._writes = {}
             self._note_writes(self.held())
@@ -183,9 +183,7 @@ class Buffers:
     def _note_writes(self, tensors: Mapping[str, torch.Tensor]) -> None:
         if self._writes is not None:
             self._writes.update(
-                (name, (one.data_ptr(), writes(one)))
-                for name, one in tensors.items()
-                if has_elements(one)
+                (name, Writes.of(one)) for name, one in tensors.items() if has_elements(one)
             )
 
     def note_pulled(self, filled: Filled) -> None:
@@ -203,11 +201,8 @@ class Buffers:
         """
         return {
             name
-            for name, (address, count) in (self._writes or {}).items()
-            if (one := tensors.get(name)) is not None
-            and has_elements(one)
-            and one.data_ptr() == address
-            and writes(one) != count
+            for name, noted in (self._writes or {}).items()
+            if (one := tensors.get(name)) is not None and has_elements(one) and noted.has_more(one)
         }
 
     def _to_keep(self) -> dict[str, int]:
@@ -217,8 +212,8 @@ class Buffers:
         held = {name: one for name, one in self.held().items() if has_elements(one)}
         written = self._set_by_hand(held)
         untrained = {k for k, one in held.items() if not (one.requires_grad or self._is_trained(k))}
-        if self._edits.diloco is not None:  # inner steps write to the others
-            written = {name for name in written & untrained if isinstance(held[name], Parameter)}
+        if inner := self._edits.diloco and self._edits.diloco.tensors():  # whose steps write
+            written = {key for key in written - inner.keys() if isinstance(held[key], Parameter)}
         origins = origins_of(self._modules)
         replaced = {
             name

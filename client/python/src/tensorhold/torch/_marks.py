@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import itertools
 import math
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 
 from tensorhold._arrays import Array
 from tensorhold._calls import crc32c
+from tensorhold.torch._holders import writes
 
 SAMPLES = 64
 """Elements of a parameter that every look compares."""
@@ -66,6 +67,24 @@ class Mark:
             return _checksums(tensor, tensor.dtype) == self._rounded[tensor.dtype]
         back = tensor.detach().to(self._dtype)
         return checksum(back) == self._checksum and back.to(tensor.dtype).equal(tensor)
+
+
+class Writes(NamedTuple):
+    """How often a tensor was changed in place, with its address and its `id`."""
+
+    address: int
+    identity: int
+    changes: int
+
+    @classmethod
+    def of(cls, tensor: torch.Tensor) -> Writes:
+        return cls(tensor.data_ptr(), id(tensor), writes(tensor))
+
+    def has_more(self, tensor: torch.Tensor) -> bool:
+        """Whether it was changed since. `module.to` moves parameters, and makes buffers anew."""
+        if tensor.data_ptr() == self.address or id(tensor) == self.identity:
+            return writes(tensor) != self.changes
+        return not isinstance(tensor, torch.nn.Parameter) and writes(tensor) > 0
 
 
 def _checksums(tensor: torch.Tensor, dtype: torch.dtype) -> list[int]:
