@@ -27,8 +27,8 @@ from tensorhold.model import Model, Parameter
 from tensorhold.tables import Table, TableSpec
 from tensorhold.torch._creation import KINDS, LOCAL, drop_idle_nesterov, parameters_of
 from tensorhold.torch._identity import Group, module_of
+from tensorhold.torch._lookup import _Rows
 from tensorhold.torch._row_gradients import logger
-from tensorhold.torch.embedding import _Rows
 
 Rates = Mapping[torch.Tensor, float]
 """Learning rates of groups by their present first tensors."""

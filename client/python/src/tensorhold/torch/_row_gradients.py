@@ -22,7 +22,7 @@ from tensorhold.tables import Table
 from tensorhold.torch._compiler import in_compiled_autograd, not_compiled
 
 if TYPE_CHECKING:
-    from tensorhold.torch.embedding import _Rows
+    from tensorhold.torch._lookup import _Rows
 
 logger = logging.getLogger("tensorhold")
 

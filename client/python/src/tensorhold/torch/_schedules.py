@@ -10,7 +10,7 @@ from tensorhold._hyper import Hyper
 from tensorhold.worker import Worker
 
 if TYPE_CHECKING:
-    from tensorhold.torch.embedding import _Rows
+    from tensorhold.torch._lookup import _Rows
     from tensorhold.torch.optimizer import RemoteOptimizer
 
 _OPTIMIZERS: weakref.WeakValueDictionary[int, RemoteOptimizer] = weakref.WeakValueDictionary()

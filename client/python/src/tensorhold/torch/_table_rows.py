@@ -16,7 +16,8 @@ from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model
 from tensorhold.tables import Table
-from tensorhold.torch.embedding import _related, _Rows
+from tensorhold.torch._lookup import _Rows
+from tensorhold.torch.embedding import _related
 from tensorhold.versions import Version
 
 _PORTION = 1 << 24
