@@ -488,3 +488,11 @@ def test_a_model_is_waited_for_as_long_as_somebody_loads_it(client, server, name
     monkeypatch.setattr(Catalog, "_described", publish_at_last)
     with tensorhold.connect(server.address, deadline=0.5) as waiting:
         assert waiting.wait_for_model(name).id == model.id
+
+
+@pytest.mark.parametrize("dtype", ["f32", "f64", "c64"])
+def test_none_is_not_pushed_as_nan(client, name, dtype):
+    client.create_model(name, {"w": tensorhold.Tensor((2,), dtype)}, allow_nonfinite=True)
+    with pytest.raises(tensorhold.InvalidError, match="value=None"):
+        client.push(name, {"w": [1, None]})
+    assert not client.pull(name)["w"].any()

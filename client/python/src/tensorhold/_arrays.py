@@ -183,6 +183,11 @@ def as_array(parameter: Parameter, values: Any) -> Array:
                 f"values of {parameter.name} ({parameter.dtype}): value={type(given).__name__} "
                 f"allowed=a NumPy array, or what NumPy can convert: {failure}",
             ) from None
+        if values.dtype.kind in "fc" and _has_none(given, values):
+            raise error(
+                "DTYPE_INVALID",
+                f"values of {parameter.name} ({parameter.dtype}): value=None allowed=numbers",
+            )
         if parameter.dtype.startswith("F8") and np.asarray(given).dtype.kind == "f":
             raise error(
                 "DTYPE_INVALID",
@@ -196,6 +201,12 @@ def as_array(parameter: Parameter, values: Any) -> Array:
                 f"with fractions or out of range, allowed=what {values.dtype} can hold",
             )
     return values
+
+
+def _has_none(given: object, values: Array) -> bool:
+    """Whether NumPy has made a NaN of None."""
+    listed = given is None or isinstance(given, (list, tuple))
+    return listed and bool(np.isnan(values).any()) and None in np.asarray(given, object)
 
 
 def checked(parameter: Parameter, values: Any, shape: Sequence[int]) -> tuple[Array, Codec]:

@@ -19,44 +19,39 @@ from torch.nn import Parameter
 
 from tensorhold import aio
 from tensorhold._catalog import Catalog
-from tensorhold._copy import differing
 from tensorhold._loop import Started, in_thread
 from tensorhold._push_check import check_range
-from tensorhold._threads import IN_STATE_DICT, in_io_thread
+from tensorhold._threads import IN_STATE_DICT
 from tensorhold._waits import logger, training_status
 from tensorhold.errors import (
     InvalidError,
     SessionExpiredError,
     StaleError,
-    TensorholdError,
     UnavailableError,
     UnknownError,
     error,
 )
 from tensorhold.model import Model
-from tensorhold.torch._bulk import same
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
+from tensorhold.torch._kept_edits import KeptEdits
 from tensorhold.torch._loading import has_post_hooks, load_copies, state_of, warn_of_transformed
-from tensorhold.torch._marks import Mark, Writes
+from tensorhold.torch._marks import Mark
 from tensorhold.torch._pushed import Pushed
+from tensorhold.torch._refresh import refresh
 from tensorhold.torch._sources import source_of, warning_of_undone_writes
 from tensorhold.torch._structure import (
-    Origin,
     Structure,
     fits,
-    origins_of,
     tensors_by_name,
     warn_of_overwritten,
 )
 from tensorhold.torch.state import (
     Array,
     _check_assignment,
-    _Destination,
     _is_float8,
     _to_stored,
     _unconverted,
-    tied_names,
     torch_dtype,
 )
 from tensorhold.worker import Worker
@@ -69,8 +64,6 @@ EXACT_BYTES = 64 << 20
 """Of parameters that such a look compares whole, in turns; it samples the others."""
 SLOWEST_RATE = 10 << 20
 """Bytes a second. A push that is slower has waited for a server, which is no cost of the look."""
-COMPARED_FROZEN = 16
-"""Tensors that a rank compares with the store after its first step, while the others wait."""
 
 
 class _Change(NamedTuple):
@@ -124,7 +117,7 @@ class Buffers:
         stepped = {key for key in state if names.get(key, key) in trained}
         if module is not None:
             warn_of_transformed(module, state, stepped)
-        by_hand = edits.buffers._to_keep() if isinstance(edits.buffers, Buffers) else {}
+        by_hand = edits.kept.addresses() if edits.kept else {}
         kept = {
             key
             for key, one in known.items()
@@ -132,19 +125,18 @@ class Buffers:
         }
         taken = {key: one for key, one in known.items() if key in worker.model and key not in kept}
         with warning_of_undone_writes(worker.model):
-            self.overwritten = self._take_over(taken)
+            self.overwritten = refresh(self._core, self._loop, taken)
             """Names of the tensors that had other values than the model."""
         if any(module is one for one, _ in edits.modules):
             warn_of_overwritten(
                 {key: known[key] for key in self.overwritten if key in known}, edits
             )
-        self._taken: Iterable[str] = self.overwritten
-        self._unconfirmed = set(self.overwritten)
         if module is not None and self.overwritten:
             filled = {key for key in state if names.get(key, key) in worker.model}
             tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))
             if has_post_hooks(module):  # steps begin at the model's values, whatever they have done
-                self._take_over({k: v for k, v in known.items() if k in trained and k not in kept})
+                again = {k: v for k, v in known.items() if k in trained and k not in kept}
+                refresh(self._core, self._loop, again)
         others = [one for one in edits.modules if not tensors_by_name([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
         self._marks: dict[str, Mark | None] = {}
@@ -160,127 +152,23 @@ class Buffers:
         self._structure.warn_of_unknown(known, is_source)
         self._is_trained = self._structure.is_trained
         self._trained_first = trained
-        self._pulled_into = origins_of(self._modules)
-        """The origin of each tensor when the store gave its values."""
         self._turn = asyncio.Lock()
         self._next = 0.0
         self._sending: Started[None] | None = None
         self._may_count = worker.rank == 0 or worker.model.consistency == "quorum"
         self.viewed: set[str] = set()
-        self._writes: dict[str, Writes] | None = None
-        """The writes to each tensor as the store gave it, if rank 0 is waited for."""
         if worker.rank > 0 and worker.model.consistency in ("bsp", "ssp"):
-            self._writes = {}
-            self._note_writes(self.held())
-        self._kept = by_hand.keys() - taken.keys()
-        """What further optimizers keep too, until a pull, a step of it, or any BSP step."""
+            left = by_hand.keys() - taken.keys()
+            edits.kept = KeptEdits(worker, self._structure, left, self.overwritten)
         edits.buffers = self
         if self._may_count:
             self._settle(self._changed())
             add_holder(worker, self)
             worker.core.cluster.local_state[worker.core] = worker.model.id, self.send_all
 
-    def _note_writes(self, tensors: Mapping[str, torch.Tensor]) -> None:
-        if self._writes is not None:
-            self._writes.update(
-                (name, Writes.of(one)) for name, one in tensors.items() if has_elements(one)
-            )
-
-    def note_pulled(self, filled: Filled) -> None:
-        """Keeps a pull from counting as written by the program, on ranks that send nothing."""
-        if self._writes is not None:
-            pulled = {name: one for name, one in self.held().items() if filled(one)}
-            self._note_writes(pulled)
-            self._kept.difference_update(pulled)
-            self._pulled_into |= {k: v for k, v in origins_of(self._modules).items() if k in pulled}
-
-    def _set_by_hand(self, tensors: Mapping[str, torch.Tensor]) -> set[str]:
-        """Names of those that the program has written to since the store gave their values.
-
-        Rank 0 runs the same program, and may not have sent its own yet.
-        """
-        return {
-            name
-            for name, noted in (self._writes or {}).items()
-            if (one := tensors.get(name)) is not None and has_elements(one) and noted.has_more(one)
-        }
-
-    def _to_keep(self) -> dict[str, int]:
-        """Addresses of the tensors that a later optimizer leaves as the program has set them."""
-        if not self._writes:
-            return {}
-        held = {name: one for name, one in self.held().items() if has_elements(one)}
-        written = self._set_by_hand(held)
-        untrained = {k for k, one in held.items() if not (one.requires_grad or self._is_trained(k))}
-        if inner := self._edits.diloco and self._edits.diloco.tensors():  # whose steps write
-            written = {key for key in written - inner.keys() if isinstance(held[key], Parameter)}
-        origins = origins_of(self._modules)
-        replaced = {
-            name
-            for name in untrained
-            if origins.get(name, Origin()).replaces(self._pulled_into.get(name, Origin()))
-        }
-        names = written | replaced | (self._kept & held.keys())
-        return {name: held[name].data_ptr() for name in names}
-
-    def before_step(self) -> None:
-        """Undoes edits that were made twice, at the first step of a BSP rank other than 0.
-
-        Rank 0 stores its edits before it waits for the others. One that comes late takes these
-        values over, and then runs the same lines.
-        """
-        taken, self._taken = self._taken, ()
-        core, tensors = self._core, self._edits.tensors
-        edited = self._set_by_hand({name: tensors[name] for name in taken if name in tensors})
-        if not edited or core.model.consistency != "bsp":
-            return
-        shards = self._loop.run(training_status(core.cluster, core.model.id)).shards
-        # Through `data`: a step that overlaps begins in the backward pass.
-        if any(0 in wait.waiting for shard in shards for wait in shard.waits) and (
-            twice := self._take_over({name: tensors[name].data for name in edited})
-        ):
-            warnings.warn(
-                f"this rank has changed {', '.join(twice[:5])} after it had taken over rank 0's "
-                f"changes: it has rank 0's values again, but this step's gradients are of others; "
-                f"have all ranks make their optimizers before rank 0 steps, as with a barrier",
-                stacklevel=3,
-            )
-
-    def _warn_of_stale(self) -> None:
-        """Tells after the first step of frozen tensors that rank 0 has stored since their pull."""
-        if not self._unconfirmed or self._writes is None or in_io_thread():
-            return
-        names, self._unconfirmed, held = self._unconfirmed, set(), self.held()
-        frozen = [
-            name
-            for name in sorted(names & held.keys() - self._set_by_hand(held))
-            if isinstance(one := held[name], Parameter)
-            and has_elements(one)
-            and not (one.requires_grad or self._is_trained(name))
-        ]
-        for name in frozen[:: 1 + len(frozen) // COMPARED_FROZEN]:
-            stored = held[name].detach().to("cpu", copy=True)
-            try:
-                self._take_over({name: stored})
-            except TensorholdError:  # the step is made all the same
-                return
-            if not same(stored, held[name].cpu()):
-                warnings.warn(
-                    f"this rank has other values of the frozen {name} than rank 0 has stored: "
-                    f"call pull_state_dict, and put a barrier before workers join again",
-                    stacklevel=1,
-                )
-                return
-
     def held(self) -> dict[str, torch.Tensor]:
         """All tensors of the worker, by their names in the model."""
-        if IN_STATE_DICT.get():  # a hook of the module asks, which this would call again
-            return {}
-        edits, model = self._edits, self._core.model
-        state = {
-            key: one for key, one in tensors_by_name(self._modules).items() if fits(model, key, one)
-        }
-        return state | (edits.diloco.tensors() if edits.diloco else {}) | edits.tensors
+        return self._structure.held()
 
     def is_sender(self) -> bool:
         return self._edits.buffers is self and self._core in self._core.cluster.local_state
@@ -298,21 +186,6 @@ class Buffers:
             diloco.end(taken)
             if self._may_count:
                 self._settle(self._changed())  # its other tensors are the program's from now on
-
-    def _take_over(self, present: Mapping[str, torch.Tensor]) -> list[str]:
-        """Pulls what differs: most often the module was just stored or pulled."""
-        model = self._core.model
-        # The model may have two parameters for one of the module: it trains the first.
-        tied = tied_names({k: one for k, one in present.items() if isinstance(one, Parameter)})
-        present = {key: one for key, one in present.items() if key not in tied}
-        values = _Destination(model, present, strict=False, dtype=None)
-        values.read()
-        wrong = self._loop.run(differing(self._core.cluster, model, values.arrays))
-        client = aio.AsyncClient(self._core.cluster, aio.ROOM)
-        self._loop.run(client.pull(model, wrong, out=values.arrays))
-        values.fill(wrong)
-        tell_pulled(self._core.cluster, model, values.tensors())  # earlier optimizers train some
-        return list(wrong)
 
     def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
@@ -351,12 +224,9 @@ class Buffers:
             latest.stepped()
             return
         self.viewed.clear()
-        if self._core.model.consistency == "bsp":  # rank 0 has come as far
-            self._kept.clear()
-        self._kept = {name for name in self._kept if not self._is_trained(name)}
         self._looked_at.clear()
-        self._warn_of_stale()
-        self._note_writes(self._edits.tensors)
+        if self._edits.kept is not None:
+            self._edits.kept.stepped()
         idle = self._sending is None or self._sending.done()
         if self._may_count and idle and time.monotonic() >= self._next:
             began, failure = time.monotonic(), self._sending and self._sending.failure()

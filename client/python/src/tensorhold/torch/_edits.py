@@ -8,7 +8,7 @@ import logging
 import warnings
 import weakref
 from collections.abc import Container, Iterable, Mapping, Set
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import torch
 
@@ -29,6 +29,9 @@ from tensorhold.torch._holders import (
 )
 from tensorhold.torch._pushed import Pushed
 from tensorhold.worker import Worker
+
+if TYPE_CHECKING:
+    from tensorhold.torch._kept_edits import KeptEdits
 
 Named = tuple[torch.nn.Module, Mapping[str, str]]
 """A module, and what its tensors are called in the model where that differs."""
@@ -64,10 +67,6 @@ class Untrained(Protocol):
     def end_round(self) -> None: ...
 
     def trains(self, names: Iterable[str]) -> None: ...
-
-    def note_pulled(self, filled: Filled) -> None: ...
-
-    def before_step(self) -> None: ...
 
     def in_doubt(self) -> list[str]: ...
 
@@ -119,6 +118,8 @@ class Edits:
         """Those of the optimizers, the latest last, without such as a later one replaces."""
         self.buffers: Untrained | None = None
         """The only sender of their buffers: another one would not know what the store has."""
+        self.kept: KeptEdits | None = None
+        """Of a rank that sends no changes, and waits for the one that does."""
         self.told: set[str] = set()
         """Names of tensors that are not kept in the store, of which the program was warned."""
         self.states: dict[int, PulledState] = {}
@@ -238,8 +239,8 @@ class Edits:
                     f"{name} has a gradient, and a later RemoteOptimizer of this worker trains "
                     f"another tensor of that name: make a new RemoteOptimizer of this one",
                 )
-        if self.buffers is not None:
-            self.buffers.before_step()
+        if self.kept is not None:
+            self.kept.before_step(tensors)
         # A reader in another thread may be sending values that the program has put back since.
         if self._turn.locked() or self.any():
             self._loop.run(self.send_all())
@@ -287,6 +288,8 @@ class Edits:
                 if own and (name in kept or name not in self._sent):
                     self._received[name] = values, tensor.dtype
                     self._latest[name] = values
+                if self.kept is not None and tensor is self.tensors[name]:
+                    self.kept.received(name, tensor, values)
                 self.tell_peers(name, tensor)
             finally:
                 self._stamps[name] = object()
@@ -488,8 +491,8 @@ class Edits:
             if filled(tensor):
                 self.watch(name, tensor)
                 self._core.model._renew_pulls(through[name], through)
-        if self.buffers is not None:
-            self.buffers.note_pulled(filled)
+        if self.kept is not None:
+            self.kept.pulled(filled)
 
     def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
         """Has tensors be compared with pushed values, once the program writes to them."""

@@ -38,6 +38,16 @@ class Structure:
         """Whether any optimizer of the worker trains a tensor."""
         return name in self._edits.tensors or name in self._edits.outer
 
+    def held(self) -> dict[str, torch.Tensor]:
+        """All tensors of the worker, by their names in the model."""
+        if IN_STATE_DICT.get():  # a hook of the module asks, which this would call again
+            return {}
+        edits, model = self._edits, self._core.model
+        state = {
+            key: one for key, one in tensors_by_name(self._modules).items() if fits(model, key, one)
+        }
+        return state | (edits.diloco.tensors() if edits.diloco else {}) | edits.tensors
+
     def moved(self, state: Mapping[str, torch.Tensor]) -> dict[str, str]:
         """Former names of the tensors whose layers were renumbered, by their present names.
 

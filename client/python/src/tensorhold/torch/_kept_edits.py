@@ -1,0 +1,173 @@
+"""What the program sets on the ranks of BSP and SSP models that send none of it.
+
+Rank 0 runs the same program, and stores its own edits at some other time. So the store may lack an
+edit that this rank has made, or have one that it is about to make.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable, Mapping, Set
+
+import torch
+from torch.nn import Parameter
+
+from tensorhold._threads import in_io_thread
+from tensorhold._waits import training_status
+from tensorhold.errors import TensorholdError
+from tensorhold.torch._bulk import same
+from tensorhold.torch._edits import Edits, has_elements
+from tensorhold.torch._holders import Filled
+from tensorhold.torch._marks import Writes, checksum
+from tensorhold.torch._refresh import refresh
+from tensorhold.torch._structure import Origin, Structure, origins_of
+from tensorhold.worker import Worker
+
+COMPARED_FROZEN = 16
+"""Tensors that a rank compares with the store after its first step, while the others wait."""
+
+
+class KeptEdits:
+    """Tells the tensors that a later optimizer must not refresh.
+
+    Args:
+        kept: names of those that the latest optimizer has left as they were.
+        overwritten: names of those that it has given other values.
+    """
+
+    def __init__(
+        self, worker: Worker, structure: Structure, kept: Set[str], overwritten: Iterable[str]
+    ) -> None:
+        self._core, self._loop, self._edits = worker.core, worker._loop, Edits.of(worker)
+        self._structure = structure
+        self._kept = set(kept)
+        """Until a pull, a step of the tensor, or any BSP step."""
+        self._taken = list(overwritten)
+        self._unconfirmed = set(self._taken)
+        self._origins: dict[str, Origin] = {}
+        self._writes: dict[str, Writes] = {}
+        self._given: dict[str, tuple[torch.dtype, torch.Tensor | int]] = {}
+        """Of parameters, the values that the store gave last, or their checksum."""
+        self._note(structure.held())
+
+    def _note(self, pulled: Mapping[str, torch.Tensor]) -> None:
+        self._note_writes(pulled)
+        self._origins |= {k: v for k, v in origins_of(self._edits.modules).items() if k in pulled}
+        for name, one in pulled.items():
+            if type(one) is Parameter and has_elements(one):
+                self._given[name] = one.dtype, checksum(one)
+
+    def _note_writes(self, tensors: Mapping[str, torch.Tensor]) -> None:
+        self._writes |= {name: Writes.of(one) for name, one in tensors.items() if has_elements(one)}
+
+    def pulled(self, filled: Filled) -> None:
+        """Keeps a pull from counting as an edit."""
+        pulled = {name: one for name, one in self._structure.held().items() if filled(one)}
+        self._note(pulled)
+        self._kept.difference_update(pulled)
+
+    def received(self, name: str, tensor: torch.Tensor, values: torch.Tensor) -> None:
+        """Notes the values of a step, which stay in their memory until the tensor's next one."""
+        self._given[name] = tensor.dtype, values
+
+    def _edited(self, tensors: Mapping[str, torch.Tensor]) -> set[str]:
+        """Names of those that the program has written to since the store gave their values."""
+        return {
+            name
+            for name, one in tensors.items()
+            if name in self._writes
+            and has_elements(one)
+            and (self._writes[name].has_more(one) or self._differs(name, one))
+        }
+
+    def _differs(self, name: str, tensor: torch.Tensor) -> bool:
+        """Finds writes through `.data`, which autograd does not count."""
+        dtype, given = self._given.get(name, (None, 0))
+        if dtype != tensor.dtype or self._writes[name].identity != id(tensor):
+            return False
+        if isinstance(given, int):
+            return checksum(tensor) != given
+        return given.shape == tensor.shape and not same(tensor.detach().cpu(), given.to(dtype))
+
+    def _untrained(self, held: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
+        return {
+            name: one
+            for name, one in held.items()
+            if has_elements(one) and not (one.requires_grad or self._structure.is_trained(name))
+        }
+
+    def addresses(self) -> dict[str, int]:
+        """Of the tensors that a later optimizer leaves as the program has set them."""
+        held = {name: one for name, one in self._structure.held().items() if has_elements(one)}
+        written = self._edited(held)
+        if inner := self._edits.diloco and self._edits.diloco.tensors():  # whose steps write
+            written = {key for key in written - inner.keys() if isinstance(held[key], Parameter)}
+        origins = origins_of(self._edits.modules)
+        replaced = {
+            name
+            for name in self._untrained(held)
+            if origins.get(name, Origin()).replaces(self._origins.get(name, Origin()))
+        }
+        names = written | replaced | (self._kept & held.keys())
+        return {name: held[name].data_ptr() for name in names}
+
+    def before_step(self, tensors: Mapping[str, torch.Tensor]) -> None:
+        """Begins a step of an optimizer's tensors."""
+        if self._taken:
+            self._undo_repeated()
+        for name, one in tensors.items():
+            if one.requires_grad or one.grad is not None:  # a step that fails writes there, too
+                self._given.pop(name, None)
+
+    def _undo_repeated(self) -> None:
+        """Undoes edits that were made twice, at the first step of a BSP model.
+
+        Rank 0 stores its edits before it waits for the others. One that comes late takes these
+        values over, and then runs the same lines.
+        """
+        taken, self._taken = self._taken, []
+        core, tensors = self._core, self._edits.tensors
+        edited = self._edited({name: tensors[name] for name in taken if name in tensors})
+        if not edited or core.model.consistency != "bsp":
+            return
+        shards = self._loop.run(training_status(core.cluster, core.model.id)).shards
+        # Through `data`: a step that overlaps begins in the backward pass.
+        if any(0 in wait.waiting for shard in shards for wait in shard.waits) and (
+            twice := refresh(core, self._loop, {name: tensors[name].data for name in edited})
+        ):
+            warnings.warn(
+                f"this rank has changed {', '.join(twice[:5])} after it had taken over rank 0's "
+                f"changes: it has rank 0's values again, but this step's gradients are of others; "
+                f"have all ranks make their optimizers before rank 0 steps, as with a barrier",
+                stacklevel=3,
+            )
+
+    def stepped(self) -> None:
+        """Ends a step of any of the worker's optimizers."""
+        if self._core.model.consistency == "bsp":  # rank 0 has come as far
+            self._kept.clear()
+        self._kept = {name for name in self._kept if not self._structure.is_trained(name)}
+        if self._unconfirmed and not in_io_thread():
+            self._warn_of_stale()
+        self._note_writes(self._edits.tensors)
+
+    def _warn_of_stale(self) -> None:
+        """Tells after the first step of frozen tensors that rank 0 has stored since their pull."""
+        names, self._unconfirmed = self._unconfirmed, set()
+        held = self._untrained(self._structure.held())
+        frozen = [name for name in sorted(names & held.keys()) if isinstance(held[name], Parameter)]
+        for name in frozen[:: 1 + len(frozen) // COMPARED_FROZEN]:
+            if self._edited({name: held[name]}):
+                continue
+            stored = held[name].detach().to("cpu", copy=True)
+            try:
+                refresh(self._core, self._loop, {name: stored})
+            except TensorholdError:  # the step is made all the same
+                return
+            if not same(stored, held[name].cpu()):
+                warnings.warn(
+                    f"this rank has other values of the frozen {name} than rank 0 has stored: "
+                    f"call pull_state_dict, and put a barrier before workers join again",
+                    stacklevel=1,
+                )
+                return

@@ -1,0 +1,28 @@
+"""Giving a worker's tensors the values that its model has."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import torch
+
+from tensorhold import aio
+from tensorhold._copy import differing
+from tensorhold._loop import LoopThread
+from tensorhold.session import WorkerCore
+from tensorhold.torch._holders import tell_pulled
+from tensorhold.torch.state import _Destination, tied_names
+
+
+def refresh(core: WorkerCore, loop: LoopThread, tensors: Mapping[str, torch.Tensor]) -> list[str]:
+    """Pulls the tensors that differ, and returns their names. Most often none does."""
+    # The model may have two parameters for one of the module: it trains the first.
+    tied = tied_names({k: one for k, one in tensors.items() if isinstance(one, torch.nn.Parameter)})
+    distinct = {key: one for key, one in tensors.items() if key not in tied}
+    values = _Destination(core.model, distinct, strict=False, dtype=None)
+    values.read()
+    wrong = loop.run(differing(core.cluster, core.model, values.arrays))
+    loop.run(aio.AsyncClient(core.cluster, aio.ROOM).pull(core.model, wrong, out=values.arrays))
+    values.fill(wrong)
+    tell_pulled(core.cluster, core.model, values.tensors())  # earlier optimizers train some
+    return list(wrong)
