@@ -7,6 +7,7 @@ import copy
 
 import pytest
 import torch
+from conftest import until
 from test_habits import BSP, assert_stored, momentum, network, train
 
 import tensorhold
@@ -96,3 +97,15 @@ def test_buffers_wait_for_a_slow_server_until_the_deadline(client, name, trained
     net(torch.eye(4))
     worker.close()
     assert_stored(client, name, net)
+
+
+def test_a_replaced_worker_that_stays_open_frees_its_calls(client, name):
+    client.create_model(name, {"w": (1,)}, optimizer="sgd", **BSP)
+    with client.join(name, 0, lease=3) as worker:
+        worker.step({"w": [1]})
+        (stream,) = worker.core.session._streams.values()
+        assert stream._call is not None
+        with client.join(name, 0):
+            until(lambda: stream._call is None)
+            with pytest.raises(tensorhold.SessionExpiredError):
+                worker.step({"w": [1]})

@@ -236,6 +236,11 @@ class PushStream:
         if self._unsent:
             self._wake.set()
 
+    def end_idle_call(self) -> None:
+        """Frees the connection and its threads until the next push."""
+        if self._call is not None and not self._unacked:
+            self._call.cancel()
+
     async def _run(self) -> None:
         failed = False
         while True:

@@ -390,6 +390,10 @@ class SessionCore:
             self._streams[key] = PushStream(self.cluster, self.numbers, *key)
         return self._streams[key]
 
+    def _end_idle_calls(self) -> None:
+        for stream in self._streams.values():
+            stream.end_idle_call()
+
     def continues(self, former: SessionCore) -> None:
         """Takes over the counters and terms of the session that it replaces."""
         self.pushed_bytes, self.pushed_as_f32 = former.pushed_bytes, former.pushed_as_f32

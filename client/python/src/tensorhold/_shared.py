@@ -39,7 +39,7 @@ SPACE_BYTES = 8 * CHUNKS * CHUNK_BYTES
 """What has to be free: PyTorch's DataLoader ends with a bus error where it finds too little."""
 PAUSE_SECONDS = 1.0
 """Between two attempts to share memory."""
-SLOT_SECONDS = 0.05
+SLOT_SECONDS = 0.25
 """How long a push waits for the answer that frees a slot. That costs less than the socket."""
 
 

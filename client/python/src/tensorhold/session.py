@@ -12,13 +12,14 @@ from copy import copy, deepcopy
 from functools import partial
 from typing import Any
 
+from tensorhold import _rank
 from tensorhold._arrays import Array
 from tensorhold._cluster import Cluster
 from tensorhold._fate import Fate
 from tensorhold._heartbeat import keep_alive
 from tensorhold._hyper import Hyper
 from tensorhold._kept_rows import KeptRows
-from tensorhold._loop import LoopThread, is_crash, together
+from tensorhold._loop import LoopThread, is_crash
 from tensorhold._push_check import require_optimizer, warn_of_clipped_weights
 from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
@@ -43,9 +44,6 @@ from tensorhold.v1 import catalog_pb2, training_pb2
 
 __all__ = ["SessionCore", "WorkerCore", "nonce", "operation_of", "this_process"]
 
-CALL_SECONDS = 5.0
-LEAVE_SECONDS = 2.0
-"""Least timeout for telling the catalog that a worker leaves."""
 WITHDRAW_SECONDS = 5.0
 """Timeout for withdrawing an interrupted step."""
 RECORDS = 4096
@@ -108,6 +106,13 @@ class WorkerCore:
         self._beat = asyncio.get_running_loop().create_task(beats)
         self.session = SessionCore(self.cluster, joined.session, self._window)
         self.session.of_worker = True
+        self._beat.add_done_callback(self._rest)
+
+    def _rest(self, beat: asyncio.Task[None]) -> None:
+        """Frees the threads of a worker that has lost its rank: a rerun cell never closes it."""
+        if not beat.cancelled():
+            for session in filter(None, (self.session, self._aside)):
+                session._end_idle_calls()
 
     @classmethod
     async def join(
@@ -143,29 +148,11 @@ class WorkerCore:
         worker = cls(cluster, model, joined, 0, room)
         worker._request = request
         try:
-            worker.last_step, terms = await cls._claim(cluster, model, joined)
+            worker.last_step, terms = await _rank.claim(cluster, model, joined)
         except BaseException:
             await worker.close(finished=False)  # frees the rank for the next attempt
             raise
-        if lost := [one for one in terms if 0 < cluster.unsaved.of(model.id, one)[0] < terms[one]]:
-            logger.warning(
-                'model "%s" may have lost this client\'s pushes since the last checkpoint: the '
-                "leaders of shards %s have changed. Rank %d goes on after step %d; repeat lost "
-                "pushes that were no steps, too",
-                model.name,
-                lost,
-                joined.rank,
-                worker.last_step,
-            )
-        if 0 < joined.finished_step < worker.last_step:
-            logger.warning(
-                'steps %d to %d of model "%s" were made without rank %d, whose worker was closed. '
-                "One that stays open between epochs is waited for",
-                joined.finished_step + 1,
-                worker.last_step,
-                model.name,
-                joined.rank,
-            )
+        _rank.log_missed(cluster, model, joined, worker.last_step, terms)
         warn_of_clipped_weights(model)
         if model.checkpointed:
             cluster.unsaved.joined[model.id] = terms
@@ -173,28 +160,6 @@ class WorkerCore:
             worker.session.terms[model.id, shard] = term
             cluster.unsaved.lost(model.id, shard, term)
         return worker
-
-    @staticmethod
-    async def _claim(
-        cluster: Cluster, model: Model, joined: training_pb2.JoinModelResponse
-    ) -> tuple[int, dict[int, int]]:
-        """Claims the rank on every shard; returns their last common step and their terms."""
-        request = training_pb2.ClaimRankRequest(
-            model_id=model.id, session=joined.session, catalog_index=joined.catalog_index
-        )
-
-        async def claim(shard: int) -> training_pb2.ClaimRankResponse:
-            own = training_pb2.ClaimRankRequest(shard=shard)
-            own.MergeFrom(request)
-            answer = training_pb2.ClaimRankResponse
-            return await cluster.shard_leader(
-                shard, "Training/ClaimRank", own, answer, CALL_SECONDS
-            )
-
-        shards = model.shards()
-        claims = await together(*map(claim, shards))
-        last = min((claim.last_step for claim in claims), default=0)
-        return last, dict(zip(shards, (claim.term for claim in claims), strict=True))
 
     async def _join_again(self) -> None:
         """Joins under a new session, as a worker that was killed does.
@@ -235,7 +200,7 @@ class WorkerCore:
         self.unfinished = None  # only the former session could send it again
         self.session.continues(former)
         await former.aclose()
-        last, _ = await self._claim(self.cluster, self.model, joined)
+        last, _ = await _rank.claim(self.cluster, self.model, joined)
         self.last_step = max(self.last_step, last)
 
     def _require_open(self) -> None:
@@ -650,29 +615,5 @@ class WorkerCore:
             await self._aside.aclose()
         if leave:
             lost = self.cluster.unsaved.refusals[self.model.id] != self._refusals
-            await self._leave(finished and not self._has_failed() and not lost, patient)
-
-    async def _leave(self, finished: bool, patient: bool) -> None:
-        """Ends the session. If no server answers, its lease does, and the rank is missing."""
-        request = training_pb2.LeaveRequest(
-            session=self.joined.session,
-            finished=finished,
-            last_step=self.last_step if finished else 0,
-        )
-        waiting = self.model.consistency in ("bsp", "ssp")
-        awaited = finished and waiting and self.joined.workers > 1
-        seconds = max(LEAVE_SECONDS, self.joined.lease_ms / 1000 if finished and patient else 0)
-        try:
-            # The others' steps outlast an outage for the client's deadline, and so does the call.
-            await asyncio.wait_for(
-                self.cluster.catalog("Training/Leave", request, training_pb2.LeaveResponse),
-                None if awaited else seconds,
-            )
-        except (TensorholdError, asyncio.TimeoutError) as failure:
-            if awaited and not isinstance(failure, ExistsError):  # else the rank has a successor
-                logger.warning(
-                    'rank %d of model "%s" could not tell the servers that it has finished, and '
-                    "other ranks may wait for it: join under it and close again",
-                    self.joined.rank,
-                    self.model.name,
-                )
+            done = finished and not self._has_failed() and not lost
+            await _rank.leave(self.cluster, self.model, self.joined, self.last_step, done, patient)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import operator
-import sys
 import warnings
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
@@ -12,12 +11,12 @@ from functools import partial
 from typing import Any
 
 import torch
-from torch.amp.grad_scaler import OptState
 
 from tensorhold import aio
 from tensorhold._fate import Fate
 from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.model import Model
+from tensorhold.torch import _inner
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._bulk import same
 from tensorhold.torch._compiler import not_compiled
@@ -37,9 +36,6 @@ from tensorhold.torch._identity import (
 from tensorhold.torch._memory import require_own_memory
 from tensorhold.torch._scaling import (
     drop_rows,
-    drop_rows_on_overflow,
-    has_waiting_ranks,
-    share_overflow_of_rows,
     stepping_scaler,
     take_tables,
 )
@@ -290,7 +286,7 @@ class DiLoCo:
     @not_compiled
     def zero_grad(self, set_to_none: bool = True) -> None:
         """As the inner optimizer's; rows' gradients since the last inner step are dropped too."""
-        if not self._accumulates():
+        if not _inner.accumulates(self._optimizer):
             drop_rows(self._worker)
         self._optimizer.zero_grad(set_to_none)
 
@@ -302,11 +298,6 @@ class DiLoCo:
         """As the inner optimizer's."""
         self._optimizer.load_state_dict(state_dict)
 
-    def _accumulates(self) -> bool:
-        """Whether the inner optimizer is Accelerate's wrapper, and makes no step of this batch."""
-        state = getattr(self._optimizer, "gradient_state", None)
-        return state is not None and not state.sync_gradients
-
     @property
     def param_groups(self) -> list[dict[str, Any]]:
         """The inner optimizer's, as a GradScaler looks for them."""
@@ -314,30 +305,11 @@ class DiLoCo:
 
     @property
     def _step_supports_amp_scaling(self) -> bool:
-        """Whether a GradScaler calls `step` after an overflow, too.
-
-        Ranks of a BSP model must reach their outer steps at the same batches: otherwise one waits
-        there for another that waits in a barrier or an all-reduce.
-
-        A scaler that asks is also told if it has unscaled the inner optimizer's gradients. It
-        records that by the `id` of an optimizer, and would unscale them again.
-        """
+        """Whether a GradScaler calls `step` after an overflow, too."""
         asking = stepping_scaler(self._worker)
         if asking is None or asking[1] is not self:  # a wrapper would keep `found_inf` to itself
             return False
-        scaler, given = asking
-        states = scaler._per_optimizer_states
-        inner = states.get(id(self._optimizer))
-        if inner is not None and inner["stage"] is OptState.UNSCALED:
-            states[id(self)].update(inner)
-        share_overflow_of_rows(scaler, self, self._worker)
-        dense = any(one.grad is not None for group in self.param_groups for one in group["params"])
-        rows_alone = bool(self._worker.model.tables) and not dense  # a scaler would refuse it
-        always = has_waiting_ranks(self._worker) or rows_alone
-        if always and states[id(self)]["stage"] is OptState.READY:
-            scaler.unscale_(given)
-        drop_rows_on_overflow(scaler, self, self._worker)
-        return always
+        return _inner.is_always_stepped(asking[0], self, self._optimizer, self._worker)
 
     def _take_overflow(self) -> bool:
         """Whether the GradScaler that calls `step` has found one; it counts for this step alone."""
@@ -365,11 +337,11 @@ class DiLoCo:
         if samples < 1:
             raise error("REQUEST_INVALID", f"samples: value={samples} allowed=from 1")
         counted = operator.index(samples)
-        if self._accumulates():
+        if _inner.accumulates(self._optimizer):
             self._unsent_samples += counted
             return None
         self._worker.core._fate = Fate.here()
-        _warn_of_accumulation()
+        _inner.warn_of_accumulation()
         if self._worker.core.closed:
             self._warn_of_unsent("its worker is closed; make a new DiLoCo with the next one")
         if self not in self._parts.all:
@@ -381,7 +353,7 @@ class DiLoCo:
         self._warn_of_untrainable()
         self._warn_of_left_out()
         require_own_memory(self._tensors)
-        self._share_overflow_with_wrapper()
+        _inner.share_overflow(self._optimizer, self._worker)
         arguments = () if closure is None else (partial(self._evaluate, closure),)
         loss = None if overflow else self._optimizer.step(*arguments)
         take_tables(self._worker)
@@ -394,13 +366,6 @@ class DiLoCo:
         if self.inner_steps % self._every == 0:
             self.sync()
         return loss
-
-    def _share_overflow_with_wrapper(self) -> None:
-        """Has rows and tensors step together if Accelerate's scaler steps the inner optimizer."""
-        scaler, inner = (getattr(self._optimizer, one, None) for one in ("scaler", "optimizer"))
-        if isinstance(scaler, torch.amp.GradScaler) and scaler.is_enabled() and inner is not None:
-            share_overflow_of_rows(scaler, inner, self._worker)
-            drop_rows_on_overflow(scaler, inner, self._worker)
 
     def _evaluate(self, closure: Any, *arguments: Any, **named: Any) -> Any:
         loss = closure(*arguments, **named)
@@ -633,9 +598,7 @@ def _difference(one: torch.Tensor, other: torch.Tensor) -> torch.Tensor:
 
 def _watch_inner_steps(outer: DiLoCo) -> None:
     """Has steps of the inner optimizer itself begin at pushed values, and take rows along."""
-    inner: Any = outer._optimizer
-    if isinstance(getattr(inner, "optimizer", None), torch.optim.Optimizer):  # a library's wrapper
-        inner = inner.optimizer
+    inner = _inner.unwrapped(outer._optimizer)
     if not hasattr(inner, "_optimizer_step_post_hooks"):
         return
     alive = weakref.ref(outer)
@@ -654,14 +617,3 @@ def _watch_inner_steps(outer: DiLoCo) -> None:
     if outer._worker.model.tables:
         weakref.finalize(outer, inner.register_step_post_hook(stepped).remove)
     weakref.finalize(outer, inner.register_step_pre_hook(begins).remove)
-
-
-def _warn_of_accumulation() -> None:
-    """Warns of an inner step in a batch whose gradients Accelerate wants to accumulate."""
-    state = getattr(sys.modules.get("accelerate.state"), "GradientState", None)
-    if not getattr(state, "_shared_state", {}).get("sync_gradients", True):
-        warnings.warn(
-            "Accelerate accumulates this batch, but the DiLoCo makes a step of it: give it the "
-            "prepared inner optimizer, as in DiLoCo(net, accelerator.prepare(inner), worker, 50)",
-            stacklevel=3,
-        )

@@ -1,0 +1,74 @@
+"""The inner optimizer of a DiLoCo under a GradScaler, or in a wrapper of Accelerate."""
+
+from __future__ import annotations
+
+import sys
+import warnings
+from typing import Any
+
+import torch
+from torch.amp.grad_scaler import OptState
+from torch.optim import Optimizer
+
+from tensorhold.torch._scaling import (
+    drop_rows_on_overflow,
+    has_waiting_ranks,
+    share_overflow_of_rows,
+)
+from tensorhold.worker import Worker
+
+
+def unwrapped(optimizer: Optimizer) -> Optimizer:
+    """The optimizer in a library's wrapper, or else itself."""
+    inner = getattr(optimizer, "optimizer", None)
+    return inner if isinstance(inner, Optimizer) else optimizer
+
+
+def accumulates(optimizer: Optimizer) -> bool:
+    """Whether it is Accelerate's wrapper, and makes no step of this batch."""
+    state = getattr(optimizer, "gradient_state", None)
+    return state is not None and not state.sync_gradients
+
+
+def warn_of_accumulation() -> None:
+    """Warns of an inner step in a batch whose gradients Accelerate wants to accumulate."""
+    state = getattr(sys.modules.get("accelerate.state"), "GradientState", None)
+    if not getattr(state, "_shared_state", {}).get("sync_gradients", True):
+        warnings.warn(
+            "Accelerate accumulates this batch, but the DiLoCo makes a step of it: give it the "
+            "prepared inner optimizer, as in DiLoCo(net, accelerator.prepare(inner), worker, 50)",
+            stacklevel=3,
+        )
+
+
+def share_overflow(optimizer: Optimizer, worker: Worker) -> None:
+    """Has rows and tensors step together if Accelerate's scaler steps the inner optimizer."""
+    scaler, inner = (getattr(optimizer, one, None) for one in ("scaler", "optimizer"))
+    if isinstance(scaler, torch.amp.GradScaler) and scaler.is_enabled() and inner is not None:
+        share_overflow_of_rows(scaler, inner, worker)
+        drop_rows_on_overflow(scaler, inner, worker)
+
+
+def is_always_stepped(
+    scaler: torch.amp.GradScaler, outer: Any, optimizer: Optimizer, worker: Worker
+) -> bool:
+    """Whether a scaler is to step a DiLoCo after an overflow, too.
+
+    Ranks of a BSP model must reach their outer steps at the same batches: otherwise one waits
+    there for another that waits in a barrier or an all-reduce.
+
+    A scaler that asks is also told if it has unscaled the inner optimizer's gradients. It
+    records that by the `id` of an optimizer, and would unscale them again.
+    """
+    states = scaler._per_optimizer_states
+    inner = states.get(id(optimizer))
+    if inner is not None and inner["stage"] is OptState.UNSCALED:
+        states[id(outer)].update(inner)
+    share_overflow_of_rows(scaler, outer, worker)
+    dense = any(one.grad is not None for group in outer.param_groups for one in group["params"])
+    rows_alone = bool(worker.model.tables) and not dense  # a scaler would refuse it
+    always = has_waiting_ranks(worker) or rows_alone
+    if always and states[id(outer)]["stage"] is OptState.READY:
+        scaler.unscale_(outer)
+    drop_rows_on_overflow(scaler, outer, worker)
+    return always
