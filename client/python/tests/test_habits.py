@@ -490,3 +490,13 @@ def test_a_model_that_exists_says_what_it_trains_otherwise(client, name):
         again(optimizer=momentum(net[3]))
     with pytest.raises(tensorhold.ExistsError, match="rows: value=rows of 8 existing=rows of 4"):
         again(optimizer="sgd", tables={"rows": TableSpec(8)})
+
+
+def test_a_refused_state_is_told_of_when_another_optimizer_steps(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0) as worker:
+        body, head = (RemoteOptimizer(net[i].parameters(), worker) for i in (0, 3))
+        head.state[net[3].weight]["momentum_buffer"] = torch.ones(4, 2)
+        with pytest.warns(UserWarning, match=r"not stored.*value=\[4, 2\] allowed=\[2, 4\]"):
+            train(net, body)

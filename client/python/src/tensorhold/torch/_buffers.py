@@ -22,6 +22,7 @@ from tensorhold._catalog import Catalog
 from tensorhold._loop import Started, in_thread
 from tensorhold._push_check import check_range
 from tensorhold._threads import IN_STATE_DICT
+from tensorhold._trainers import warn_of_unsent
 from tensorhold._waits import logger, training_status
 from tensorhold.errors import (
     InvalidError,
@@ -108,7 +109,12 @@ class Buffers:
         self._core, self._loop = worker.core, worker._loop
         self._edits = edits = Edits.of(worker)
         self.end_round()
-        self.send_now()  # what an earlier one has of this worker, before it is overwritten
+        try:
+            self.send_now()  # what an earlier one has of this worker, before it is overwritten
+        except InvalidError as refusal:
+            if refusal.reason != "NONFINITE":  # a diverged module is a reason to begin anew
+                raise
+            warn_of_unsent([refusal])
         if outer is not None:
             edits.diloco = outer
         own: list[Named] = [] if module is None else [(module, names)]
@@ -137,6 +143,8 @@ class Buffers:
             if has_post_hooks(module):  # steps begin at the model's values, whatever they have done
                 again = {k: v for k, v in known.items() if k in trained and k not in kept}
                 refresh(self._core, self._loop, again)
+        if module is not None:
+            edits.follow(module, names, known)
         others = [one for one in edits.modules if not tensors_by_name([one]).keys() <= known.keys()]
         self._modules = edits.modules = [*others, *own]
         self._marks: dict[str, Mark | None] = {}

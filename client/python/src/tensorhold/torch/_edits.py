@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import warnings
 import weakref
@@ -20,6 +19,7 @@ from tensorhold.codecs import Codec
 from tensorhold.errors import InvalidError, error
 from tensorhold.model import Model
 from tensorhold.torch._bulk import copy, same
+from tensorhold.torch._creation import parameters_of
 from tensorhold.torch._holders import (
     Filled,
     add_holder,
@@ -45,6 +45,10 @@ logger = logging.getLogger("tensorhold")
 def has_elements(tensor: torch.Tensor) -> bool:
     """Whether its values are in memory, one beside the other."""
     return not tensor.is_meta and tensor.layout == torch.strided
+
+
+def _parameters(module: torch.nn.Module, names: Mapping[str, str]) -> dict[str, torch.Tensor]:
+    return {names.get(key, key): one for key, one in parameters_of(module)}
 
 
 class PulledState(Protocol):
@@ -116,6 +120,8 @@ class Edits:
         self.diloco: Outer | None = None
         self.modules: list[Named] = []
         """Those of the optimizers, the latest last, without such as a later one replaces."""
+        self.displaced: weakref.WeakSet[torch.nn.Module] = weakref.WeakSet()
+        """Modules for some of whose parameters a later one has others, as a copy has."""
         self.buffers: Untrained | None = None
         """The only sender of their buffers: another one would not know what the store has."""
         self.kept: KeptEdits | None = None
@@ -182,6 +188,26 @@ class Edits:
         if self._counts:
             self._latest[name] = tensor.detach().to("cpu", copy=True)
 
+    def follow(
+        self, module: torch.nn.Module, names: Mapping[str, str], saved: Container[str]
+    ) -> None:
+        """Has a module's parameters stand for their names, whichever optimizer trained others.
+
+        Args:
+            saved: names in its state dict; these have just taken the model's values.
+        """
+        new = {key: one for key, one in _parameters(module, names).items() if key in saved}
+
+        def displaced(tensors: Mapping[str, torch.Tensor]) -> set[str]:
+            return {name for name, one in tensors.items() if new.get(name, one) is not one}
+
+        self.displaced.discard(module)
+        self.displaced.update(one[0] for one in self.modules if displaced(_parameters(*one)))
+        for name in displaced(self.tensors):
+            self.watch(name, new[name])
+        if self.diloco is not None:
+            self.diloco.end(displaced(self.diloco.tensors()))
+
     def claim(self, tensors: Iterable[torch.Tensor]) -> None:
         """Keeps others from taking this worker's steps of tensors for changes by the program.
 
@@ -236,7 +262,7 @@ class Edits:
             if one is not self.tensors[name] and one.grad is not None:
                 raise error(
                     "REQUEST_INVALID",
-                    f"{name} has a gradient, and a later RemoteOptimizer of this worker trains "
+                    f"{name} has a gradient, and a later optimizer of this worker has "
                     f"another tensor of that name: make a new RemoteOptimizer of this one",
                 )
         if self.kept is not None:
@@ -246,6 +272,18 @@ class Edits:
             self._loop.run(self.send_all())
         self._sent.clear()
         self._of_last_step.clear()
+
+    def warn_if_displaced(self, module: torch.nn.Module | None) -> None:
+        """Tells once of a step whose module is stored only in part."""
+        if module is not None and module in self.displaced:
+            self.displaced.discard(module)
+            if self._counts:
+                warnings.warn(
+                    f"a later optimizer of this worker has a copy of this module, and model "
+                    f'"{self._core.model.name}" gets the buffers and edits of that one: make a new '
+                    f"optimizer of this module",
+                    stacklevel=1,
+                )
 
     def is_pushed_over(self, name: str) -> bool:
         """Whether a push is newer than the values of a tensor."""
@@ -314,8 +352,10 @@ class Edits:
 
     async def _send_states(self, states: list[PulledState]) -> None:
         for state in states:
-            with contextlib.suppress(InvalidError):  # the next step of its optimizer raises it
+            try:
                 await self.send_state(state)
+            except InvalidError as refusal:  # only a step of its own optimizer raises it
+                warnings.warn(f"a changed optimizer state is not stored: {refusal}", stacklevel=1)
 
     async def send_state(self, state: PulledState) -> None:
         """Has the store take over a state of rank 0, if the program has changed it."""

@@ -402,7 +402,8 @@ def _state(parameter: Parameter, given: Mapping[str, Any]) -> State:
     state["step"] = np.array(int(given.get("step", 1)), np.int64)  # SGD doesn't count its steps
     for name, one in tensors.items():
         values = one.detach().to("cpu", torch.float32).contiguous().numpy().reshape(-1)
-        if values.size != state[name].size:
+        shaped = one.dim() > 1 and one.numel() == parameter.elements
+        if values.size != state[name].size or (shaped and tuple(one.shape) != parameter.shape):
             raise error(
                 "SHAPE_INVALID",
                 f"{name} of {parameter.name}: value={list(one.shape)} "

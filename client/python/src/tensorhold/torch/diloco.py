@@ -350,6 +350,7 @@ class DiLoCo:
         self._add_thawed()
         if not self._unsent_steps and self._pending is None:
             self._follow_conversions()
+        Edits.of(self._worker).warn_if_displaced(self._module)
         self._warn_of_untrainable()
         self._warn_of_left_out()
         require_own_memory(self._tensors)

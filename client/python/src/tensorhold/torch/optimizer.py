@@ -517,6 +517,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._loader.stepped()
         if buffers := self._exchange.edits.buffers:
             buffers.stepped()
+        if had:
+            self._exchange.edits.warn_if_displaced(self._module)
 
     def _begin_attempt(self) -> None:
         """Gives the step the rows; those of a refused one as long as it has its dense gradients."""
