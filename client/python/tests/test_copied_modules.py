@@ -61,3 +61,14 @@ def test_a_diverged_module_does_not_block_its_successor(client, name):
             optimizer = RemoteOptimizer(good, worker)
         train(good, optimizer)
     assert_stored(client, name, good)
+
+
+@pytest.mark.parametrize("kind", ["remote", "diloco"])
+def test_a_replaced_layer_is_told_of_while_the_former_stays_in_the_module(client, name, kind):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0) as worker:
+        optimizer_of(kind, net, worker)
+        net.teacher, net[3] = net[3], nn.Linear(4, 2)
+        with pytest.warns(UserWarning, match="3.weight has replaced"):
+            worker.close()

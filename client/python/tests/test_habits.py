@@ -500,3 +500,30 @@ def test_a_refused_state_is_told_of_when_another_optimizer_steps(client, name):
         head.state[net[3].weight]["momentum_buffer"] = torch.ones(4, 2)
         with pytest.warns(UserWarning, match=r"not stored.*value=\[4, 2\] allowed=\[2, 4\]"):
             train(net, body)
+
+
+@pytest.mark.parametrize("then", ["seal", "close", "train", "push"])
+def test_a_version_in_a_diloco_is_pushed_or_warned_of(client, name, then):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    client.versions(name).seal("first")
+    with client.join(name, 0) as worker:
+        train(net, outer := DiLoCo(net, momentum(net), worker, 3))
+        pull_state_dict(client, name, net, version="first")
+        calls = {"seal": lambda: client.versions(name).seal("next"), "close": worker.close}
+        if then == "push":
+            push_state_dict(client, name, net.state_dict())
+            assert_stored(client, name, network())
+        else:
+            with pytest.warns(UserWarning, match="call push_state_dict right after"):
+                calls.get(then, lambda: train(net, outer))()
+
+
+def test_edits_that_a_conversion_rounds_are_logged(client, name, caplog):
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0) as worker:
+        train(net, RemoteOptimizer(net, worker))
+        nn.init.constant_(net[0].bias, 0.1)
+        net.bfloat16()
+    assert "set in 0.bias is stored rounded" in caplog.text

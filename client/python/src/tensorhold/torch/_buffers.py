@@ -231,6 +231,7 @@ class Buffers:
         if (latest := self._edits.buffers) and latest is not self:
             latest.stepped()
             return
+        self._warn_of_version_in_round()
         self.viewed.clear()
         self._looked_at.clear()
         if self._edits.kept is not None:
@@ -282,6 +283,7 @@ class Buffers:
         async with self._turn:  # after what is under way, which may fail
             # Not in the loop, which hooks of the module may wait for.
             await self._send_all(await in_thread(partial(self._changed, exactly=True)))
+            self._warn_of_version_in_round()
             if self.viewed:
                 logger.warning(
                     'model "%s" now has the values of the version that was pulled into its module; '
@@ -289,6 +291,16 @@ class Buffers:
                     self._core.model.name,
                 )
             self.viewed.clear()
+
+    def _warn_of_version_in_round(self) -> None:
+        if any(name in self._edits.outer for name in [*self.viewed]):
+            self.viewed.clear()
+            warnings.warn(
+                f'model "{self._core.model.name}" gets only the buffers and frozen weights of a '
+                f"version that is pulled into a DiLoCo's module; its trained weights count as a "
+                f"pseudo-gradient. To go back to it, call push_state_dict right after the pull",
+                stacklevel=1,
+            )
 
     async def _send_all(self, changed: Changes, of: Set[str] | None = None) -> None:
         edited = (

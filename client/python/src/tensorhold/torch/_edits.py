@@ -472,6 +472,7 @@ class Edits:
         assigned: dict[str, Array] = {}
         added: dict[str, Array] = {}
         rest: dict[str, Array] = {}
+        narrowed: list[str] = []
         for name, now in changes.items():
             there, latest = torch.from_numpy(stored[name]), before[name]
             changed = now != self._unedited(name, latest, now.dtype)
@@ -481,6 +482,9 @@ class Edits:
             check_magnitudes(model[name], wanted.numpy())
             if latest.itemsize < now.itemsize <= there.itemsize:
                 self._tell_of_rounding(name, latest.dtype, changed)
+            _, held_as = self._received.get(name, (None, latest.dtype))
+            if now.itemsize < held_as.itemsize and model[name].dtype == "F32":
+                narrowed.append(name)
             if not together and not self._told_of_overwriting:
                 self._tell_of_overwriting(name, latest, there, changed & (wanted != there))
             # No sum leads back from NaN or infinity.
@@ -491,6 +495,12 @@ class Edits:
             # The difference from a much larger value, as of a diverged model, lacks digits.
             if not (reached := there + difference).equal(wanted):
                 rest[name] = (wanted - reached).numpy()
+        if narrowed:
+            logger.warning(
+                "what the program has set in %s is stored rounded, since the module was converted "
+                "to fewer digits before it was sent: convert a copy",
+                ", ".join(narrowed[:5]),
+            )
         if assigned or added:
             await self._core._require_rank()
         for values, operation in (assigned, "assign"), (added, "add"), (rest, "add"):

@@ -296,24 +296,31 @@ def _places(
             yield prefix, called
 
 
+def keys_by_id(module: torch.nn.Module | None) -> dict[int, str]:
+    """The names of a module's parameters, by their ids."""
+    return {} if module is None else {id(one): key for key, one in parameters_of(module)}
+
+
 def named(
     members: Sequence[Any],
     model: Model,
     module: torch.nn.Module | None,
     names: Mapping[str, str],
     taken: Container[str],
+    keys: Mapping[int, str] | None = None,
 ) -> list[tuple[str, torch.Tensor]]:
     """The members of a group with their names in the model, "" of frozen ones that have none.
 
     Args:
         module: whose parameters they are; None: of no module.
         taken: names of the model that other groups have.
+        keys: the module's `keys_by_id`, if the caller has them.
 
     Raises:
         UnknownNameError: PARAMETER_UNKNOWN, it can't be told which they are.
     """
     tensors = tensors_of(members)
-    known = {} if module is None else {id(one): key for key, one in parameters_of(module)}
+    known = keys or keys_by_id(module)
     if members and all(isinstance(one, tuple) for one in members):
         # Those of a part of the module are relative to it, or have its own numbers of the layers;
         # those of a wrapper around it, such as DistributedDataParallel, begin with another one.

@@ -178,7 +178,7 @@ class Structure:
             elif (
                 replaced
                 and tensors.get(name, tensor) is not tensor
-                and (id(tensors[name]) not in present or id(tensor) in trained)
+                and (id(tensors[name]) not in present or id(tensor) in present | trained)
             ):
                 reasons[name] = f'{name} has replaced the tensor that "{model.name}" trains'
         if reasons:

@@ -38,6 +38,7 @@ from tensorhold.torch._groups import (
 from tensorhold.torch._identity import (
     FROZEN,
     groups_of,
+    keys_by_id,
     module_around,
     module_of,
     named,
@@ -208,6 +209,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             weakref.finalize(self, self._overlap.close)
         trained_here = self._exchange.tensors  # a cycle would keep the hooks of an old optimizer
         self._stored_state = StoredState(worker, trained_here)
+        vars(self)["state"] = self._stored_state  # for wrappers that copy the attributes
         self._loader = StateLoader(self._exchange, self._stored_state)
         self._origins = GroupOrigins()
         self._told_empty: set[int] = set()
@@ -219,6 +221,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Whether the constructor has passed the base class's."""
         self._first_defaults = defaults_of(worker.model)
         self._loaded_schedule = LoadedSchedule(watching=worker.last_step > 0)
+        self._first_keys = keys_by_id(module)
+        """For the constructor's groups, of which there may be thousands."""
         super().__init__(groups, {**self._first_defaults})
         self._origins.complete = True
         if said := names_given(named_parameters, given, members):
@@ -291,7 +295,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self._take_successors(members)
             buffers.send_now()  # until now, the program trained or set them itself
             self._find_module(members)
-        return named(members, self.worker.model, self._module, self._names, self._exchange.tensors)
+        keys, taken = None if self._made else self._first_keys, self._exchange.tensors
+        return named(members, self.worker.model, self._module, self._names, taken, keys)
 
     def _take_successors(self, members: list[Any]) -> None:
         """Counts a tensor that has replaced another in module and groups as an edit of that."""
@@ -658,6 +663,10 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if self.worker.model.spec.optimizer.kind == "adamw":  # as AdamW, also of a state of Adam
             for group in self.param_groups:
                 group["decoupled_weight_decay"] = True
+        for group in self.param_groups:  # the state of an old PyTorch lacks later switches
+            for key, one in self.defaults.items():
+                if one is None or one is False:
+                    group.setdefault(key, one)
         if "state" in state and not self._loading:
             self.state = state["state"]
 

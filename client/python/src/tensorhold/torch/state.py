@@ -419,7 +419,7 @@ def pull_state_dict(
         into: a module or a state dict whose tensors take the values, in place and whatever their
             device and dtype; a tied one takes those of its last name. None: new tensors.
         strict: with `into`, its names and the model's must be the same.
-        dtype: of the floating-point tensors; None: the model's own, or that of `into`.
+        dtype: of new floating-point tensors; None: the model's own.
         codec: what travels; None: the stored form.
         version: as it was in this one; None: as it is now, with the latest buffers of a module that
             this process trains.
@@ -579,6 +579,7 @@ def _place(
 ) -> tuple[torch.Tensor, Array]:
     """A tensor that can be pulled into, the target itself if it can, and its memory."""
     allowed = [torch.float32, torch.float16, torch.bfloat16]
+    dtype = dtype if target is None else None
     if not parameter.computable:
         allowed = [torch_dtype(parameter)]
     direct = (
