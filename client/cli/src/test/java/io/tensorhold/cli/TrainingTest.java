@@ -368,6 +368,28 @@ class TrainingTest {
   }
 
   @Test
+  void cancelledStepIsReplacedWhileAnEarlierOneWaits() {
+    model(Consistency.BSP, s -> {});
+    try (Worker a = join(0);
+        Worker b = join(1)) {
+      var first = step(a, 1, 2);
+      var ahead = step(a, 2, 100);
+      Replicas.until("both to wait", () -> waits().contains("step 2"));
+      ahead.cancel(true);
+      var again = step(a, 2, 4);
+      var last = step(a, 3, 8);
+      Replicas.until("the last to wait", () -> last.isDone() || waits().contains("step 3"));
+      step(b, 1, 0).join();
+      first.join();
+      assertThat(again).isNotCompletedExceptionally();
+      step(b, 2, 0).join();
+      step(b, 3, 0).join();
+      last.join();
+      assertThat(weights()).containsOnly(-7f);
+    }
+  }
+
+  @Test
   void ranksAreCheckedWhenTheyJoin() {
     model(Consistency.BSP, s -> {});
     assertThat(refused(() -> client.joinModel(name, 2, 2)).reason()).isEqualTo("RANK_INVALID");

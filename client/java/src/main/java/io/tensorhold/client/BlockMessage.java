@@ -213,6 +213,7 @@ final class BlockMessage extends PushMessage {
             .setAckedBelow(ackedBelow)
             .setExpectTerm(expectedTerm)
             .setAttempt(step.repetition().attempt())
+            .setReplacesAttempts(step.repetition().replaces())
             .setOpenStep(step.open());
     if (room != null) {
       sent.setRoom(room).setAnswerInRoom(step.updated() != null);

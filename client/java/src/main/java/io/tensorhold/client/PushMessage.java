@@ -67,9 +67,10 @@ abstract class PushMessage {
    * @param attempt differs from that of all earlier ones; 0: the step is new
    * @param behind whether a later step was sent. A shard that has that one answers STEP_CLOSED,
    *     also if it has made this one, and other shards may have neither
+   * @param replaces whether the worker waits for no earlier attempt at the step
    */
-  record Repetition(long attempt, boolean behind) {
-    static final Repetition NONE = new Repetition(0, false);
+  record Repetition(long attempt, boolean behind, boolean replaces) {
+    static final Repetition NONE = new Repetition(0, false, false);
   }
 
   /** Steps and samples of a worker, from which a QUORUM model makes a weight; 0: the default. */

@@ -274,6 +274,7 @@ final class RowMessage extends PushMessage {
             .setAckedBelow(ackedBelow)
             .setExpectTerm(expectedTerm)
             .setAttempt(step.repetition().attempt())
+            .setReplacesAttempts(step.repetition().replaces())
             .setOpenStep(step.open());
     return (room == null ? sent : sent.setRoom(room)).build();
   }

@@ -41,7 +41,7 @@ final class StepProgress {
       this.repetition =
           number > sent
               ? PushMessage.Repetition.NONE
-              : new PushMessage.Repetition(position, number < sent);
+              : new PushMessage.Repetition(position, number < sent, !isAwaited(number));
       sent = Math.max(sent, number);
     }
 
@@ -175,6 +175,10 @@ final class StepProgress {
       throw e;
     }
     return result.whenComplete((done, failure) -> ended(attempt, failure));
+  }
+
+  private synchronized boolean isAwaited(long number) {
+    return underWay.stream().anyMatch(other -> other.number == number && other.givenUp == null);
   }
 
   /** Attempts at a step that its caller has cancelled, and whose messages wait for answers. */

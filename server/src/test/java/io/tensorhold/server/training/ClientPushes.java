@@ -83,6 +83,7 @@ public final class ClientPushes {
         new ClientPush.Step(
             step,
             0,
+            false,
             open,
             0,
             message,

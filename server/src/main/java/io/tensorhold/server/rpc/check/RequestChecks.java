@@ -142,6 +142,7 @@ public abstract class RequestChecks<H extends Message> {
     return new ClientPush.Step(
         push.getStep(),
         push.getAttempt(),
+        push.getReplacesAttempts(),
         push.getOpenStep(),
         push.getPosition(),
         new StepPart.Message(push.getRank(), push.getPart(), parts, crc.value()),

@@ -183,6 +183,7 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
         .setOpenStep(header.getOpenStep())
         .setSkip(header.getSkip())
         .setAttempt(header.getAttempt())
+        .setReplacesAttempts(header.getReplacesAttempts())
         .setPosition(header.getPosition())
         .setRank(header.getRank())
         .setPart(header.getPart())

@@ -204,10 +204,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
       arrival.push = former.retry(push);
       arrival.since = nanos.getAsLong();
     }
-    former
-        .done()
-        .completeExceptionally(
-            new Refusal(Reason.UNAVAILABLE, "the push was sent again; this is the former one"));
+    former.answerBeside(push);
     buffer.waits(former);
     proceed(step, List.of(arrival), push.ofStep().factors());
     return true;

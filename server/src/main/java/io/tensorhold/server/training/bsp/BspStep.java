@@ -291,7 +291,7 @@ final class BspStep {
       if (order > 0 || arrival.push.retriedBy(push)) {
         replaced.add(arrival);
       } else if (arrival.items.stream().anyMatch(item -> keys.contains(item.key))) {
-        if (arrival.push.tag().seq() >= push.tag().ackedBelow()) {
+        if (!push.supersedes(arrival.push)) {
           throw PushRefusals.conflict();
         }
         replaced.add(arrival);

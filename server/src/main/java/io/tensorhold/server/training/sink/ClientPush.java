@@ -2,6 +2,8 @@ package io.tensorhold.server.training.sink;
 
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ModelHyper;
 import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.lookup.CachedModel;
@@ -55,6 +57,7 @@ public record ClientPush(
    * The step that a push belongs to.
    *
    * @param attempt of its session at the step; 0: the first
+   * @param replaces whether its worker has given up the earlier attempts
    * @param open the lowest step that its worker still takes part in; 0: not known
    * @param position number of blocks and pieces that the worker sends before, to any shard; 0: not
    *     known
@@ -69,6 +72,7 @@ public record ClientPush(
   public record Step(
       long number,
       long attempt,
+      boolean replaces,
       long open,
       int position,
       Message message,
@@ -206,6 +210,29 @@ public record ClientPush(
         && (of.open() == 0 ? tag().ackedBelow() == tag().seq() : of.open() > earlier);
   }
 
+  /** Whether its worker no longer waits for another push of the same session and step. */
+  public boolean supersedes(ClientPush other) {
+    return other.tag().seq() < tag().ackedBelow()
+        || (ofStep().replaces() && other.ofStep().attempt() < ofStep().attempt());
+  }
+
+  /**
+   * Answers a push whose place a retry has taken. If its worker has sent the step twice and waits
+   * for both, they get the same answer: refused, each would come back and displace the other.
+   */
+  public void answerBeside(ClientPush retry) {
+    if (ofStep().attempt() == retry.ofStep().attempt() || retry.supersedes(this)) {
+      done.completeExceptionally(
+          new Refusal(Reason.UNAVAILABLE, "the push was sent again; this is the former one"));
+      return;
+    }
+    CompletableFuture<PushAck> answer = done;
+    var _ =
+        retry.done.handle(
+            (ack, failure) ->
+                failure == null ? answer.complete(ack) : answer.completeExceptionally(failure));
+  }
+
   /** Whether another push is a retry of this one: same session, same message. */
   public boolean retriedBy(ClientPush other) {
     return session() == other.session()
@@ -227,6 +254,7 @@ public record ClientPush(
         new Step(
             of.number(),
             of.attempt(),
+            of.replaces(),
             of.open(),
             of.position(),
             of.message(),
@@ -247,6 +275,7 @@ public record ClientPush(
         new Step(
             of.number(),
             of.attempt(),
+            of.replaces(),
             of.open(),
             of.position(),
             of.message(),
@@ -268,6 +297,7 @@ public record ClientPush(
         new Step(
             of.number(),
             retry.ofStep().attempt(),
+            retry.ofStep().replaces(),
             retry.ofStep().open(),
             of.position(),
             of.message(),

@@ -143,7 +143,18 @@ class SlicedNormsTest {
     ClientPush.RowPieces pieces = new ClientPush.RowPieces(first, ranges);
     ClientPush.Step step =
         new ClientPush.Step(
-            1, 0, 1, 0, message, message.crc(), pieces, factors, false, false, ModelHyper.NONE);
+            1,
+            0,
+            false,
+            1,
+            0,
+            message,
+            message.crc(),
+            pieces,
+            factors,
+            false,
+            false,
+            ModelHyper.NONE);
     try {
       return barrier.contribute(
           new ClientPush(MODEL, 0, rows, Set.of(TABLE), step, 0, 0, new CompletableFuture<>()),
