@@ -103,7 +103,8 @@ public final class ClusterSurvey {
           members.stream()
               .filter(id -> reports.containsKey(id) && reports.get(id).diskFull())
               .toList();
-      if (2 * full.size() >= members.size()) {
+      long withSpace = members.stream().filter(reports::containsKey).count() - full.size();
+      if (2 * withSpace <= members.size()) {
         needed.addAll(full);
       }
     }

@@ -186,6 +186,8 @@ class ClusterSurveyTest {
     assertThat(survey.fullVoters(shardOn("s1", "s3", "s4"))).containsExactly("s3", "s4");
     full.add("s2");
     assertThat(survey.fullVoters(shardOn())).containsExactly("s2", "s4");
+    down.add("s2");
+    assertThat(survey.fullVoters(shardOn("s1", "s2", "s4"))).containsExactly("s4");
   }
 
   @Test
