@@ -58,6 +58,11 @@ public interface ShardLog {
     return 0;
   }
 
+  /** How long to wait after an entry before the next, because the log has too many. */
+  default long pauseNanos() {
+    return 0;
+  }
+
   /** Flushes this replica within some seconds, in the background. */
   default void flushSoon() {}
 

@@ -139,6 +139,11 @@ final class ShardReplica implements ShardLog {
   }
 
   @Override
+  public long pauseNanos() {
+    return stateMachine().pauseNanos();
+  }
+
+  @Override
   public void flushSoon() {
     stateMachine.flushSoon();
   }

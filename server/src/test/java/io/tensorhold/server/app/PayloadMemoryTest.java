@@ -163,7 +163,8 @@ class PayloadMemoryTest {
       new AdaptiveByteBufAllocator(true).directBuffer(16).release();
     }
     assertThat(LEAKS).isEmpty();
-    assertThat(OffHeap.allocated()).isEqualTo(allocatedBefore);
+    // What other tests of this process have left may be collected meanwhile.
+    assertThat(OffHeap.allocated()).isBetween(0L, allocatedBefore);
   }
 
   private long parameter() {

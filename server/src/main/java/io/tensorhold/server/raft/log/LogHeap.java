@@ -14,9 +14,13 @@ public final class LogHeap {
   /** What Ratis keeps of an entry until it is purged, however short the entry is. */
   private static final int ENTRY_BYTES = 256;
 
+  /** The same with the place of an external payload. */
+  private static final int EXTRA_ENTRY_BYTES = 512;
+
   private final long share;
   private final IntSupplier shards;
   private final AtomicLong payloadBytes = new AtomicLong();
+  private long extraEntries;
 
   /**
    * The shares of a heap.
@@ -31,6 +35,27 @@ public final class LogHeap {
   /** Entries that the log of one shard may have. */
   public long entries() {
     return share / ENTRY_BYTES / shards.getAsInt();
+  }
+
+  /**
+   * Changes how many entries a log has beyond {@link #entries}; all logs have two eighths for
+   * these.
+   *
+   * @return as many of those that it needs as there is space for
+   */
+  public synchronized long resizeExtra(long had, long needed) {
+    long granted = Math.min(needed, had + mostExtra() - extraEntries);
+    extraEntries += granted - had;
+    return granted;
+  }
+
+  /** The part of that space that is taken, from 0 to 1. */
+  public synchronized double extraUsed() {
+    return (double) extraEntries / mostExtra();
+  }
+
+  private long mostExtra() {
+    return 2 * share / EXTRA_ENTRY_BYTES;
   }
 
   /** Bytes of the messages of one shard that a follower with such a heap may have yet to write. */

@@ -63,7 +63,11 @@ final class PayloadIndex {
   /** Segments by epoch, with their highest log index; −1 if they are empty. */
   private final ConcurrentSkipListMap<Long, Long> segments = new ConcurrentSkipListMap<>();
 
+  /** Shared by the records of a segment: a path takes more heap than all else of one. */
+  private Path lastSegment;
+
   private PayloadIndex(GroupLog log) {
+    this.lastSegment = log.payloads();
     this.log = log;
   }
 
@@ -126,7 +130,12 @@ final class PayloadIndex {
   /** Adds a record, which replaces an earlier one of its log entry. */
   void add(Location location) {
     PayloadRecord record = location.record();
-    records.put(new Key(record.index(), record.term()), location);
+    if (!location.segment().equals(lastSegment)) {
+      lastSegment = location.segment();
+    }
+    records.put(
+        new Key(record.index(), record.term()),
+        new Location(lastSegment, location.offset(), record));
     segments.merge(record.epoch(), record.index(), Math::max);
   }
 

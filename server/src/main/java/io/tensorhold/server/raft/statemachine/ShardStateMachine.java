@@ -56,6 +56,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   private final RocksDbResources rocks;
   private final MemoryBudget memory;
   private final LogHeap heap;
+  private final HeldLog held;
   private final Predicate<String> onDamage;
   private final DatabaseReplacement replacement;
   private final ReplicaChecksums checksums;
@@ -86,6 +87,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     this.rocks = resources.rocks();
     this.memory = resources.memory();
     this.heap = resources.heap();
+    this.held = new HeldLog(heap);
     this.onDamage = onDamage;
     this.replacement = new DatabaseReplacement(files, rocks);
     this.checksums = new ReplicaChecksums(shard, resources.background());
@@ -413,13 +415,28 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   /** Without the log that is kept for servers that were away, as far as the heap allows that. */
   @Override
   public long purgeableIndex() throws IOException {
-    long flushed = super.purgeableIndex();
-    if (flushed < 0) {
+    TermIndex at = flushed();
+    long leased = snapshots().heldIndex();
+    if (at == null || leased < 0) {
       return -1;
     }
+    long last = getLastAppliedTermIndex().getIndex();
+    long flushed =
+        Math.min(at.getIndex(), held.index(leased, awaitedFollowers(), last, System.nanoTime()));
     long kept = hasOthers() ? policy.keptLogBytes(measure(ShardStore::bytes)) : 0;
-    retention.releaseUpTo(getLastAppliedTermIndex().getIndex() - heap.entries());
+    retention.releaseUpTo(last - heap.entries());
     return retention.purgeable(flushed, kept);
+  }
+
+  /** The last indexes of a leader's followers; none if its disk has no space for their log. */
+  private long[] awaitedFollowers() throws IOException {
+    long[] all = getServer().join().getDivision(getGroupId()).getInfo().getFollowerMatchIndices();
+    return all == null || lacksSpace() ? new long[0] : all;
+  }
+
+  /** How long a leader is to wait after each entry; see {@link HeldLog}. */
+  public long pauseNanos() {
+    return held.pauseNanos();
   }
 
   @Override
@@ -543,6 +560,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
 
   @Override
   public void close() {
+    held.close();
     super.close();
     payloads.close();
     closeStore();

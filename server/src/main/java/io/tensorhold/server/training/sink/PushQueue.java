@@ -26,6 +26,7 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.TimeUnit;
 import java.util.function.LongSupplier;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -280,10 +281,23 @@ public final class PushQueue implements PushSink {
         appended = CompletableFuture.failedFuture(e);
       }
       var _ = appended.whenComplete((done, failure) -> end(batch, done, failure));
+      long pause = log.pauseNanos();
+      if (pause > 0) {
+        CompletableFuture.delayedExecutor(pause, TimeUnit.NANOSECONDS, Thread::startVirtualThread)
+            .execute(this::endPause);
+        return;
+      }
       synchronized (gate) {
         sending = false; // only now: of an entry that was refused at once the end is known
       }
     }
+  }
+
+  private void endPause() {
+    synchronized (gate) {
+      sending = false;
+    }
+    send();
   }
 
   /** Pushes that are not in the log yet, without those that are on their way to it. */

@@ -77,6 +77,7 @@ class PushQueueTest {
   private SimulatedShard shard;
   private PushQueue queue;
   private boolean memoryIsShort;
+  private long pauseNanos;
 
   @BeforeEach
   void start(@TempDir Path folder) {
@@ -90,6 +91,11 @@ class PushQueueTest {
   }
 
   private final class Log implements ShardLog {
+    @Override
+    public long pauseNanos() {
+      return pauseNanos;
+    }
+
     @Override
     public int shard() {
       return 0;
@@ -148,6 +154,23 @@ class PushQueueTest {
 
   private void answer(int commands) {
     entries.remove().complete(new AppendResult(1, new byte[commands]));
+  }
+
+  @Test
+  void pushesThatComeDuringAPauseShareTheNextEntry() {
+    pauseNanos = 1;
+    List<CompletableFuture<PushAck>> pushes;
+    synchronized (queue.gate()) { // the pause can't end meanwhile
+      pushes = List.of(command(10), command(10), command(10));
+      assertThat(entries).hasSize(1);
+    }
+    answer(1);
+    for (long end = System.nanoTime() + Duration.ofSeconds(60).toNanos(); entries.isEmpty(); ) {
+      assertThat(System.nanoTime() - end).isNegative();
+      Thread.yield();
+    }
+    answer(2);
+    pushes.forEach(one -> assertThat(one).succeedsWithin(Duration.ofSeconds(60)));
   }
 
   @Test

@@ -1,0 +1,93 @@
+package io.tensorhold.server.raft.statemachine;
+
+import io.tensorhold.server.raft.log.LogHeap;
+import java.util.Arrays;
+import java.util.concurrent.TimeUnit;
+
+/**
+ * The log that follows a copy of a shard's database. It stays while the copy is made, and then
+ * while the follower gains on the leader: without it the follower needs the next copy. Thread-safe.
+ *
+ * <p>Each entry takes heap, and nobody knows how long a copy lasts. So the pause between entries
+ * grows as the space for them shrinks, and more pushes share one.
+ */
+final class HeldLog {
+  static final long NONE = Long.MAX_VALUE;
+
+  /** Time in which a follower has to come closer. */
+  private static final long PATIENCE_NANOS = TimeUnit.SECONDS.toNanos(60);
+
+  /** The pause when half of the space is used. */
+  private static final long HALF_FULL_NANOS = TimeUnit.MILLISECONDS.toNanos(10);
+
+  private static final long LONGEST_NANOS = TimeUnit.MILLISECONDS.toNanos(500);
+
+  private final LogHeap heap;
+
+  /** Index of the last copy, until its follower is no longer waited for. */
+  private long copied = NONE;
+
+  private long lag;
+  private long lagMeasured;
+
+  /** Entries beyond the shard's own share of the heap. */
+  private long extra;
+
+  private boolean closed;
+  private volatile long pauseNanos;
+
+  HeldLog(LogHeap heap) {
+    this.heap = heap;
+  }
+
+  /**
+   * The index after which the log stays, or {@link #NONE}.
+   *
+   * @param leased index of the oldest copy that is being read, or {@link #NONE}
+   * @param followers last indexes of those that may be waited for
+   * @param last index of the log
+   */
+  synchronized long index(long leased, long[] followers, long last, long now) {
+    if (leased != NONE) {
+      copied = leased;
+      lag = last - leased;
+      lagMeasured = now;
+    }
+    long wanted = leased != NONE ? leased : replayed(followers, last, now);
+    long own = heap.entries();
+    long needed = wanted == NONE || closed ? 0 : Math.max(0, last - wanted - own);
+    extra = heap.resizeExtra(extra, needed);
+    pauseNanos = needed == 0 ? 0 : pauseAt(heap.extraUsed());
+    return extra < needed ? last - own - extra : wanted;
+  }
+
+  private long replayed(long[] followers, long last, long now) {
+    long slowest = Arrays.stream(followers).filter(one -> one >= copied).min().orElse(NONE);
+    if (now - lagMeasured >= PATIENCE_NANOS) {
+      if (slowest == NONE || last - slowest >= lag) {
+        copied = NONE;
+        return NONE;
+      }
+      lag = last - slowest;
+      lagMeasured = now;
+    }
+    return slowest;
+  }
+
+  private static long pauseAt(double used) {
+    double odds = used / (1 - used);
+    return used < 0.25 ? 0 : (long) Math.min(LONGEST_NANOS, HALF_FULL_NANOS * odds * odds);
+  }
+
+  /** How long the leader is to wait after each entry. */
+  long pauseNanos() {
+    return pauseNanos;
+  }
+
+  /** Gives its part of the heap to other shards. */
+  synchronized void close() {
+    closed = true;
+    extra = heap.resizeExtra(extra, 0);
+    pauseNanos = 0;
+  }
+}
