@@ -36,7 +36,7 @@ from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
 from tensorhold.torch._kept_edits import KeptEdits
-from tensorhold.torch._loading import has_post_hooks, load_copies, state_of, warn_of_transformed
+from tensorhold.torch._loading import has_post_hooks, held_by, load_copies, warn_of_transformed
 from tensorhold.torch._marks import Mark
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._refresh import refresh
@@ -118,7 +118,7 @@ class Buffers:
         if outer is not None:
             edits.diloco = outer
         own: list[Named] = [] if module is None else [(module, names)]
-        state = {} if module is None else state_of(module)
+        state = {} if module is None else held_by(module, worker.model, names)
         known = {names.get(key, key): one for key, one in state.items()}
         stepped = {key for key in state if names.get(key, key) in trained}
         if module is not None:
@@ -145,7 +145,11 @@ class Buffers:
                 refresh(self._core, self._loop, again)
         if module is not None:
             edits.follow(module, names, known)
-        others = [one for one in edits.modules if not tensors_by_name([one]).keys() <= known.keys()]
+        others = [
+            one
+            for one in edits.modules
+            if not tensors_by_name([one], worker.model).keys() <= known.keys()
+        ]
         self._modules = edits.modules = [*others, *own]
         self._marks: dict[str, Mark | None] = {}
         self._looked_at: set[str] = set()
@@ -198,7 +202,7 @@ class Buffers:
     def pulled(self, filled: Filled, through: Model) -> None:
         """Takes the values of some tensors for the store's: they have just come from there."""
         model = self._core.model
-        for stored, tensor in tensors_by_name(self._modules).items():
+        for stored, tensor in tensors_by_name(self._modules, model).items():
             kept = fits(model, stored, tensor) and not self._is_trained(model[stored].name)
             if kept and filled(tensor):
                 self._marks[model[stored].name] = self._mark(model[stored].name, tensor)
@@ -435,7 +439,7 @@ class Buffers:
         """
         model = self._core.model
         changed: Changes = {}
-        state = tensors_by_name(self._modules)
+        state = tensors_by_name(self._modules, model)
         self._structure.warn_of_left_out(state, exactly)
         self._structure.warn_of_truncated(state, self._dtypes.copy())
         if exactly:

@@ -40,7 +40,11 @@ def parameters_of(
 
     The wrappers of activation checkpointing show in `named_parameters()` alone.
     """
-    for name, one in module.named_parameters(remove_duplicate=remove_duplicate):
+    try:
+        pairs = module.named_parameters(remove_duplicate=remove_duplicate)
+    except TypeError:  # an override for PyTorch 1
+        pairs = torch.nn.Module.named_parameters(module, remove_duplicate=remove_duplicate)
+    for name, one in pairs:
         yield name.replace("_checkpoint_wrapped_module.", ""), one
 
 
@@ -126,7 +130,11 @@ def optimizers(
         ]
         # Parameters that it gets later begin with its defaults, not with those of its first group.
         listed = {id(one) for group in kept for one in group["params"]}
-        others = [one for one in module.parameters() if one.requires_grad and id(one) not in listed]
+        others = [
+            one
+            for one in torch.nn.Module.parameters(module)
+            if one.requires_grad and id(one) not in listed
+        ]
         later = [{**optimizer.defaults, "params": others}] if others else []
         groups = [*kept, *later, *groups]
         whole = Optimizer(kind, _hyper(kept[0], kind))

@@ -406,6 +406,20 @@ def _plain(option: object) -> object:
     return option if isinstance(option, (str, int, float)) else None
 
 
+def trained_of(module: torch.nn.Module, model: Model) -> list[torch.nn.Parameter]:
+    """The parameters of a module that is given whole; all, if the model's groups choose."""
+    listed, every = [*module.parameters()], [*torch.nn.Module.parameters(module)]
+    if stored_layout(model) is not None:
+        return every
+    if left_out := sum(one.requires_grad for one in set(every) - set(listed)):
+        warnings.warn(
+            f"the module's own parameters() leaves out {left_out} tensors, which are not trained: "
+            f"give the optimizer named_parameters() for all, or parameters() to say so",
+            stacklevel=3,
+        )
+    return listed
+
+
 def laid_out(model: Model, module: torch.nn.Module, names: Mapping[str, str]) -> list[Group] | None:
     """A module's parameters in the groups that the model was created with; None: in any."""
     stored = stored_layout(model)
@@ -476,9 +490,12 @@ def with_tables(group: Any, model: Model) -> Any:
     the highest, so that setting one to 0 is a change. Other groups are unchanged.
     """
     module = module_of(group.get("params")) if isinstance(group, dict) else None
-    if not isinstance(module, torch.nn.Module) or next(module.parameters(), None) is not None:
+    if (
+        not isinstance(module, torch.nn.Module)
+        or next(torch.nn.Module.parameters(module), None) is not None
+    ):
         return group
-    tables = [one.table for one in module.modules() if isinstance(one, _Rows)]
+    tables = [one.table for one in torch.nn.Module.modules(module) if isinstance(one, _Rows)]
     for table in tables:
         if table.model.id != model.id and (other := changed(group, table.hyper)):
             warnings.warn(

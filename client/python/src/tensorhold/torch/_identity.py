@@ -23,7 +23,7 @@ import torch
 from tensorhold.errors import UnknownNameError, error
 from tensorhold.model import Model
 from tensorhold.torch._creation import parameters_of, params_of
-from tensorhold.torch._loading import state_of
+from tensorhold.torch._loading import held_by, state_of
 from tensorhold.torch._parts import require_place
 from tensorhold.torch._sources import has_views_of_source, reassembled, source_of
 from tensorhold.torch.state import require_values
@@ -176,11 +176,11 @@ def whole_module(
     made_of = source_of(model)
     ids, has_buffers = {id(one) for one in wanted}, False
     for module, known in _live_modules(given, made_of):
-        has_buffers |= not ids.isdisjoint(known) and bool([*module.buffers()])
+        has_buffers |= not ids.isdisjoint(known) and bool([*torch.nn.Module.buffers(module)])
         if all(id(one) in known for one in wanted):
             own = [names.get(known[id(one)], known[id(one)]) for one in wanted]
             found = [_Holder(module, *one) for one in _places(own, wanted, model)]
-            has = {names.get(key, key) for key in state_of(module)}
+            has = {names.get(key, key) for key in held_by(module, model, names)}
             is_whole = set(model) <= has and any(not one.prefix for one in found)
             whole += [one for one in found if is_whole and not one.prefix]
             parts += found
@@ -189,7 +189,7 @@ def whole_module(
                 break
     whole = [one for one in whole if one.module is given] or whole  # not its traces and copies
     container = None if whole or names else reassembled(model)
-    if container is not None and ids <= {id(one) for one in container.parameters()}:
+    if container is not None and ids <= {id(one) for one in torch.nn.Module.parameters(container)}:
         return container, names
     holders = whole or parts
     at_word = (  # no module says these names, so they are the caller's
@@ -203,7 +203,7 @@ def whole_module(
     outer = [
         one
         for one in holders
-        if not any(one.module in [*other.module.modules()][1:] for other in holders)
+        if not any(one.module in [*torch.nn.Module.modules(other.module)][1:] for other in holders)
     ]
     if at_word and len({id(one.module) for one in outer}) > 1:
         return None, names
@@ -226,7 +226,7 @@ def whole_module(
                 "make the optimizer first, or give the module, as in RemoteOptimizer(parameters, "
                 "worker, module=net)",
             )
-        if made_of is not None and [*made_of.buffers()]:
+        if made_of is not None and [*torch.nn.Module.buffers(made_of)]:
             has_buffers |= has_views_of_source(model, wanted)
         if has_buffers and not parts and not isinstance(given, torch.nn.Module):
             _warn_of_buffers(model)
@@ -235,7 +235,10 @@ def whole_module(
     if not at_word:
         require_place(found_in, model, names, prefix)
     if prefix:
-        names = {key: prefix + names.get(key, key) for key in state_of(found_in)}
+        names = {
+            key: prefix + names.get(key, key)
+            for key in [*state_of(found_in), *keys_by_id(found_in).values()]
+        }
     return found_in, names
 
 
@@ -256,16 +259,16 @@ def module_around(
     wanted, stored = {id(one) for one in parts}, set(model)
     outermost, most = None, 0
     for module, known in _live_modules(reassembled(model), source_of(model)) if stored else ():
-        if wanted.isdisjoint(map(id, module.modules())):
+        if wanted.isdisjoint(map(id, torch.nn.Module.modules(module))):
             continue
-        if stored <= {names.get(key, key) for key in state_of(module)}:
+        if stored <= {names.get(key, key) for key in held_by(module, model, names)}:
             return module, names
         if len(known) > most:
             outermost, most = module, len(known)
     if outermost is None:
         return None, names
     with contextlib.suppress(UnknownNameError):
-        found = whole_module(outermost, list(outermost.parameters()), model, names)
+        found = whole_module(outermost, list(torch.nn.Module.parameters(outermost)), model, names)
         if found[0] is not None:
             return found
     warnings.warn(

@@ -9,11 +9,12 @@ from __future__ import annotations
 import copy
 import itertools
 import warnings
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Mapping
 
 import torch
 from torch.nn.modules.module import _IncompatibleKeys
 
+from tensorhold.model import Model
 from tensorhold.torch._bulk import same
 from tensorhold.torch._creation import parameters_of
 from tensorhold.torch._holders import ORIGINALS, place_of
@@ -29,6 +30,28 @@ def state_of(module: torch.nn.Module) -> dict[str, torch.Tensor]:
         state = module.state_dict()
     _note_copies(module, state)
     return state
+
+
+def held_by(
+    module: torch.nn.Module, model: Model, names: Mapping[str, str]
+) -> dict[str, torch.Tensor]:
+    """Its `state_of`, and what that leaves out of the model's tensors, such as frozen ones."""
+    state = state_of(module)
+    if all(map({names.get(key, key) for key in state}.__contains__, model)):
+        return state
+    listed = {id(one) for one in state.values()}
+    for key, one in itertools.chain(parameters_of(module), _persistent_buffers(module)):
+        name = names.get(key, key)
+        if id(one) not in listed and name in model and model[name].shape == tuple(one.shape):
+            state.setdefault(key, one)
+    return state
+
+
+def _persistent_buffers(module: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
+    for prefix, layer in module.named_modules():
+        for name, one in layer.named_buffers(prefix, recurse=False):
+            if name.rpartition(".")[2] not in layer._non_persistent_buffers_set:
+                yield name, one
 
 
 def _note_copies(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> None:
@@ -52,7 +75,8 @@ def warn_of_renamed(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> 
         if one.requires_grad and id(one) in keys and id(one) not in kept:
             warnings.warn(
                 f"the module's state_dict() has {name} as {keys[id(one)]}, so the store can't "
-                f"train it: keep the names of named_parameters() there",
+                f"train it: keep the names of named_parameters() there, or give the module "
+                f"without its wrapper",
                 stacklevel=3,
             )
             return
@@ -87,7 +111,7 @@ def warn_of_transformed(
 
 def has_post_hooks(module: torch.nn.Module) -> bool:
     """Whether hooks follow a load, which may change tensors."""
-    return any(layer._load_state_dict_post_hooks for layer in module.modules())
+    return any(layer._load_state_dict_post_hooks for layer in torch.nn.Module.modules(module))
 
 
 def _warn_of_skipped(module: torch.nn.Module, filled: list[str]) -> None:
@@ -135,7 +159,9 @@ def load_copies(
     copies = copies_in(module, state)
     if not any(name in filled for name in copies):
         _warn_of_skipped(module, [name for name in state if name in filled])
-        for layer in reversed(list(module.modules())):  # inner ones first, as a load does
+        for layer in reversed(
+            list(torch.nn.Module.modules(module))
+        ):  # inner ones first, as a load does
             for hook in layer._load_state_dict_post_hooks.values():
                 hook(layer, _IncompatibleKeys([], []))
         return []
@@ -149,7 +175,12 @@ def load_copies(
 
 def copies_in(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> set[str]:
     """Names of the entries of a module's state dict that are not in its parameters or buffers."""
-    own = {_memory(one) for one in itertools.chain(module.parameters(), module.buffers())}
+    own = {
+        _memory(one)
+        for one in itertools.chain(
+            torch.nn.Module.parameters(module), torch.nn.Module.buffers(module)
+        )
+    }
     return {name for name, one in state.items() if _memory(one) not in own}
 
 

@@ -16,7 +16,7 @@ import torch
 from tensorhold.errors import error
 from tensorhold.model import Model
 from tensorhold.torch._creation import parameters_of
-from tensorhold.torch._loading import state_of
+from tensorhold.torch._loading import held_by, state_of
 
 _COUNTED = torch.nn.Sequential, torch.nn.ModuleList, torch.nn.ParameterList
 _NUMBER = re.compile(r"(?<![^.])(\d+)(?![^.])")
@@ -40,12 +40,12 @@ def _part_inside(
     module: torch.nn.Module, model: Model, names: Mapping[str, str]
 ) -> torch.nn.Module:
     """A part of the model without PyTorch's own wrappers, unless the model has their names."""
-    if not any(names.get(key, key) in model for key in state_of(module)):
+    if not any(names.get(key, key) in model for key in held_by(module, model, names)):
         for name, child in module.named_children():
             wraps = isinstance(module, torch.nn.parallel.DistributedDataParallel)
             if wraps or name == "_orig_mod":  # of torch.compile
                 return _part_inside(child, model, names)
-        whole = [one for one in module.modules() if _is_whole(one, model, names)]
+        whole = [one for one in torch.nn.Module.modules(module) if _is_whole(one, model, names)]
         if len(whole) == 1:  # beside embeddings, say
             return whole[0]
     return module

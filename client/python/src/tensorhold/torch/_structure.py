@@ -13,7 +13,7 @@ import torch
 from tensorhold._threads import IN_STATE_DICT
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, has_elements
-from tensorhold.torch._loading import state_of
+from tensorhold.torch._loading import held_by
 from tensorhold.torch._marks import checksum
 from tensorhold.worker import Worker
 
@@ -29,7 +29,7 @@ class Structure:
         self._core, self._edits = worker.core, Edits.of(worker)
         self._modules = modules
         self._added = added
-        self.first = frozenset(tensors_by_name(modules))
+        self.first = frozenset(tensors_by_name(modules, worker.model))
         self._first_owners = _owners(modules)
         self._left_out = self._edits.told
         """Names of what the model has no place for, and the program was told of."""
@@ -44,7 +44,9 @@ class Structure:
             return {}
         edits, model = self._edits, self._core.model
         state = {
-            key: one for key, one in tensors_by_name(self._modules).items() if fits(model, key, one)
+            key: one
+            for key, one in tensors_by_name(self._modules, model).items()
+            if fits(model, key, one)
         }
         return state | (edits.diloco.tensors() if edits.diloco else {}) | edits.tensors
 
@@ -157,7 +159,9 @@ class Structure:
         model, edits = self._core.model, self._edits
         tensors = edits.tensors | (edits.diloco.tensors() if edits.diloco else {})
         trained = {id(one) for one in tensors.values()}
-        present = {id(one) for module, _ in self._modules for one in module.parameters()}
+        present = {
+            id(one) for module, _ in self._modules for one in torch.nn.Module.parameters(module)
+        }
         reasons: dict[str, str] = {}
         for name, tensor in state.items():
             if name in self._left_out or not isinstance(tensor, torch.Tensor):
@@ -217,14 +221,14 @@ def fits(model: Model, name: str, tensor: torch.Tensor) -> bool:
     return name in model and tuple(tensor.shape) == model[name].shape and has_elements(tensor)
 
 
-def tensors_by_name(modules: Iterable[Named]) -> dict[str, torch.Tensor]:
+def tensors_by_name(modules: Iterable[Named], model: Model) -> dict[str, torch.Tensor]:
     """Tensors by their names in the model; the last module that has a name counts."""
     context = copy_context()
     context.run(IN_STATE_DICT.set, True)
     return {
         names.get(key, key): one
         for module, names in modules
-        for key, one in context.run(state_of, module).items()
+        for key, one in context.run(held_by, module, model, names).items()
     }
 
 

@@ -105,7 +105,7 @@ def _intact_texts(table: Table, keys: Keys, rows: Values) -> tuple[Keys, Values]
 
 def embeddings_in(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> list[_Rows]:
     """A module's embeddings over the tables of a model."""
-    inner = into.modules() if isinstance(into, torch.nn.Module) else ()
+    inner = torch.nn.Module.modules(into) if isinstance(into, torch.nn.Module) else ()
     return [one for one in inner if isinstance(one, _Rows) and one.table.model.id == model.id]
 
 
@@ -116,7 +116,7 @@ def looked_up(model: Model, into: torch.nn.Module | Mapping[str, Any]) -> set[st
 
 def warn_of_related(model: Model, into: torch.nn.Module | Mapping[str, Any] | None) -> None:
     """Warns if a module takes a model's weights, and has its rows from another one."""
-    inner = into.modules() if isinstance(into, torch.nn.Module) else ()
+    inner = torch.nn.Module.modules(into) if isinstance(into, torch.nn.Module) else ()
     right = looked_up(model, {} if into is None else into)
     for table in (one.table for one in inner if isinstance(one, _Rows)):
         own = model.tables.get(table.name, table)

@@ -31,7 +31,7 @@ def hand_over(module: torch.nn.Module | None, worker: Worker) -> None:
     Warns of those that train the table of a related model instead, as after a rollback.
     """
     cluster = worker.core.cluster.map.latest.cluster_id
-    for one in module.modules() if module is not None else ():
+    for one in torch.nn.Module.modules(module) if module is not None else ():
         if not isinstance(one, _Rows) or one.client.core.cluster.map.latest.cluster_id != cluster:
             continue
         own = worker.model.tables.get(one.table.name)

@@ -30,6 +30,7 @@ from tensorhold.torch._groups import (
     split,
     step_hyper,
     torch_options,
+    trained_of,
     unused_options,
     warn_of_new_schedule,
     warn_of_second_warm_up,
@@ -148,7 +149,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if isinstance(given, torch.nn.Module):
             parts = [given]
             group = with_tables({"params": given}, worker.model)
-            groups = [group | {"params": list(given.parameters())}]
+            whole = given is named_parameters  # else a generator, which is the base class's
+            listed = trained_of(given, worker.model) if whole else torch.nn.Module.parameters(given)
+            groups = [group | {"params": list(listed)}]
         else:
             parts = []
             if not isinstance(given, (torch.Tensor, Mapping, set)):
@@ -181,7 +184,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
             isinstance(named_parameters, torch.nn.Module)
             and module is not None
             and not rows
-            and {id(one) for one in module.parameters()} == {id(one) for one in tensors}
+            and {id(one) for one in torch.nn.Module.parameters(module)}
+            == {id(one) for one in tensors}
         ):
             groups = laid_out(worker.model, module, own) or groups
         self._module = module
@@ -308,7 +312,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     def _find_module(self, members: list[Any]) -> None:
         """Takes the module of its first tensors, if it was made without any."""
-        if self._stored or (self._module is not None and [*self._module.parameters()]):
+        if self._stored or (
+            self._module is not None and [*torch.nn.Module.parameters(self._module)]
+        ):
             return
         module, names = whole_module(None, members, self.worker.model, self._names)
         if module is not None:
@@ -447,7 +453,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Tells once of tensors that the module has replaced, which are trained no more."""
         if self._module is None:
             return
-        present = {id(one) for one in self._module.parameters()}
+        present = {id(one) for one in torch.nn.Module.parameters(self._module)}
         gone = [name for name, one in self._exchange.tensors.items() if id(one) not in present]
         told = self._exchange.edits.told
         if not told.issuperset(gone):
