@@ -112,7 +112,8 @@ class Buffers:
         try:
             self.send_now()  # what an earlier one has of this worker, before it is overwritten
         except InvalidError as refusal:
-            if refusal.reason != "NONFINITE":  # a diverged module is a reason to begin anew
+            # A diverged module is a reason to go on with another.
+            if refusal.reason != "NONFINITE" or any(module is one for one, _ in edits.modules):
                 raise
             warn_of_unsent([refusal])
         if outer is not None:
@@ -235,7 +236,6 @@ class Buffers:
         if (latest := self._edits.buffers) and latest is not self:
             latest.stepped()
             return
-        self._warn_of_version_in_round()
         self.viewed.clear()
         self._looked_at.clear()
         if self._edits.kept is not None:
@@ -287,7 +287,7 @@ class Buffers:
         async with self._turn:  # after what is under way, which may fail
             # Not in the loop, which hooks of the module may wait for.
             await self._send_all(await in_thread(partial(self._changed, exactly=True)))
-            self._warn_of_version_in_round()
+            self.warn_of_version_in_round()
             if self.viewed:
                 logger.warning(
                     'model "%s" now has the values of the version that was pulled into its module; '
@@ -296,13 +296,20 @@ class Buffers:
                 )
             self.viewed.clear()
 
-    def _warn_of_version_in_round(self) -> None:
-        if any(name in self._edits.outer for name in [*self.viewed]):
+    def warn_of_version_in_round(self) -> None:
+        """Tells of a version that a DiLoCo is about to take for the work of its inner steps."""
+        diloco, outer = (
+            self._edits.diloco,
+            {one for one in [*self.viewed] if one in self._edits.outer},
+        )
+        self.viewed -= outer
+        if outer and diloco is not None and diloco.have_unsent():
             self.viewed.clear()
             warnings.warn(
                 f'model "{self._core.model.name}" gets only the buffers and frozen weights of a '
                 f"version that is pulled into a DiLoCo's module; its trained weights count as a "
-                f"pseudo-gradient. To go back to it, call push_state_dict right after the pull",
+                f"pseudo-gradient. To go back to it, call push_state_dict right after the pull; "
+                f"to only look at it, pull it into a copy",
                 stacklevel=1,
             )
 

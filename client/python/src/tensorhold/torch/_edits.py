@@ -78,6 +78,8 @@ class Untrained(Protocol):
 
     def stepped(self) -> None: ...
 
+    def warn_of_version_in_round(self) -> None: ...
+
 
 class Outer(Protocol):
     """The DiLoCos of a worker, which contain the names of the tensors that they train."""
@@ -280,7 +282,7 @@ class Edits:
             if self._counts:
                 warnings.warn(
                     f"a later optimizer of this worker has a copy of this module, and model "
-                    f'"{self._core.model.name}" gets the buffers and edits of that one: make a new '
+                    f'"{self._core.model.name}" gets the buffers and edits of only one: make a new '
                     f"optimizer of this module",
                     stacklevel=1,
                 )

@@ -409,7 +409,8 @@ def _plain(option: object) -> object:
 def trained_of(module: torch.nn.Module, model: Model) -> list[torch.nn.Parameter]:
     """The parameters of a module that is given whole; all, if the model's groups choose."""
     listed, every = [*module.parameters()], [*torch.nn.Module.parameters(module)]
-    if stored_layout(model) is not None:
+    grouped = {name for group in stored_layout(model) or () for name in group["params"]}
+    if grouped and grouped <= dict(parameters_of(module)).keys():
         return every
     if left_out := sum(one.requires_grad for one in set(every) - set(listed)):
         warnings.warn(

@@ -113,7 +113,7 @@ class KeptEdits:
 
     def before_step(self, tensors: Mapping[str, torch.Tensor]) -> None:
         """Begins a step of an optimizer's tensors."""
-        if self._taken:
+        if self._taken and self._core.model.consistency == "bsp":
             self._undo_repeated()
         for name, one in tensors.items():
             if one.requires_grad or one.grad is not None:  # a step that fails writes there, too
@@ -128,7 +128,7 @@ class KeptEdits:
         taken, self._taken = self._taken, []
         core, tensors = self._core, self._edits.tensors
         edited = self._edited({name: tensors[name] for name in taken if name in tensors})
-        if not edited or core.model.consistency != "bsp":
+        if not edited:
             return
         shards = self._loop.run(training_status(core.cluster, core.model.id)).shards
         # Through `data`: a step that overlaps begins in the backward pass.

@@ -14,7 +14,7 @@ from collections.abc import Container, Iterator, Mapping
 import torch
 from torch.nn.modules.module import _IncompatibleKeys
 
-from tensorhold.model import Model
+from tensorhold.model import Model, Parameter
 from tensorhold.torch._bulk import same
 from tensorhold.torch._creation import parameters_of
 from tensorhold.torch._holders import ORIGINALS, place_of
@@ -42,9 +42,20 @@ def held_by(
     listed = {id(one) for one in state.values()}
     for key, one in itertools.chain(parameters_of(module), _persistent_buffers(module)):
         name = names.get(key, key)
-        if id(one) not in listed and name in model and model[name].shape == tuple(one.shape):
+        if id(one) not in listed and name in model and _is_like(model[name], one):
             state.setdefault(key, one)
     return state
+
+
+def _is_like(stored: Parameter, tensor: torch.Tensor) -> bool:
+    """False of a layer that the program has offloaded or quantized."""
+    return (
+        type(tensor) in (torch.Tensor, torch.nn.Parameter)
+        and tensor.layout == torch.strided
+        and not tensor.is_meta
+        and tuple(tensor.shape) == stored.shape
+        and (tensor.is_floating_point() or not stored.computable)
+    )
 
 
 def _persistent_buffers(module: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:

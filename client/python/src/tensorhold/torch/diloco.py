@@ -217,6 +217,8 @@ class DiLoCo:
         if self._pushed:
             self._note_pushed({})
             self._pushed = {}
+        if (buffers := Edits.of(self._worker).buffers) and buffers.viewed:
+            buffers.warn_of_version_in_round()
 
     def _add_thawed(self) -> None:
         """Has outer steps train the tensors that require gradients now, or step with one."""
@@ -344,13 +346,13 @@ class DiLoCo:
         _inner.warn_of_accumulation()
         if self._worker.core.closed:
             self._warn_of_unsent("its worker is closed; make a new DiLoCo with the next one")
+        Edits.of(self._worker).warn_if_displaced(self._module)
         if self not in self._parts.all:
             self._take_turn()
         self._settle_pushed()
         self._add_thawed()
         if not self._unsent_steps and self._pending is None:
             self._follow_conversions()
-        Edits.of(self._worker).warn_if_displaced(self._module)
         self._warn_of_untrainable()
         self._warn_of_left_out()
         require_own_memory(self._tensors)

@@ -3,6 +3,8 @@ package io.tensorhold.server.raft.statemachine;
 import io.tensorhold.server.raft.log.LogHeap;
 import java.util.Arrays;
 import java.util.concurrent.TimeUnit;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * The log that follows a copy of a shard's database. It stays while the copy is made, and then
@@ -13,6 +15,8 @@ import java.util.concurrent.TimeUnit;
  */
 final class HeldLog {
   static final long NONE = Long.MAX_VALUE;
+
+  private static final Logger log = LoggerFactory.getLogger(HeldLog.class);
 
   /** Time in which a follower has to come closer. */
   private static final long PATIENCE_NANOS = TimeUnit.SECONDS.toNanos(60);
@@ -26,6 +30,9 @@ final class HeldLog {
 
   /** Index of the last copy, until its follower is no longer waited for. */
   private long copied = NONE;
+
+  /** Index of a copy whose log did not fit. */
+  private long givenUp = NONE;
 
   private long lag;
   private long lagMeasured;
@@ -48,6 +55,9 @@ final class HeldLog {
    * @param last index of the log
    */
   synchronized long index(long leased, long[] followers, long last, long now) {
+    if (leased == givenUp && leased != NONE) {
+      return NONE;
+    }
     if (leased != NONE) {
       copied = leased;
       lag = last - leased;
@@ -57,8 +67,22 @@ final class HeldLog {
     long own = heap.entries();
     long needed = wanted == NONE || closed ? 0 : Math.max(0, last - wanted - own);
     extra = heap.resizeExtra(extra, needed);
+    if (extra < needed) {
+      log.warn(
+          "the heap can't hold the {} entries that follow a copy of a shard, so it will be copied again: raise TENSORHOLD_HEAP",
+          last - wanted);
+      givenUp = leased;
+      copied = NONE;
+      release();
+      return NONE;
+    }
     pauseNanos = needed == 0 ? 0 : pauseAt(heap.extraUsed());
-    return extra < needed ? last - own - extra : wanted;
+    return wanted;
+  }
+
+  private void release() {
+    extra = heap.resizeExtra(extra, 0);
+    pauseNanos = 0;
   }
 
   private long replayed(long[] followers, long last, long now) {
@@ -87,7 +111,6 @@ final class HeldLog {
   /** Gives its part of the heap to other shards. */
   synchronized void close() {
     closed = true;
-    extra = heap.resizeExtra(extra, 0);
-    pauseNanos = 0;
+    release();
   }
 }

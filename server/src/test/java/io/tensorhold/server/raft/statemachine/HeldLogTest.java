@@ -36,7 +36,7 @@ class HeldLogTest {
     }
     assertThat(last).isLessThan(200_000);
     assertThat(Duration.ofNanos(now)).isGreaterThan(Duration.ofHours(4));
-    assertThat(held.index(NONE, NOBODY, last, now)).isEqualTo(NONE);
+    assertThat(held.index(0, NOBODY, last, now)).isEqualTo(NONE);
     assertThat(held.pauseNanos()).isZero();
   }
 
@@ -44,8 +44,8 @@ class HeldLogTest {
   void shardsShareTheHeap() {
     HeldLog other = new HeldLog(heap);
     assertThat(held.index(0, NOBODY, 150_000, 0)).isZero();
-    assertThat(other.index(0, NOBODY, 150_000, 0)).isPositive();
+    assertThat(other.index(0, NOBODY, 150_000, 0)).isEqualTo(NONE);
     held.close();
-    assertThat(other.index(0, NOBODY, 150_000, 0)).isZero();
+    assertThat(other.index(1, NOBODY, 150_000, 0)).isOne();
   }
 }
