@@ -22,3 +22,13 @@ def test_a_tensor_without_a_target_does_not_count_as_pulled(client, name):
     values = client.pull(name)
     assert (values["w"] == -2).all()
     assert (values["v"] == -1.5).all()  # its second gradient is one step old
+
+
+def test_a_target_that_is_not_in_the_step_keeps_what_is_written_meanwhile(client, name):
+    model = client.create_model(name, {"a": (1,), "b": (2, 2)}, optimizer="sgd")
+    other = np.zeros((2, 2), "f4").T
+    with client.join(model) as worker:
+        step = worker.begin(worker.plan([[model["a"]]]), {"b": other})
+        other += 7
+        worker.finish(step, {"a": [1]})
+    assert (other == 7).all()

@@ -83,11 +83,11 @@ def _answered_in_turn(model: Model) -> bool:
 def _receivers(plan: StepPlan, targets: Mapping[str, Array]) -> dict[str, Array]:
     """The arrays that updated values are received into: the targets, or contiguous copies."""
     stepped = {parameter.id for bucket in plan.buckets for parameter in bucket}
-    receivers = dict(targets)
-    for name, array in targets.items():
+    receivers = {name: one for name, one in targets.items() if plan.model[name].id in stepped}
+    for name, array in [*receivers.items()]:
         if array.flags.writeable:
             receivers[name] = array if array.flags.c_contiguous else array.copy()
-        elif plan.model[name].id in stepped:
+        else:
             raise error(
                 "SHAPE_INVALID",
                 f"updated values of {name}: value=a read-only array allowed=a writable one",
@@ -562,12 +562,11 @@ class StepCore:
         """Whether a shard may have a part of it."""
         return any(push.taken for push in self._pushes)
 
-    def _applied_blocks(self) -> Iterator[BlockPart]:
+    def _applied_pushes(self) -> Iterator[Push]:
         """Those that shards have applied, or may have.
 
         Unanswered ones of BSP are withdrawn, and all shards refuse hyper-parameters alike.
         """
-        applied = set()
         reasons = {
             one.answer.reason for one in self._pushes if isinstance(one.answer, TensorholdError)
         }
@@ -578,7 +577,10 @@ class StepCore:
             else:
                 counts = push.taken and not withdrawn
             if counts:
-                applied.add((push.shard, push.header.part))
+                yield push
+
+    def _applied_blocks(self) -> Iterator[BlockPart]:
+        applied = {(push.shard, push.header.part) for push in self._applied_pushes()}
         for message in (one for bucket in self._buckets for one in bucket):
             if (message.shard, message.part) in applied:
                 yield from message.blocks

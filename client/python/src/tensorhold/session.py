@@ -329,7 +329,7 @@ class WorkerCore:
                 await self._join_again()
             if begun.number <= self.last_step:
                 self.encoder.made()
-            elif any(begun._applied_blocks()):
+            elif any(begun._applied_pushes()):
                 begun._log_if_partial("given up")
         self._begun = self.unfinished = None
 

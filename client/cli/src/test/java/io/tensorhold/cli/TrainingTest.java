@@ -390,6 +390,25 @@ class TrainingTest {
   }
 
   @Test
+  void sspWorkerThatClosesBeforeItsLastAnswerHasFinished() {
+    model(Consistency.SSP, s -> s.setWorkers(3).setStaleness(1));
+    try (Worker second = client.joinModel(name, 1, 3)) {
+      step(second, 1, 1).join();
+      try (Worker first = client.joinModel(name, 0, 3)) {
+        step(first, 1, 1).join();
+        var _ = step(first, 2, 1);
+      }
+      try (Worker late = client.joinModel(name, 2, 3)) {
+        for (int step = 1; step <= 4; step++) {
+          step(late, step, 1).orTimeout(60, TimeUnit.SECONDS).join();
+          step(second, step + 1, 1).orTimeout(60, TimeUnit.SECONDS).join();
+        }
+      }
+    }
+    assertThat(weights()).containsOnly(-11f);
+  }
+
+  @Test
   void ranksAreCheckedWhenTheyJoin() {
     model(Consistency.BSP, s -> {});
     assertThat(refused(() -> client.joinModel(name, 2, 2)).reason()).isEqualTo("RANK_INVALID");

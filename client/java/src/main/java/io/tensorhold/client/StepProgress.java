@@ -45,6 +45,10 @@ final class StepProgress {
       sent = Math.max(sent, number);
     }
 
+    boolean isFirst() {
+      return position == 1;
+    }
+
     /** Has the next attempt depend on this one, unless this was cancelled, given up or replaced. */
     private void precede(Attempt next) {
       if (lastAhead == next.position - 1
@@ -220,6 +224,12 @@ final class StepProgress {
   /** The highest step that was made or is under way; 0: none. */
   synchronized long highest() {
     return underWay.stream().mapToLong(attempt -> attempt.number).reduce(made, Math::max);
+  }
+
+  /** Counts the steps up to one as made, however their messages end. */
+  synchronized void madeWithoutAnswer(long number) {
+    made = Math.max(made, number);
+    underWay.removeIf(attempt -> attempt.number <= number);
   }
 
   /** Whether all steps have ended, and none has failed that was not made later. */

@@ -297,6 +297,15 @@ public final class Worker implements AutoCloseable {
     }
     Consistency consistency = model.model().getSpec().getConsistency();
     boolean bsp = consistency == Consistency.BSP;
+    if (bsp && step > lastStep + 1 && attempt.isFirst() && workers() > 1) {
+      logger.warn(
+          "rank {} of model \"{}\" begins with step {}: other ranks make the steps from {} on without"
+              + " it until then. Go on after lastStep()",
+          rank(),
+          model.name(),
+          step,
+          lastStep + 1);
+    }
     boolean skips =
         consistency == Consistency.SSP && step > lastStep + 1 && step == progress.afterGap();
     return new PushMessage.Step(
@@ -517,8 +526,7 @@ public final class Worker implements AutoCloseable {
           before = inFlight;
           since = System.nanoTime();
         } else if (System.nanoTime() - since >= patience) {
-          leftStep = true;
-          session.leaveBehind();
+          stopWaiting(view);
           return;
         }
       } catch (TensorholdException e) {
@@ -526,6 +534,24 @@ public final class Worker implements AutoCloseable {
       }
       LockSupport.parkNanos(CLOSING_POLL_NANOS);
     }
+  }
+
+  /** Under SSP only answers wait, so the rank has finished if the shards have its last step. */
+  private void stopWaiting(TrainingView view) {
+    long last = progress.highest();
+    if (model.model().getSpec().getConsistency() == Consistency.SSP
+        && view.lastStep(model.id(), rank()) >= last) {
+      progress.madeWithoutAnswer(last);
+    } else {
+      leftStep = true;
+      logger.warn(
+          "rank {} of model \"{}\" is closed while step {} waits for absent ranks. It is missing when"
+              + " its lease ends, and others may wait for it: wait for its steps before closing",
+          rank(),
+          model.name(),
+          last);
+    }
+    session.leaveBehind();
   }
 
   /** Tells the catalog that the rank has finished. */

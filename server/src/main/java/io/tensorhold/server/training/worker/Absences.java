@@ -31,13 +31,6 @@ final class Absences {
     return new Absences(still);
   }
 
-  /** The same with further ranks. */
-  Absences with(BitSet absent, long now) {
-    BitSet both = atLeast(Long.MIN_VALUE, now);
-    both.or(absent);
-    return of(both, now);
-  }
-
   /** The ranks that are absent for so many nanoseconds or longer. */
   BitSet atLeast(long nanos, long now) {
     BitSet ranks = new BitSet();

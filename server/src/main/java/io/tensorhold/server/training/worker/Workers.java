@@ -165,19 +165,24 @@ public final class Workers implements Roster {
   /**
    * Begins to time the absent ranks of a model whose worker claims its rank. The next sweep may
    * come after its first step, which under FAIL would time out just before finished ranks count as
-   * gone.
+   * gone. It may also come after the worker's end, whose absence must not go on from the former
+   * one.
    */
   public synchronized void claiming(long modelId) {
     long now = nanos.getAsLong();
     Map<Integer, GoneRank> gone = catalog.state().goneRanks().getOrDefault(modelId, Map.of());
     Gone known = known(modelId);
+    BitSet unseen = (BitSet) known.unseen.clone();
+    of(modelId).keySet().forEach(unseen::clear);
+    BitSet others = marked(gone, BETWEEN_ROUNDS.negate());
+    others.or(unseen);
     goneSince.put(
         modelId,
         new Gone(
             known.firstSession,
-            known.betweenRounds.with(marked(gone, BETWEEN_ROUNDS), now),
-            known.others.with(marked(gone, BETWEEN_ROUNDS.negate()), now),
-            known.unseen));
+            known.betweenRounds.of(marked(gone, BETWEEN_ROUNDS), now),
+            known.others.of(others, now),
+            unseen));
   }
 
   private synchronized void noteGone() {

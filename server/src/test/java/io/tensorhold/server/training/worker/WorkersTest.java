@@ -103,6 +103,21 @@ class WorkersTest {
   }
 
   @Test
+  void absenceBeginsAnewAfterAWorkerThatNoSweepHasSeen() {
+    join(0);
+    for (int round = 0; round < 4; round++) {
+      long brief = join(1);
+      workers.claiming(model);
+      end(brief, true);
+      workers.sweep();
+      now += TimeUnit.MILLISECONDS.toNanos(600);
+      assertThat(finished()).isEmpty();
+    }
+    pass(1);
+    assertThat(finished()).containsExactly(1);
+  }
+
+  @Test
   void rankWhoseLeaseEndedBeforeItLeftHasFinished() {
     join(0);
     long second = join(1, 1000);
