@@ -107,7 +107,7 @@ public final class GrpcReplication implements RpcType {
           server.getStateMachine() instanceof ShardStateMachine shard
               ? shard.heap()::messageBytes
               : () -> Long.MAX_VALUE;
-      window = new AppendWindow(limit, this::hasPendingDataRequests);
+      window = new AppendWindow(limit, this::hasPendingDataRequests, System::nanoTime);
       firstCopy = isMember() ? -1 : FirstCopy.index(server, follower.getId());
     }
 
