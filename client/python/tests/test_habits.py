@@ -527,3 +527,28 @@ def test_edits_that_a_conversion_rounds_are_logged(client, name, caplog):
         nn.init.constant_(net[0].bias, 0.1)
         net.bfloat16()
     assert "set in 0.bias is stored rounded" in caplog.text
+
+
+@pytest.mark.parametrize("look", ["read", "default", "reset", "assign", "empty"])
+@pytest.mark.parametrize("listed", [False, True])
+def test_the_state_of_a_tensor_that_comes_back(beside, look, listed):
+    def loop(net, optimizer):
+        train(net, optimizer)
+        tensors, state = optimizer.param_groups[0]["params"], optimizer.state
+        away = tensors.pop()
+        train(net, optimizer)
+        tensors += [away] if listed else []
+        if look == "read":
+            state[away].get("step")
+        elif look == "default":
+            state.setdefault(away, {})
+        elif look == "assign":
+            optimizer.state = state.copy()
+        elif look == "empty":
+            state[away] = {}
+        elif listed and away in state:
+            del state[away]
+        tensors += [] if listed else [away]
+        train(net, optimizer)
+
+    beside(loop)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections import defaultdict
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Any
 
 import numpy as np
@@ -49,6 +49,10 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         """Names that the optimizer has had since its whole state was replaced; None: it was not."""
         self._popped: set[torch.Tensor] = set()
         """Tensors whose state was removed while they were in no group."""
+        self._only_read: set[Any] = set()
+        """Keys that got an empty entry because they were looked up."""
+        self.on_missing: Callable[[], Callable[[torch.Tensor], None] | None] = lambda: None
+        """A weak reference to what adds a tensor that the program has put back into a group."""
 
     @property
     def _had(self) -> set[torch.Tensor]:
@@ -63,6 +67,7 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         with self._worker._turn():
             self._pulled = None
             self._shown = {}
+            self._only_read.clear()
             self._edits.states.pop(id(self), None)
             own = _own(dict(super().items()))
             super().clear()
@@ -111,8 +116,11 @@ class StoredState(defaultdict[torch.Tensor, Any]):
 
     def extend(self) -> None:
         """Adds to what was pulled the state of tensors that the optimizer has got since."""
-        given = set(super().keys())
         new = {name: one for name, one in self._tensors.items() if self._shown.get(name) is not one}
+        for one in self._only_read.intersection(new.values()):
+            if not super().get(one):
+                super().pop(one, None)
+        given = set(super().keys())
         if self._pulled is not None and new:
             pulled = states_of(self._worker, new)
             super().update(pulled | dict(super().items()))
@@ -139,6 +147,20 @@ class StoredState(defaultdict[torch.Tensor, Any]):
                 self._edits.states[id(self)] = self
         return self
 
+    def _look_for(self, key: object) -> StoredState:
+        absent = not dict.__contains__(self._look(), key)
+        if absent and isinstance(key, torch.Tensor) and (add := self.on_missing()):
+            add(key)
+        return self._look()
+
+    def replace(self, given: Mapping[Any, Any]) -> None:
+        """Assigns all entries. Unless none is left, the store keeps those of absent tensors."""
+        replaced, entries = self._replaced, dict(given)
+        self.clear()
+        self.update(entries)
+        if any(torch.is_tensor(key) and one for key, one in entries.items()):
+            self._replaced = replaced
+
     def __bool__(self) -> bool:
         return True
 
@@ -149,17 +171,17 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         return dict.__iter__(self._look())
 
     def __contains__(self, key: object) -> bool:
-        return dict.__contains__(self._look(), key)
+        return dict.__contains__(self._look_for(key), key)
 
     def __getitem__(self, key: Any) -> Any:
-        with self._worker._turn():  # a key that is forgotten meanwhile would get an empty entry
-            return super(StoredState, self._look()).__getitem__(key)
+        return self.setdefault(key, {})
 
     def __setitem__(self, key: Any, value: Any) -> None:
         dict.__setitem__(self._look(), key, value)
+        self._only_read.discard(key)
 
     def __delitem__(self, key: Any) -> None:
-        dict.__delitem__(self._look(), key)
+        dict.__delitem__(self._look_for(key), key)
 
     def clear(self) -> None:
         if self._worker.core.closed:
@@ -172,6 +194,7 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         self.note_replaced()
 
     def get(self, key: Any, default: Any = None) -> Any:
+        self._look_for(key)
         with self._worker._turn():
             return dict.get(self._look(), key, default)
 
@@ -184,7 +207,11 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         return dict.popitem(self._look())
 
     def setdefault(self, key: Any, default: Any = None) -> Any:
-        return dict.setdefault(self._look(), key, default)
+        self._look_for(key)
+        with self._worker._turn():  # a key that is forgotten meanwhile would get an empty entry
+            if not dict.__contains__(self._look(), key):
+                self._only_read.add(key)
+            return dict.setdefault(self, key, default)
 
     def update(self, *others: Any, **named: Any) -> None:
         dict.update(self._look(), *others, **named)

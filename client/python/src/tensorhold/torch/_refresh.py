@@ -10,6 +10,7 @@ from tensorhold import aio
 from tensorhold._copy import differing
 from tensorhold._loop import LoopThread
 from tensorhold.session import WorkerCore
+from tensorhold.torch._bulk import same
 from tensorhold.torch._holders import tell_pulled
 from tensorhold.torch.state import _Destination, tied_names
 
@@ -24,5 +25,13 @@ def refresh(core: WorkerCore, loop: LoopThread, tensors: Mapping[str, torch.Tens
     wrong = loop.run(differing(core.cluster, core.model, values.arrays))
     loop.run(aio.AsyncClient(core.cluster, aio.ROOM).pull(core.model, wrong, out=values.arrays))
     values.fill(wrong)
+    first: dict[str, torch.Tensor] = {}  # only that of a tied parameter's tensors was compared
+    values.fill(
+        {
+            name
+            for name, one in values.named()
+            if first.setdefault(name, one) is not one and not same(first[name].to(one), one)
+        }
+    )
     tell_pulled(core.cluster, core.model, values.tensors())  # earlier optimizers train some
     return list(wrong)

@@ -585,6 +585,12 @@ class DiLoCo:
             self._receive(name, self._updated[name])
             Edits.of(self._worker).tell_peers(name, self._tensors[name])
 
+    def __getstate__(self) -> dict[str, Any]:
+        raise TypeError("a DiLoCo can't be pickled, since its worker can't: save its state_dict()")
+
+    def __copy__(self) -> DiLoCo:
+        return self
+
     def __deepcopy__(self, _: object) -> DiLoCo:
         # Not an error: libraries copy what holds an optimizer, such as a module with its trainer.
         warnings.warn(

@@ -213,6 +213,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             weakref.finalize(self, self._overlap.close)
         trained_here = self._exchange.tensors  # a cycle would keep the hooks of an old optimizer
         self._stored_state = StoredState(worker, trained_here)
+        self._stored_state.on_missing = weakref.WeakMethod(self._follow_returned)
         vars(self)["state"] = self._stored_state  # for wrappers that copy the attributes
         self._loader = StateLoader(self._exchange, self._stored_state)
         self._origins = GroupOrigins()
@@ -358,6 +359,12 @@ class RemoteOptimizer(torch.optim.Optimizer):
             given += [(self._stored[one], one) for one in new if one in self._stored]
             self._train(trained(self.worker.model, given, trained_here))
 
+    def _follow_returned(self, tensor: torch.Tensor) -> None:
+        """Follows the groups if they have got back a tensor that it trained before."""
+        listed = (one for group in self.param_groups for one in group["params"])
+        if tensor in self._stored and tensor not in self._known and tensor in set(listed):
+            self._follow_groups()
+
     def _hyper(self) -> dict[str, dict[str, float]]:
         """What the next step is made with; it begins with what the program has changed.
 
@@ -433,9 +440,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
     @state.setter
     def state(self, _: Any) -> None:
         if self._made and _ is not self._stored_state:  # the base class sets it when it begins
-            given = dict(_)
-            self._stored_state.clear()
-            self._stored_state.update(given)
+            self._stored_state.replace(_)
 
     @property
     def _step_supports_amp_scaling(self) -> bool:
