@@ -552,3 +552,25 @@ def test_the_state_of_a_tensor_that_comes_back(beside, look, listed):
         train(net, optimizer)
 
     beside(loop)
+
+
+def test_a_refused_codec_deletes_no_checkpoint(client, name):
+    dcp.save({"w": torch.ones(2, 32)}, storage_writer=StoreWriter(client, name))
+    mistyped = StoreWriter(client, name, overwrite=True, codec="q8")
+    with pytest.raises(dcp.CheckpointException, match="CODEC_INVALID"):
+        dcp.save({"w": torch.zeros(2, 32)}, storage_writer=mistyped)
+    assert client.pull(name)["w"].all()
+
+
+def test_steps_of_the_inner_optimizer_itself_add_thawed_layers(client, name):
+    net = nn.Linear(1, 1)
+    nn.init.zeros_(net.bias)
+    create_from_module(client, name, net, optimizer=Optimizer("sgd", {"lr": 0.5}), **BSP)
+    net.bias.requires_grad_(False)
+    with client.join(name, 0) as worker:
+        outer = DiLoCo(net, inner := SGD(net.parameters(), lr=1), worker, 2)
+        net.requires_grad_()(torch.ones(1)).backward()
+        inner.step()
+        inner.zero_grad()
+        outer.sync()
+        assert net.bias.item() == client.pull(name)["bias"] == -0.5

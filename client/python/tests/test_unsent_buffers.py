@@ -129,6 +129,6 @@ def test_an_outer_step_tells_of_layers_that_were_thawed_behind_it(client, name):
     with client.join(name, 0, 1) as worker:
         outer = DiLoCo(net, inner, worker, 2)
         net[0].requires_grad_(True)
-        train(net, inner)
+        train(net, momentum(net))  # which the DiLoCo does not know
         with pytest.warns(UserWarning, match="leaves out 0.weight"):
             outer.sync()

@@ -28,6 +28,8 @@ class DiLoCos:
         """Number of the latest outer step, if it was refused, as for a NaN."""
         self.inner_steps = 0
         """Of all of them together."""
+        self.stepping = False
+        """Whether one of them is calling its inner optimizer."""
         self.in_round = False
         """Whether inner steps were made since another optimizer last ended the round."""
 

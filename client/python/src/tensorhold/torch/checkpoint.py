@@ -50,7 +50,7 @@ from torch.futures import Future
 from torch.torch_version import TorchVersion
 
 from tensorhold._push_check import check_range
-from tensorhold._specs import with_codecs
+from tensorhold._specs import parameter_specs, with_codecs
 from tensorhold.client import Client
 from tensorhold.errors import TensorholdError, error
 from tensorhold.model import Model, Tensor
@@ -175,12 +175,13 @@ class StoreWriter(StorageWriter):
                 f'checkpoint "{self._name}" needs the name of model "{self._name}{OBJECTS}" for '
                 f"its plain values: save it under another name",
             )
+        # A model has a parameter at least; a checkpoint may have objects only.
+        tensors = with_codecs(self._codec, tensors) or {_PLACEHOLDER: Tensor((0,))}
         if self._overwrite:
+            parameter_specs(tensors)  # what is refused deletes nothing
             if self._metadata:
                 self._warn_of_other_rank()
             delete_checkpoint(self._client, self._name)
-        # A model has a parameter at least; a checkpoint may have objects only.
-        tensors = with_codecs(self._codec, tensors) or {_PLACEHOLDER: Tensor((0,))}
         self._model = self._client.create_model(
             self._name,
             tensors,

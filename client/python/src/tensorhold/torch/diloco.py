@@ -263,7 +263,7 @@ class DiLoCo:
         ]:
             warnings.warn(
                 f"this outer step leaves out {', '.join(thawed[:5])} ({len(thawed)} in all), which "
-                f"were thawed since the last DiLoCo.step(): call that, not the inner optimizer's",
+                f"were thawed since the last inner step began: train them with DiLoCo.step()",
                 stacklevel=2,
             )
 
@@ -349,16 +349,17 @@ class DiLoCo:
         Edits.of(self._worker).warn_if_displaced(self._module)
         if self not in self._parts.all:
             self._take_turn()
-        self._settle_pushed()
-        self._add_thawed()
+        self._before_inner_step()
         if not self._unsent_steps and self._pending is None:
             self._follow_conversions()
-        self._warn_of_untrainable()
-        self._warn_of_left_out()
         require_own_memory(self._tensors)
         _inner.share_overflow(self._optimizer, self._worker)
         arguments = () if closure is None else (partial(self._evaluate, closure),)
-        loss = None if overflow else self._optimizer.step(*arguments)
+        try:
+            self._parts.stepping = True
+            loss = None if overflow else self._optimizer.step(*arguments)
+        finally:
+            self._parts.stepping = False
         take_tables(self._worker)
         self._accept_rows()
         self.inner_steps += 1
@@ -369,6 +370,12 @@ class DiLoCo:
         if self.inner_steps % self._every == 0:
             self.sync()
         return loss
+
+    def _before_inner_step(self) -> None:
+        self._settle_pushed()
+        self._add_thawed()
+        self._warn_of_untrainable()
+        self._warn_of_left_out()
 
     def _evaluate(self, closure: Any, *arguments: Any, **named: Any) -> Any:
         loss = closure(*arguments, **named)
@@ -606,14 +613,19 @@ def _difference(one: torch.Tensor, other: torch.Tensor) -> torch.Tensor:
 
 
 def _watch_inner_steps(outer: DiLoCo) -> None:
-    """Has steps of the inner optimizer itself begin at pushed values, and take rows along."""
+    """Has steps of the inner optimizer itself begin as those of its DiLoCo, and take rows along."""
     inner = _inner.unwrapped(outer._optimizer)
     if not hasattr(inner, "_optimizer_step_post_hooks"):
         return
     alive = weakref.ref(outer)
 
+    @not_compiled
     def begins(*_: object) -> None:
-        if (one := alive()) is not None:
+        if (one := alive()) is None:
+            return
+        if one in one._parts.all and not one._parts.stepping and not one._worker.core.closed:
+            one._before_inner_step()
+        else:
             one._settle_pushed()
 
     @not_compiled
