@@ -87,6 +87,8 @@ class SessionCore:
         self.loop = asyncio.get_running_loop()
         self.of_worker = False
         """Whether it is a worker's, which has to join again after the loss of steps."""
+        self._reports_losses = True
+        """Whether the program sees its OVERLAY_LOST, which a checkpoint then need not repeat."""
         self.notice = WaitNotice()
         self.pushed_bytes = self.pushed_as_f32 = self.pulled_bytes = 0
         self.terms: Terms = {}
@@ -382,7 +384,8 @@ class SessionCore:
             for (of, shard), term in terms.items():
                 if of == model.id:
                     terms[of, shard] = max(term, known.shards[shard].term)
-                    self.cluster.unsaved.lost(of, shard, terms[of, shard])
+                    if self._reports_losses:
+                        self.cluster.unsaved.reported(of, shard, terms[of, shard])
 
     def _stream(self, push: Push) -> PushStream:
         key = (push.shard, push.method)

@@ -16,7 +16,7 @@ class UnsavedPushes:
         self._pushes: dict[tuple[int, int], tuple[int, int]] = {}
         """By model and shard: the first term that acknowledged any, and their number."""
         self.refusals: Counter[int] = Counter()
-        """Checkpoints that reported a loss, by model: workers from before have steps to repeat."""
+        """Losses that were reported, by model: workers from before have steps to repeat."""
         self.joined: dict[int, dict[int, int]] = {}
         """By model and shard the term at the latest join, which has accepted earlier losses."""
 
@@ -38,3 +38,8 @@ class UnsavedPushes:
         """Removes pushes that were lost with the leaders before a term."""
         if self.of(model, shard)[0] < term:
             self._pushes.pop((model, shard), None)
+
+    def reported(self, model: int, shard: int, term: int) -> None:
+        """The same if a push has told the program, in place of a checkpoint."""
+        self.refusals[model] += 0 < self.of(model, shard)[0] < term
+        self.lost(model, shard, term)

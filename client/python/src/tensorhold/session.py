@@ -256,6 +256,7 @@ class WorkerCore:
                 answer = catalog_pb2.OpenSessionResponse
                 opened = await self.cluster.catalog("Catalog/OpenSession", request, answer)
                 self._aside = SessionCore(self.cluster, opened.session, self._window)
+                self._aside._reports_losses = False
             await self._aside._renew(self._request.label)
             return self._aside
 

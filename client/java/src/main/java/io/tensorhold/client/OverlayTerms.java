@@ -50,6 +50,9 @@ final class OverlayTerms {
         && refusal.reason().equals("OVERLAY_LOST")) {
       long term = leaderOf(refusal);
       if (model != joined || push.step.step() == 0) { // lost steps count until a worker joins
+        if (unsaved.anyBefore(model, shard, term)) {
+          unsaved.refused(model);
+        }
         unsaved.lost(model, shard, term);
       }
       if (model != joined) {

@@ -62,12 +62,12 @@ final class UnsavedPushes {
     unsaved.remove(new Place(model, shard), pushes);
   }
 
-  /** Notes that a checkpoint has reported a loss. */
+  /** Notes that a checkpoint or a push has reported a loss. */
   void refused(long model) {
     refusals.merge(model, 1, Integer::sum);
   }
 
-  /** How many checkpoints of a model were refused: workers from before one have steps to repeat. */
+  /** How many losses of a model were reported: workers from before one have steps to repeat. */
   int refusals(long model) {
     return refusals.getOrDefault(model, 0);
   }

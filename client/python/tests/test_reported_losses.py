@@ -1,0 +1,39 @@
+"""Whichever call meets the loss of a checkpointed model's steps, they are repeated by all."""
+
+from __future__ import annotations
+
+import pytest
+from conftest import Server
+from test_habits import BSP, PLAIN, network, train
+
+import tensorhold
+from tensorhold.torch import RemoteOptimizer, create_from_module
+
+pytestmark = pytest.mark.long
+
+
+def test_a_loss_is_reported_by_a_push_and_not_hidden_by_buffers(request):
+    server, net = Server("--shards=1").start(), network()
+    request.addfinalizer(server.stop)
+    options = {"optimizer": PLAIN, "durability": "checkpointed"}
+    with tensorhold.connect(server.address) as client:
+        create_from_module(client, "net", net, **options, **BSP)
+        failing = {"consistency": "bsp", "on_straggler": "fail", "straggler_timeout": 3}
+        client.create_model("two", {"w": (1,)}, workers=2, **options, **failing)
+        with client.join("net", 0, lease=120) as trainer:
+            train(net, RemoteOptimizer(net, trainer))
+            client.versions("net").seal("sent")
+            train(net, RemoteOptimizer(net, trainer))
+            first, second = (client.join("two", rank, lease=120) for rank in (0, 1))
+            client.push("two", {"w": [1]})
+            server.kill()
+            server.start()
+            net[1].running_mean += 1
+            with pytest.raises(tensorhold.StaleError):
+                client.checkpoint("net")
+        with pytest.raises(tensorhold.StaleError):
+            client.push("two", {"w": [1]})
+        with second, client.join("two", 1) as again:
+            first.close()
+            with pytest.raises(tensorhold.StepError, match="lacks rank 0"):
+                again.step({"w": [1]})
