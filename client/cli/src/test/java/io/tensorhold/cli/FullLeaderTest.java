@@ -41,7 +41,12 @@ class FullLeaderTest {
         try (Session session = client.openSession("worker")) {
           session.push(w, Operation.ADD, Codec.F32, ones).join();
 
-          processes.kill(1); // the full one may be elected
+          processes.kill(1); // the full one may be elected, and every commit needs it
+          MemorySegment zeros = MemorySegment.ofArray(new float[2]);
+          Replicas.until("a refusal", () -> refusal(client, w, zeros).contains("a majority needs"));
+          assertThat(client.pullFloats(w)).containsOnly(1);
+          processes.restart(1, "--memory.budget=64MiB");
+          Replicas.until("a push", () -> refusal(client, w, zeros).isEmpty());
           session.push(w, Operation.ADD, Codec.F32, ones).join();
           client.create(spec().toBuilder().setName("other").build());
         }
