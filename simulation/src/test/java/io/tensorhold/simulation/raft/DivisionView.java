@@ -166,6 +166,16 @@ final class DivisionView {
       return RoleInfoProto.getDefaultInstance();
     }
 
+    long[] getFollowerMatchIndices() {
+      Leading leading = member.leading();
+      return leading == null
+          ? new long[0]
+          : member.conf().peers().stream()
+              .filter(peer -> !peer.getId().equals(member.self()))
+              .mapToLong(peer -> leading.match(peer.getId()))
+              .toArray();
+    }
+
     long getCurrentTerm() {
       return member.term();
     }
