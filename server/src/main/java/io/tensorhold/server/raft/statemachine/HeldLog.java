@@ -22,9 +22,9 @@ final class HeldLog {
   private static final long PATIENCE_NANOS = TimeUnit.SECONDS.toNanos(60);
 
   /** The pause when half of the space is used. */
-  private static final long HALF_FULL_NANOS = TimeUnit.MILLISECONDS.toNanos(10);
+  private static final double HALF_FULL_NANOS = 10e6;
 
-  private static final long LONGEST_NANOS = TimeUnit.MILLISECONDS.toNanos(500);
+  private static final double LONGEST_NANOS = 500e6;
 
   private final LogHeap heap;
 
