@@ -167,7 +167,7 @@ class PushQueueTest {
     answer(1);
     for (long end = System.nanoTime() + Duration.ofSeconds(60).toNanos(); entries.isEmpty(); ) {
       assertThat(System.nanoTime() - end).isNegative();
-      Thread.yield();
+      Thread.onSpinWait();
     }
     answer(2);
     pushes.forEach(one -> assertThat(one).succeedsWithin(Duration.ofSeconds(60)));
