@@ -248,7 +248,7 @@ def _warn_of_buffers(model: Model) -> None:
             f'no module has all these tensors under the names of model "{model.name}", so the '
             f"buffers of their layers are neither loaded nor stored: give a module around them, "
             f"such as an nn.ModuleDict",
-            stacklevel=4,
+            stacklevel=6,
         )
 
 
@@ -275,7 +275,7 @@ def module_around(
         f"the tensors of the {type(outermost).__name__} around the embeddings don't fit model "
         f'"{model.name}", so this optimizer of rows alone does not give them the stored values: '
         f"give it module=, and names= where they differ",
-        stacklevel=3,
+        stacklevel=5,
     )
     return None, names
 

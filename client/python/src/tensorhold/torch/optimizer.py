@@ -11,7 +11,6 @@ from typing import Any
 
 import torch
 
-from tensorhold._rates import RATES, base_rate
 from tensorhold._steps import StepCore
 from tensorhold.errors import error
 from tensorhold.torch._allocator import keep_freed_memory
@@ -19,20 +18,11 @@ from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._creation import LOCAL
 from tensorhold.torch._exchange import Exchange
-from tensorhold.torch._group_origins import GroupOrigins
+from tensorhold.torch._given import Given
 from tensorhold.torch._groups import (
-    TABLES,
-    changed,
     defaults_of,
-    laid_out,
-    note_shared,
-    schedule_of,
     split,
-    step_hyper,
     torch_options,
-    trained_of,
-    unused_options,
-    warn_of_new_schedule,
     warn_of_second_warm_up,
     with_tables,
 )
@@ -40,11 +30,8 @@ from tensorhold.torch._identity import (
     FROZEN,
     groups_of,
     keys_by_id,
-    module_around,
     module_of,
     named,
-    names_given,
-    tensors_of,
     trained,
     whole_module,
 )
@@ -52,9 +39,7 @@ from tensorhold.torch._in_use import beside, note_step, register
 from tensorhold.torch._loaded_schedule import LoadedSchedule
 from tensorhold.torch._optimizer_state import StoredState
 from tensorhold.torch._overlap import Overlap
-from tensorhold.torch._parts import as_said, require_place, unwrapped
 from tensorhold.torch._refused import Attempt
-from tensorhold.torch._row_rates import RowRates
 from tensorhold.torch._saved_groups import aligned
 from tensorhold.torch._scaling import (
     ScaledStep,
@@ -66,6 +51,7 @@ from tensorhold.torch._scaling import (
 )
 from tensorhold.torch._schedules import offer
 from tensorhold.torch._state_loader import StateLoader, _is_accelerate_preparing
+from tensorhold.torch._step_options import Options, StepOptions
 from tensorhold.torch.embedding import hand_over
 from tensorhold.worker import Worker
 
@@ -144,53 +130,11 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 "DTYPE_INVALID",
                 f"weights_dtype: value={weights_dtype} allowed=float32, float16, bfloat16",
             )
-        given = module_of(named_parameters)
-        own: Mapping[str, str] = names or {}
-        if isinstance(given, torch.nn.Module):
-            parts = [given]
-            group = with_tables({"params": given}, worker.model)
-            whole = given is named_parameters  # else a generator, which is the base class's
-            listed = trained_of(given, worker.model) if whole else torch.nn.Module.parameters(given)
-            groups = [group | {"params": list(listed)}]
-        else:
-            parts = []
-            if not isinstance(given, (torch.Tensor, Mapping, set)):
-                given = list(given)
-                parts = [module_of(one.get("params")) for one in given if isinstance(one, dict)]
-                given = [with_tables(one, worker.model) for one in given]
-            groups = groups_of(given)
-        members = [one for group in groups for one in group["params"]]
-        tensors = tensors_of(members)
-        stepped = any(one.optimizer for one in worker.model.values())
-        rows = any(TABLES in one for one in groups)
-        if stepped and not tensors and not rows and not isinstance(given, torch.nn.Module):
-            warnings.warn(
-                f'the optimizer was given no parameters, and trains none of "{worker.model.name}": '
-                f"a generator or filter() is empty after its first use; make a list of it",
-                stacklevel=2,
-            )
-        self.worker, around = worker, module
-        if module is None:
-            module, own = whole_module(given, members, worker.model, own)
-            if rows and not tensors:
-                module, own = module_around(parts, worker.model, own)
-            if module is None and isinstance(given, torch.nn.Module):
-                module = given  # an error names what the model lacks
-        else:
-            module = unwrapped(module, worker.model, own)
-            own = as_said(members, module, worker.model, own)
-            require_place(module, worker.model, own)
-        if (
-            isinstance(named_parameters, torch.nn.Module)
-            and module is not None
-            and not rows
-            and {id(one) for one in torch.nn.Module.parameters(module)}
-            == {id(one) for one in tensors}
-        ):
-            groups = laid_out(worker.model, module, own) or groups
-        self._module = module
+        given = Given(named_parameters, worker.model, module, names or {})
+        self.worker = worker
+        self._module = given.module
         """The module, unless the tensors belong to none."""
-        self._names = own
+        self._names = given.names
         """What a tensor of the module is called in the model, where that differs."""
         self._exchange = Exchange(worker, bucket_bytes, weights_dtype)
         self._stored: dict[torch.Tensor, str] = {}
@@ -216,31 +160,26 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._stored_state.on_missing = weakref.WeakMethod(self._follow_returned)
         vars(self)["state"] = self._stored_state  # for wrappers that copy the attributes
         self._loader = StateLoader(self._exchange, self._stored_state)
-        self._origins = GroupOrigins()
-        self._told_empty: set[int] = set()
-        """Places of the empty groups that the program was warned of."""
-        self._given_rates: set[int] = set()
-        """Places of the groups that came with a rate."""
-        self._row_rates = RowRates()
+        self._options = StepOptions(worker, self._stored)
         self._made = False
         """Whether the constructor has passed the base class's."""
         self._first_defaults = defaults_of(worker.model)
         self._loaded_schedule = LoadedSchedule(watching=worker.last_step > 0)
-        self._first_keys = keys_by_id(module)
+        self._first_keys = keys_by_id(given.module)
         """For the constructor's groups, of which there may be thousands."""
-        super().__init__(groups, {**self._first_defaults})
-        self._origins.complete = True
-        if said := names_given(named_parameters, given, members):
+        super().__init__(given.groups, {**self._first_defaults})
+        self._options.origins.complete = True
+        if given.param_names:
             for group in self.param_groups:
-                group["param_names"] = [said[one] for one in group["params"]]
+                group["param_names"] = [given.param_names[one] for one in group["params"]]
         self._exchange.edits.claim(trained_here.values())
         buffers = self._take_turn()
         self._made = True
         self._loader.note_overwritten(buffers.overwritten)
         keep_freed_memory(self._exchange.tensors.values())
-        register(worker, self, parts)
+        register(worker, self, given.parts)
         self._given_modules = [
-            one for one in (module, around, *parts) if isinstance(one, torch.nn.Module)
+            one for one in (given.module, module, *given.parts) if isinstance(one, torch.nn.Module)
         ]
         offer(worker, self)
         hand_over(torch.nn.ModuleList(self._given_modules), worker)
@@ -275,24 +214,10 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 group.setdefault("param_names", [called[one] for one in group["params"]])
             group |= {key: one for key, one in shared.items() if key not in group}
             super().add_param_group(group)
-            if "lr" in param_group:
-                self._given_rates.add(len(self.param_groups) - 1)
-            self._offer_to_rows(group)
+            self._options.add_last(self.param_groups, with_rate="lr" in param_group)
         self._train(members)
         if isinstance(part, torch.nn.Module):
             hand_over(part, self.worker)
-
-    def _offer_to_rows(self, added: dict[str, Any]) -> None:
-        """Has tables follow a new group, if it is the first with the model's own options."""
-        model, groups = self.worker.model, self.param_groups
-        common = self._origins.common(groups)
-        if TABLES in added or (common is not None and groups[common]["params"]):
-            return
-        # At the start of a warm-up all rates are 0, so the base rates tell groups apart.
-        if not changed(added, model.hyper) and added.get("initial_lr") in (None, base_rate(model)):
-            if self._made and self._stored:
-                warn_of_new_schedule(model, groups, common, self._origins.rates(groups))
-            self._origins.make_last_common(groups)
 
     def _named(self, members: list[Any]) -> list[tuple[str, torch.Tensor]]:
         """Tensors that are about to be trained, with their names in the model."""
@@ -365,7 +290,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if tensor in self._stored and tensor not in self._known and tensor in set(listed):
             self._follow_groups()
 
-    def _hyper(self) -> dict[str, dict[str, float]]:
+    def _hyper(self) -> Options:
         """What the next step is made with; it begins with what the program has changed.
 
         That is the optimizer's state, and its groups.
@@ -375,40 +300,10 @@ class RemoteOptimizer(torch.optim.Optimizer):
             warn_of_second_warm_up(self.worker.model, self.param_groups)
         return self._hyper_of_groups()
 
-    def _hyper_of_groups(self) -> dict[str, dict[str, float]]:
-        model, groups = self.worker.model, self.param_groups
-        of_rows = {
-            name: group
-            for optimizer in [*beside(self), self]
-            for group in optimizer.param_groups
-            for name in group.get(TABLES, ())
-        }
-        for group in of_rows.values():
-            note_shared(group)
-        common, first = self._origins.common(groups), self._origins.rates(groups)
-        hyper = step_hyper(model, groups, self._stored, common, first, of_rows)
-        if model.tables:
-            schedule = schedule_of(model, groups, common, first)
-            as_stored = self._has_stored_rates(hyper)
-            self._row_rates.check(model, groups, first, schedule, hyper, of_rows, as_stored)
-        for place, group in enumerate(groups):
-            unused = unused_options(model, group, hyper, of_rows, place in self._given_rates)
-            if unused and place not in self._told_empty:
-                self._told_empty.add(place)
-                warnings.warn(
-                    f'parameter group {place} is empty, and rows of "{model.name}" step without '
-                    f"its {', '.join(unused)}: if it is an embedding's, give the RemoteOptimizer "
-                    f'{{"params": embedding.parameters(), …}}, not a list or filter of them',
-                    stacklevel=1,
-                )
-        return hyper
-
-    def _has_stored_rates(self, step: Mapping[str, Mapping[str, float]]) -> bool:
-        """Whether its tensors stay at the rates of a model that was created during a schedule."""
-        if RATES not in self.worker.model.metadata or hasattr(self.step, "_wrapped_by_lr_sched"):
-            return False
-        names = self._stored.values()
-        return bool(names) and all("lr" not in step.get(name, step[""]) for name in names)
+    def _hyper_of_groups(self) -> Options:
+        others = [group for optimizer in beside(self) for group in optimizer.param_groups]
+        scheduled = hasattr(self.step, "_wrapped_by_lr_sched")
+        return self._options.of(self.param_groups, others, scheduled)
 
     def _hyper_of(self, table: str) -> Mapping[str, float]:
         """What a table's rows are updated with, as far as it differs from the model's."""
@@ -633,7 +528,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self._loaded_schedule.watching &= _is_accelerate_preparing()
 
         self._follow_groups()
-        self._origins.follow(self.param_groups)  # their dicts are replaced
+        self._options.origins.follow(self.param_groups)  # their dicts are replaced
         self._loader.note_loading(state_dict)
         before = self.param_groups
         with (  # between the program's hooks
