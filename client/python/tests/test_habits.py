@@ -574,3 +574,18 @@ def test_steps_of_the_inner_optimizer_itself_add_thawed_layers(client, name):
         inner.zero_grad()
         outer.sync()
         assert net.bias.item() == client.pull(name)["bias"] == -0.5
+
+
+def test_a_state_is_reset_by_an_empty_one_of_its_type(beside):
+    def loop(net, optimizer):
+        train(net, optimizer)
+        optimizer.state = type(optimizer.state)(dict)
+        train(net, optimizer)
+
+    beside(loop)
+
+
+def test_an_option_that_is_no_number_is_named(client, name):
+    groups = [{"params": ["0.bias"], "role": "bias"}]
+    with pytest.raises(tensorhold.InvalidError, match="role of a group: value='bias'"):
+        create_from_module(client, name, network(), optimizer=PLAIN, groups=groups)

@@ -1,4 +1,4 @@
-"""Modules that override what PyTorch lists of them."""
+"""Modules and optimizers that override methods of PyTorch."""
 
 from __future__ import annotations
 
@@ -61,3 +61,23 @@ def test_what_a_whole_module_leaves_out_is_told(client, name):
     create_from_module(client, name, net := HeadApart(*network()), optimizer=PLAIN, **BSP)
     with client.join(name, 0) as worker, pytest.warns(UserWarning, match="leaves out 2 tensors"):
         RemoteOptimizer(net, worker)
+
+
+class WithoutArgument(torch.optim.SGD):
+    def zero_grad(self):
+        super().zero_grad()
+
+
+class WithKeywords(torch.optim.SGD):
+    def zero_grad(self, **options):
+        super().zero_grad(**options)
+
+
+@pytest.mark.parametrize("kind", [WithoutArgument, WithKeywords])
+def test_an_inner_optimizer_has_its_own_zero_grad(client, name, kind):
+    right, net = network(), network()
+    train(right, kind(right.parameters(), lr=0.1))
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0) as worker:
+        train(net, DiLoCo(net, kind(net.parameters(), lr=0.1), worker, 2))
+    assert_stored(client, name, right)

@@ -77,9 +77,20 @@ def _hyper(options: Mapping[str, Any], kind: str) -> dict[str, float]:
             if value:
                 raise error("OPTIMIZER_INVALID", f"{name}: value={value} allowed=False")
         else:
-            hyper[_NAMES.get(name, name)] = float(value)
+            hyper[_NAMES.get(name, name)] = _number(name, value)
     drop_idle_nesterov(hyper)
     return hyper
+
+
+def _number(option: str, value: Any) -> float:
+    try:
+        return float(value)
+    except (TypeError, ValueError):
+        raise error(
+            "OPTIMIZER_INVALID",
+            f"{option} of a group: value={value!r} allowed=a number; keys of the program's own "
+            f"come only with an optimizer of torch.optim",
+        ) from None
 
 
 def drop_idle_nesterov(hyper: dict[str, float]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
 import warnings
 from typing import Any
@@ -22,6 +23,17 @@ def unwrapped(optimizer: Optimizer) -> Optimizer:
     """The optimizer in a library's wrapper, or else itself."""
     inner = getattr(optimizer, "optimizer", None)
     return inner if isinstance(inner, Optimizer) else optimizer
+
+
+def zero_grad(optimizer: Optimizer, set_to_none: bool) -> None:
+    """Also of a wrapper, such as a Lookahead, whose method takes no argument or only a keyword."""
+    taken = inspect.signature(optimizer.zero_grad).parameters
+    if "set_to_none" in taken or any(one.kind is one.VAR_KEYWORD for one in taken.values()):
+        optimizer.zero_grad(set_to_none=set_to_none)
+    elif taken or not set_to_none:
+        optimizer.zero_grad(set_to_none)
+    else:
+        optimizer.zero_grad()
 
 
 def accumulates(optimizer: Optimizer) -> bool:

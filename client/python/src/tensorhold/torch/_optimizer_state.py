@@ -38,6 +38,11 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         tensors: that the optimizer trains, also later, by their names in the worker's model.
     """
 
+    def __new__(cls, *arguments: Any) -> Any:
+        if arguments and isinstance(arguments[0], Worker):
+            return super().__new__(cls)
+        return defaultdict(*arguments)  # `type(state)(dict)`, as code that rebuilds containers has
+
     def __init__(self, worker: Worker, tensors: Mapping[str, torch.Tensor]) -> None:
         super().__init__(dict)
         self._worker, self._tensors = worker, tensors

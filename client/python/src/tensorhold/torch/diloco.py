@@ -290,7 +290,7 @@ class DiLoCo:
         """As the inner optimizer's; rows' gradients since the last inner step are dropped too."""
         if not _inner.accumulates(self._optimizer):
             drop_rows(self._worker)
-        self._optimizer.zero_grad(set_to_none)
+        _inner.zero_grad(self._optimizer, set_to_none)
 
     def state_dict(self) -> dict[str, Any]:
         """The inner optimizer's; the outer one's state is in the store."""
