@@ -48,6 +48,8 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** What a session does when its server stands still, or is started again. */
 @Timeout(600)
@@ -201,12 +203,14 @@ class InterruptedServerTest {
     }
   }
 
-  @Test
-  void workerWhoseStepsACheckpointReportsLostIsWaitedFor() {
+  @ParameterizedTest
+  @ValueSource(strings = {"checkpoint", "push"})
+  void workerWhoseStepsAreReportedLostIsWaitedFor(String reporter) {
+    String name = "reported by " + reporter;
     try (TensorholdClient client = Replicas.connect(processes)) {
       ModelSpec.Builder spec =
           ModelSpec.newBuilder()
-              .setName("repeating")
+              .setName(name)
               .setDurability(Durability.CHECKPOINTED)
               .setConsistency(Consistency.BSP)
               .setWorkers(2)
@@ -218,19 +222,28 @@ class InterruptedServerTest {
       Map<Parameter, MemorySegment> ones =
           Map.of(model.parameter("w"), MemorySegment.ofArray(new float[] {1}));
       Worker saving =
-          client.joinModel("repeating", new JoinOptions(0, 2).withLease(Duration.ofMinutes(10)));
-      Worker other = client.joinModel("repeating", 1, 2);
+          client.joinModel(name, new JoinOptions(0, 2).withLease(Duration.ofMinutes(10)));
+      Worker other = client.joinModel(name, 1, 2);
       CompletableFuture.allOf(saving.step(1, ones), other.step(1, ones)).join();
-      spec.setName("beside").clearConsistency().clearOnStraggler().clearStragglerTimeoutMs();
+      spec.setName("beside " + name)
+          .clearConsistency()
+          .clearOnStraggler()
+          .clearStragglerTimeoutMs();
       Parameter beside = client.create(spec.build()).parameter("w");
       MemorySegment one = MemorySegment.ofArray(new float[] {1});
       assertThat(reason(other.session(), beside, one)).isEmpty();
+      Session pushing = client.openSession(name);
+      assertThat(reason(pushing, model.parameter("w"), one)).isEmpty();
       restart();
       assertThat(reason(other.session(), beside, one)).isEqualTo("OVERLAY_LOST");
       assertThat(reason(other.session(), beside, one)).isEmpty();
       assertThatThrownBy(() -> other.step(2, ones).join()).hasMessageContaining("survived");
-      assertThatThrownBy(() -> client.checkpoint(model)).hasMessageContaining("are lost");
-      try (Worker again = client.joinModel("repeating", 1, 2)) {
+      if (reporter.equals("push")) {
+        assertThat(reason(pushing, model.parameter("w"), one)).isEqualTo("OVERLAY_LOST");
+      } else {
+        assertThatThrownBy(() -> client.checkpoint(model)).hasMessageContaining("are lost");
+      }
+      try (Worker again = client.joinModel(name, 1, 2)) {
         saving.close();
         assertThatThrownBy(() -> again.step(1, ones).join()).hasMessageContaining("lacks rank 0");
       }
