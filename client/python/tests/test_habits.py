@@ -589,3 +589,21 @@ def test_an_option_that_is_no_number_is_named(client, name):
     groups = [{"params": ["0.bias"], "role": "bias"}]
     with pytest.raises(tensorhold.InvalidError, match="role of a group: value='bias'"):
         create_from_module(client, name, network(), optimizer=PLAIN, groups=groups)
+
+
+def test_a_fractional_step_count_is_told(client, name):
+    create_from_module(client, name, net := network(), optimizer="adam", **BSP)
+    with client.join(name, 0) as worker:
+        train(net, optimizer := RemoteOptimizer(net, worker))
+        optimizer.state[net[0].bias]["step"] /= 2
+        with pytest.warns(UserWarning, match="whole steps"):
+            train(net, optimizer)
+
+
+def test_hooks_of_a_pull_run_in_the_order_of_a_load(client, name):
+    create_from_module(client, name, net := network())
+    called = []
+    for layer in net.modules():
+        layer.register_load_state_dict_post_hook(lambda one, _: called.append(one))
+    pull_state_dict(client, name, net)
+    assert called == [*net, net]

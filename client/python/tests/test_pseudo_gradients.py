@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import copy
 import sys
 
 import pytest
 import torch
+from test_habits import BSP, PLAIN
 from torch import nn
 
 from tensorhold import InvalidError, Optimizer
@@ -71,3 +73,15 @@ def test_a_compiled_step(net, outer):
     outer.sync()
     torch.compile(outer.step, backend="eager", dynamic=True)()
     assert net.bias[1] == -2
+
+
+def test_restored_weights_that_look_rounded_are_stored(client, name):
+    net = nn.LayerNorm(2)
+    best = copy.deepcopy(net.state_dict())
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0) as worker:
+        outer = DiLoCo(net, torch.optim.SGD(net.parameters(), lr=2**-10), worker, 1)
+        (net.weight + net.bias).sum().backward()
+        outer.step()
+        net.load_state_dict(best)
+    torch.testing.assert_close(pull_state_dict(client, name), dict(best), atol=0, rtol=0)

@@ -19,7 +19,7 @@ from tensorhold._fate import Fate
 from tensorhold._heartbeat import keep_alive
 from tensorhold._hyper import Hyper
 from tensorhold._kept_rows import KeptRows
-from tensorhold._loop import LoopThread, is_crash
+from tensorhold._loop import LoopThread, all_ended, is_crash, uninterrupted
 from tensorhold._push_check import require_optimizer, warn_of_clipped_weights
 from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
@@ -87,6 +87,8 @@ class WorkerCore:
         self.before_leaving: Callable[[], Awaitable[None]] | None = None
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
         self._on_close: Callable[[], None] = lambda: None
+        self._closes_with: dict[WorkerCore, asyncio.Task[None]] = {}
+        """Workers that are being closed, whose last steps may wait until this one has left."""
         self._fate: Fate | None = None
         """Of the thread that made its last step."""
         self._kept = KeptRows()
@@ -580,6 +582,16 @@ class WorkerCore:
         self.closed = True
         LoopThread.to_close.pop(self, None)
         self._on_close()
+        deferred = self._closes_with.values()
+        try:
+            await self._close(leave, finished, patient, crashed)
+            if leave and finished and not self._has_failed():  # else the others go on waiting
+                await all_ended(*deferred)
+        finally:
+            if unended := [task for task in deferred if task.cancel()]:
+                await uninterrupted(asyncio.wait(unended))
+
+    async def _close(self, leave: bool, finished: bool, patient: bool, crashed: bool) -> None:
         _, send_local_state = self.cluster.local_state.pop(self, (0, None))
         try:
             if leave and finished and not crashed and self.before_leaving is not None:

@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from tensorhold._arrays import Array, new_array
+from tensorhold._closing import close_in_turn
 from tensorhold._fate import Fate
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, closing_after, is_crash
@@ -316,7 +317,7 @@ class Worker(Closing):
         is missing: the model's straggler policy decides.
         """
         if not self._loop.loop.is_closed():  # else the process exits, and has closed it
-            self._loop.run(self.core.close())
+            self._loop.run(close_in_turn(self.core, Fate.here()))
 
     def __repr__(self) -> str:
         session = self.core.session

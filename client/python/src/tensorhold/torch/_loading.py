@@ -170,9 +170,7 @@ def load_copies(
     copies = copies_in(module, state)
     if not any(name in filled for name in copies):
         _warn_of_skipped(module, [name for name in state if name in filled])
-        for layer in reversed(
-            list(torch.nn.Module.modules(module))
-        ):  # inner ones first, as a load does
+        for layer in _in_order_of_loading(module):
             for hook in layer._load_state_dict_post_hooks.values():
                 hook(layer, _IncompatibleKeys([], []))
         return []
@@ -182,6 +180,13 @@ def load_copies(
             del loaded[name]
     module.load_state_dict(loaded, strict=False)
     return [state[name] for name in copies if name in filled]
+
+
+def _in_order_of_loading(module: torch.nn.Module) -> Iterator[torch.nn.Module]:
+    for child in module._modules.values():
+        if child is not None:
+            yield from _in_order_of_loading(child)
+    yield module
 
 
 def copies_in(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> set[str]:

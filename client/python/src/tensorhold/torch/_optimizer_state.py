@@ -431,7 +431,10 @@ def _state(parameter: Parameter, given: Mapping[str, Any]) -> State:
             f"allowed={', '.join(slots.names) or 'none'}: the model's optimizer is "
             f"{parameter.optimizer}",
         )
-    state["step"] = np.array(int(given.get("step", 1)), np.int64)  # SGD doesn't count its steps
+    step = given.get("step", 1)  # SGD doesn't count its steps
+    state["step"] = np.array(int(step), np.int64)
+    if step != int(step):
+        warnings.warn("the store counts whole steps: a fractional one is truncated", stacklevel=1)
     for name, one in tensors.items():
         values = one.detach().to("cpu", torch.float32).contiguous().numpy().reshape(-1)
         shaped = one.dim() > 1 and one.numel() == parameter.elements

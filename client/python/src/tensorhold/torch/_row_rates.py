@@ -72,7 +72,12 @@ class RowRates:
             elif "lr" in table.hyper and rates:
                 rate = step.get(name, step[""]).get("lr", table.hyper["lr"])
                 own = base_of_rows(table)
-                if own and dense and all(one.get("initial_lr") == one["lr"] == 0 for one in dense):
+                if (
+                    rate
+                    and own
+                    and dense
+                    and all(one.get("initial_lr") == one["lr"] == 0 for one in dense)
+                ):
                     self._tell(name, f"can't follow a schedule of rates that are 0: {_OWN_GROUP}")
                 elif apart and len(rates) > 1:
                     why = "as the groups' rates have changed by unlike factors"

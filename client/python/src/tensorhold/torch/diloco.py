@@ -14,6 +14,7 @@ import torch
 
 from tensorhold import aio
 from tensorhold._fate import Fate
+from tensorhold._waits import logger
 from tensorhold.errors import InvalidError, StepError, error
 from tensorhold.model import Model
 from tensorhold.torch import _inner
@@ -407,6 +408,12 @@ class DiLoCo:
             if other is not self:  # this step would take the number of its pending one
                 other._end_pending()
         if self._pending is not None and (self._end_pending() or not self._unsent_steps):
+            if self._unsent_steps:
+                logger.warning(
+                    "this outer step has repeated the one that failed: the %d inner steps since "
+                    "then go with the next",
+                    self._unsent_steps,
+                )
             return
         self._begin()
         self._send()
@@ -475,6 +482,13 @@ class DiLoCo:
                 await core.step(*self._arrays())
         except InvalidError as refusal:
             self._pending, self._parts.refused = None, core.last_step + 1
+            if core.closed and "sent different blocks" in str(refusal):
+                core.failed = False  # no later worker of the rank would bring this step
+                raise error(
+                    refusal.reason,
+                    f"the last inner steps are not sent, since the other ranks' next step is of "
+                    f"other tensors: give all ranks as many batches ({refusal.args[0]})",
+                ) from None
             if not failed:
                 raise
             self._warn_of_unsent(str(refusal))  # the program has had this error
@@ -547,20 +561,26 @@ class DiLoCo:
 
     def _arrays(self) -> tuple[dict[str, Any], dict[str, Any]]:
         """The pseudo-gradients by name, and memory for the values that are made of them."""
+        idle = self._idle()
         return (
-            {name: self._pseudo_gradient(name) for name in self._sent},
+            {
+                name: None if name in idle else _difference(self._received[name], sent).numpy()
+                for name, sent in self._sent.items()
+            },
             {name: one.numpy() for name, one in self._updated.items()},
         )
 
-    def _pseudo_gradient(self, name: str) -> Any:
-        """None of an unchanged, untrained tensor: a step of zeros would apply momentum."""
-        received, sent = self._received[name], self._sent[name]
-        conversions = torch.float32, torch.float16, torch.bfloat16
-        if name not in self._sent_thawed and any(
-            sent.equal(received.to(dtype).float()) for dtype in conversions
-        ):
-            return None
-        return _difference(received, sent).numpy()
+    def _idle(self) -> set[str]:
+        """Names of unchanged, untrained tensors, to which a step of zeros would apply momentum."""
+        others = self._sent.keys() - self._sent_thawed
+
+        def equal_as(dtype: torch.dtype, names: set[str]) -> set[str]:
+            return {k for k in names if self._sent[k].equal(self._received[k].to(dtype).float())}
+
+        changed = others - equal_as(torch.float32, others)
+        rounded = equal_as(torch.float16, changed) | equal_as(torch.bfloat16, changed)
+        # A single one may look rounded by chance, as a norm's weight that is put back to ones.
+        return others if rounded == changed else others - changed
 
     @torch.no_grad()
     def _take_over(self) -> None:
