@@ -172,3 +172,14 @@ def test_sparse_adam_takes_a_step_that_is_given_and_no_gradient_without_one(clie
     third = uncorrected * (1 - 0.999**3) ** 0.5 / (1 - 0.9**3)
     moved = -client.pull_rows(table, [1, 2, 3])[:, 0]
     assert moved.tolist() == pytest.approx([1, uncorrected, third], rel=1e-5)
+
+
+def test_gradients_that_need_a_step_change_no_other_tensor(client, name):
+    tensors = {
+        "a": tensorhold.Tensor((8192,), block_elements=256),
+        "b": tensorhold.Tensor((1,), optimizer=Optimizer("sparse_adam")),
+    }
+    client.create_model(name, tensors, optimizer="sgd")
+    with pytest.raises(InvalidError, match="counts the steps of workers"):
+        client.push(name, {"a": np.ones(8192, "f4"), "b": [1]}, "gradient")
+    assert not client.pull(name)["a"].any()

@@ -402,7 +402,7 @@ def test_weights_are_averaged_over_the_ranks_that_send_some(client, name):
     model = client.create_model(name, parameters, optimizer=optimizer, consistency="bsp", workers=2)
     sent = [
         ({"w": ONE}, {"rows": ([1, 2], np.stack([ONE, ONE]))}),
-        ({"w": None}, {"rows": ([2], np.stack([3 * ONE]))}),
+        ({"w": None}, {"rows": ([2, 2], np.stack([ONE, 3 * ONE]))}),
     ]
     with client.join(name, 0) as first, client.join(name, 1) as second:
         together(lambda rank: (first, second)[rank].step(*sent[rank]), 2)

@@ -7,7 +7,7 @@ These find the refusals before anything is sent.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from concurrent.futures import Future
 
 import numpy as np
@@ -53,6 +53,19 @@ def require_optimizer(of: Parameter | Table) -> None:
         raise error(
             "OPTIMIZER_INVALID", f"{of.name} has no optimizer: create it with one, or use add"
         )
+
+
+def require_no_step(model: Model, names: Container[str]) -> None:
+    """Raises InvalidError for a tensor whose gradients need the number of a worker's step."""
+    for spec in (one for one in model.spec.parameters if one.name in names):
+        rule = (spec if spec.HasField("optimizer") else model.spec).optimizer
+        corrects_bias = rule.kind == "sparse_adam" and not rule.hyper.get("step")
+        if corrects_bias or rule.schedule.hyper.get("model_steps"):
+            raise error(
+                "OPTIMIZER_INVALID",
+                f"the optimizer or schedule of {spec.name} counts the steps of workers: join the "
+                f"model, and send its gradients with a step",
+            )
 
 
 def check_blocks(operation: str, parts: Iterable[BlockPart]) -> None:

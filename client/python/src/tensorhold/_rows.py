@@ -390,7 +390,7 @@ def row_messages(
     every_shard: bool = False, ranks: int = 0, begun: bool = False,
     common: rows_pb2.PushRowsHeader | None = None,
 ) -> list[RowMessage]:  # fmt: skip
-    """The messages of a push of rows. Repeated keys are summed; of an assignment the last counts.
+    """The messages of a push of rows. Repeated keys are summed; of weights the last counts.
 
     Args:
         every_shard: of a worker's step: each shard gets a message, even if it is empty.
@@ -412,7 +412,8 @@ def row_messages(
     elif every_shard:
         pieces = cut = _fitting_pieces(table, asked, shards, most)
     batch = RowBatch(table, asked, shards, cut)
-    if operation == types_pb2.ASSIGN or len(batch.keys) == len(flat):
+    weights = operation == types_pb2.GRADIENT and table.optimizer == "average"
+    if operation == types_pb2.ASSIGN or weights or len(batch.keys) == len(flat):
         last = np.empty(len(batch.keys), np.intp)
         last[batch.places] = np.arange(len(flat))
         rows = flat.take(last, axis=0)  # much quicker than assigning rows by an index

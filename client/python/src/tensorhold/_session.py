@@ -18,7 +18,13 @@ from tensorhold._layout import bounds_of, whole
 from tensorhold._loop import together, uninterrupted
 from tensorhold._model import Model, Table
 from tensorhold._push import METHODS, Push, PushStream, SequenceNumbers, Updated
-from tensorhold._push_check import check_assigned, check_blocks, check_magnitudes, check_rows
+from tensorhold._push_check import (
+    check_assigned,
+    check_blocks,
+    check_magnitudes,
+    check_rows,
+    require_no_step,
+)
 from tensorhold._rows import RowPush, eviction_messages, row_messages
 from tensorhold._texts import encoded
 from tensorhold._two_phase import clips_alone, own_factors
@@ -167,6 +173,10 @@ class SessionCore:
         cut = messages(parts, model.shard_count, most)
         if len(cut) > 1:
             check_blocks(operation, (block for one in cut for block in one.blocks))
+            if operation == "gradient":
+                require_no_step(
+                    model, {block.parameter.name for one in cut for block in one.blocks}
+                )
         pushes = [BlockPush(one, header, updated) for one in cut]
         await self.send(model, pushes)
 

@@ -295,7 +295,8 @@ class Worker(Closing):
         """Sends the step that got no answer once more, the same bytes; it is made only once.
 
         After a step that was refused it sends nothing, and warns. An interrupt does not withdraw
-        the step: retry it again.
+        the step: retry it again. Updated values go to the `out` of the step, and count as pulled:
+        if it had none, pull them.
         """
         with self._turn():
             self._loop.run(self.core.retry())

@@ -13,6 +13,7 @@ import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
+import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.Worker;
@@ -165,6 +166,61 @@ class GradientCodecTest {
       worker.session().encodeGradients(GradientCodec.topK(0.1));
       assertThatThrownBy(() -> worker.step(1, Map.of(w, MemorySegment.ofArray(gaussian()))).join())
           .hasMessageContaining("weights of 0");
+    }
+  }
+
+  @Test
+  void weightsToAverageOfARepeatedKeyAreNotAddedUp() {
+    NewModel averaged =
+        new NewModel(name).table("t", 1).optimizer("average", Map.of("weight", 1.0));
+    Table table = client.create(averaged).table("t");
+    try (Session session = client.openSession(name)) {
+      session.pushRows(table, Operation.GRADIENT, new long[] {7, 7}, new float[] {4, 5}).join();
+    }
+    float[] row = new float[1];
+    client.pullRows(table, new long[] {7}, row).join();
+    assertThat(row).containsExactly(5);
+  }
+
+  @Test
+  void gradientsThatNeedAStepChangeNoOtherTensor() {
+    ModelSpec.Builder spec = ModelSpec.newBuilder().setName(name);
+    spec.getOptimizerBuilder().setKind("sgd");
+    spec.addParameters(tensor("w", 0).toBuilder().setDims(0, 8192));
+    spec.addParameters(tensor("v", 0))
+        .getParametersBuilder(1)
+        .getOptimizerBuilder()
+        .setKind("sparse_adam");
+    ModelHandle model = client.create(spec.build());
+    MemorySegment values = MemorySegment.ofArray(new float[8192]).fill((byte) 0x3f);
+    var both =
+        Map.of(model.parameter("w"), values, model.parameter("v"), values.asSlice(0, 4 * ELEMENTS));
+    try (Session session = client.openSession(name)) {
+      assertThatThrownBy(() -> session.step(model, 0, 0, both).join())
+          .hasMessageContaining("counts the steps of workers");
+    }
+    assertThat(client.pullFloats(model.parameter("w"))).containsOnly(0);
+  }
+
+  @Test
+  void aForkThatBeginsAtStepOneHasErrorFeedback() {
+    ModelHandle model = create(Consistency.ASP, 0);
+    try (Worker worker = client.joinModel(name, 0, 0)) {
+      worker.step(9, Map.of()).join();
+    }
+    client.versions(model).seal("v");
+    Parameter w = client.versions(model).fork("v", name + "f").parameter("w");
+    float[] gradient = gaussian();
+    try (Worker worker = client.joinModel(name + "f", 0, 0)) {
+      assertThat(worker.lastStep()).isEqualTo(9);
+      worker.session().encodeGradients(GradientCodec.topK(0.1));
+      worker.step(1, Map.of(w, MemorySegment.ofArray(gradient))).join();
+      worker.session().encodeGradients(GradientCodec.F32.withErrorFeedback());
+      worker.step(2, Map.of(w, MemorySegment.ofArray(new float[ELEMENTS]))).join();
+    }
+    float[] values = client.pullFloats(w);
+    for (int i = 0; i < ELEMENTS; i++) {
+      assertThat(-values[i]).isCloseTo(gradient[i], within(1e-6f));
     }
   }
 

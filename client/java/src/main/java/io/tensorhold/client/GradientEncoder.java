@@ -146,6 +146,13 @@ final class GradientEncoder {
     open.headMap(made, true).clear();
   }
 
+  /**
+   * Notes that the shards lack later steps, as those that other SSP ranks made without this one.
+   */
+  synchronized void lacksAfter(long step) {
+    made = Math.min(made, step);
+  }
+
   /** The one gradient of a tensor that is named by two handles of its model. */
   private static Map.Entry<Parameter, MemorySegment> single(
       Map.Entry<Parameter, MemorySegment> one, Map.Entry<Parameter, MemorySegment> other) {

@@ -6,6 +6,7 @@ import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Shape;
 import io.tensorhold.proto.v1.AliasSpec;
 import io.tensorhold.proto.v1.BlockRange;
+import io.tensorhold.proto.v1.OptimizerSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.wire.ShardHash;
 import java.lang.foreign.MemorySegment;
@@ -143,6 +144,14 @@ public final class Parameter {
   String optimizerKind() {
     String own = spec.getOptimizer().getKind();
     return own.isEmpty() ? model.model().getSpec().getOptimizer().getKind() : own;
+  }
+
+  /** Whether its optimizer or schedule needs the number of a worker's step. */
+  boolean countsModelSteps() {
+    OptimizerSpec rule =
+        spec.hasOptimizer() ? spec.getOptimizer() : model.model().getSpec().getOptimizer();
+    return rule.getSchedule().getHyperOrDefault("model_steps", 0) != 0
+        || (rule.getKind().equals("sparse_adam") && rule.getHyperOrDefault("step", 0) == 0);
   }
 
   /** Elements of one block. */

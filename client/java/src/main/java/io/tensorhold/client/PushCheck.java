@@ -77,6 +77,19 @@ final class PushCheck {
     return null;
   }
 
+  /** The refusal of gradients that are no worker's step, if a parameter needs that number. */
+  static @Nullable TensorholdException withoutStep(List<BlockPart> parts) {
+    for (BlockPart part : parts) {
+      if (part.parameter().countsModelSteps()) {
+        return new TensorholdException(
+            "OPTIMIZER_INVALID",
+            "the optimizer or schedule of %s counts the steps of workers: join the model, and send its gradients with a step"
+                .formatted(part.parameter().name()));
+      }
+    }
+    return null;
+  }
+
   /**
    * The refusal of f32 rows with a NaN or an infinity; null if they have none, or may. It takes the
    * messages, since the sum of a repeated key's values may overflow.

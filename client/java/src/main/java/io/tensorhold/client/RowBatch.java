@@ -33,6 +33,7 @@ final class RowBatch {
   final int[] pieceStarts;
 
   private final int piecesPerShard;
+  private final Table table;
 
   /**
    * Sorts keys.
@@ -41,6 +42,7 @@ final class RowBatch {
    */
   RowBatch(Table table, long[] asked, int shardCount, int piecesPerShard) {
     this.piecesPerShard = piecesPerShard;
+    this.table = table;
     int pieces = shardCount * piecesPerShard;
     RowShards places = table.places(shardCount);
     int n = asked.length;
@@ -160,14 +162,17 @@ final class RowBatch {
   }
 
   /**
-   * The values of some keys, in wire order. If a key comes several times, the last ones for ASSIGN,
-   * else their sum.
+   * The values of some keys, in wire order. If a key comes several times, the last ones if they are
+   * weights, else their sum.
    */
   MemorySegment gather(Operation operation, float[] values, int dim, int from, int to) {
     MemorySegment rows = MemorySegment.ofArray(new byte[4 * dim * (to - from)]);
+    boolean last =
+        operation == Operation.ASSIGN
+            || (operation == Operation.GRADIENT
+                && table.model().parameter(table.name()).optimizerKind().equals("average"));
     for (int i = from; i < to; i++) {
       long at = 4L * dim * (i - from);
-      boolean last = operation == Operation.ASSIGN;
       int first = last ? starts[i + 1] - 1 : starts[i];
       MemorySegment.copy(values, positions[first] * dim, rows, F32, at, dim);
       for (int more = first + 1; more < starts[i + 1]; more++) {

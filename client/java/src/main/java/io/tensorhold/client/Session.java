@@ -228,6 +228,12 @@ public final class Session implements AutoCloseable {
     requireOpen();
     TensorholdException wrong =
         messages.size() > 1 ? PushCheck.wrong(model, operation, blocks) : null;
+    if (wrong == null
+        && operation == Operation.GRADIENT
+        && messages.size() > 1
+        && messages.getFirst().step.step() == 0) {
+      wrong = PushCheck.withoutStep(blocks);
+    }
     return wrong == null
         ? send(messages, memory)
         : sender.track(CompletableFuture.failedFuture(wrong), memory);
@@ -264,6 +270,9 @@ public final class Session implements AutoCloseable {
                   .whenComplete(
                       (done, failure) -> {
                         if (failure == null) {
+                          if (number <= worker.lastStep() && done.duplicates() == 0) {
+                            this.gradients.lacksAfter(number);
+                          }
                           this.gradients.made(number);
                         }
                         sender.renewSteps(progress.afterGap());
@@ -377,8 +386,8 @@ public final class Session implements AutoCloseable {
 
   /**
    * Pushes rows of a table: for GRADIENT each makes one step of the table's optimizer. If a key
-   * comes several times, its values are added up, but for ASSIGN the last ones count. The arrays
-   * may be reused when this returns.
+   * comes several times, its values are added up, but for ASSIGN and the weights of the optimizer
+   * average the last ones count. The arrays may be reused when this returns.
    *
    * @param keys in any order
    * @param values f32, row after row in the order of the keys

@@ -138,8 +138,9 @@ public final class Worker implements AutoCloseable {
       long lastStep =
           claimed.values().stream().mapToLong(ClaimRankResponse::getLastStep).min().orElse(0);
       warnOfMissedSteps(model, joined, lastStep);
-      session.gradients().made(lastStep);
-      return new Worker(cluster, model, joined, heartbeat, session, lastStep);
+      Worker worker = new Worker(cluster, model, joined, heartbeat, session, lastStep);
+      session.gradients().made(worker.isOfAnotherModel(lastStep) ? 0 : lastStep);
+      return worker;
     } catch (RuntimeException | Error e) {
       heartbeat.stop();
       drop(cluster, joined.getSession(), cluster.deadlineNanos()); // for the next attempt
