@@ -13,11 +13,17 @@ from test_training import together
 from torch import nn
 
 import tensorhold
+from tensorhold import _closing
 from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
 
 pytestmark = pytest.mark.long
 
 TWO = {"optimizer": PLAIN, "consistency": "bsp", "workers": 2}
+
+
+@pytest.fixture(autouse=True)
+def impatient(monkeypatch):
+    monkeypatch.setattr(_closing, "CYCLE_MILLIS", 500)
 
 
 def zeros() -> nn.ParameterDict:
@@ -55,6 +61,28 @@ def test_workers_of_several_models_are_closed_in_any_order(client, name, kinds, 
             assert net.a == (-4 - (4 + 1) / 2 if kind is diloco else -5 if rank else -8)
 
     together(work, 2)
+
+
+def test_a_refused_buffer_of_one_model_keeps_the_last_step_of_another(client, name):
+    def with_buffer() -> nn.Module:
+        (net := zeros()).register_buffer("seen", torch.zeros(1))
+        return net
+
+    for key in "gd":
+        create_from_module(client, name + key, with_buffer(), **TWO)
+
+    def work(rank: int) -> None:
+        refused = contextlib.nullcontext() if rank else pytest.raises(tensorhold.InvalidError)
+        with refused, client.join(f"{name}g", rank) as g, client.join(f"{name}d", rank) as d:
+            nets = with_buffer(), with_buffer()
+            for one in [(nets[0], diloco(nets[0], g)), (nets[1], diloco(nets[1], d))] * (
+                4 if rank else 1
+            ):
+                step(*one)
+            nets[0].seen.fill_(torch.nan)
+
+    together(work, 2)
+    assert client.pull(f"{name}d")["a"] == -2.5
 
 
 def test_a_rank_whose_last_step_has_other_tensors_finishes_without_it(client, name):

@@ -16,6 +16,8 @@ from tensorhold.session import WorkerCore
 from tensorhold.v1 import training_pb2
 
 POLL_SECONDS = 1.0
+CYCLE_MILLIS = 10_000
+"""How long both sides have to wait: a process with a thread for each model may only be slow."""
 
 
 async def close_in_turn(worker: WorkerCore, thread: Fate) -> None:
@@ -82,7 +84,7 @@ async def _statuses(
 
 
 def _waits(status: training_pb2.TrainingStatus) -> Iterator[training_pb2.StepWait]:
-    return (wait for shard in status.shards for wait in shard.waits)
+    return (wait for shard in status.shards for wait in shard.waits if wait.age_ms >= CYCLE_MILLIS)
 
 
 def _labels(status: training_pb2.TrainingStatus, ranks: set[int]) -> set[str]:

@@ -87,6 +87,7 @@ class WorkerCore:
         self.before_leaving: Callable[[], Awaitable[None]] | None = None
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
         self._on_close: Callable[[], None] = lambda: None
+        self._has_finished = False
         self._closes_with: dict[WorkerCore, asyncio.Task[None]] = {}
         """Workers that are being closed, whose last steps may wait until this one has left."""
         self._fate: Fate | None = None
@@ -584,9 +585,11 @@ class WorkerCore:
         self._on_close()
         deferred = self._closes_with.values()
         try:
-            await self._close(leave, finished, patient, crashed)
-            if leave and finished and not self._has_failed():  # else the others go on waiting
-                await all_ended(*deferred)
+            try:
+                await self._close(leave, finished, patient, crashed)
+            finally:
+                if self._has_finished:  # else the others go on waiting
+                    await all_ended(*deferred)
         finally:
             if unended := [task for task in deferred if task.cancel()]:
                 await uninterrupted(asyncio.wait(unended))
@@ -630,3 +633,4 @@ class WorkerCore:
             lost = self.cluster.unsaved.refusals[self.model.id] != self._refusals
             done = finished and not self._has_failed() and not lost
             await _rank.leave(self.cluster, self.model, self.joined, self.last_step, done, patient)
+            self._has_finished = done

@@ -219,7 +219,9 @@ class StoredState(defaultdict[torch.Tensor, Any]):
             return dict.setdefault(self, key, default)
 
     def update(self, *others: Any, **named: Any) -> None:
-        dict.update(self._look(), *others, **named)
+        entries = dict(*others, **named)
+        dict.update(self._look(), entries)
+        self._only_read.difference_update(entries)
 
     def copy(self) -> Any:
         """What the store has now, without a tie to it."""

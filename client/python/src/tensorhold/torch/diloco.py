@@ -579,8 +579,10 @@ class DiLoCo:
 
         changed = others - equal_as(torch.float32, others)
         rounded = equal_as(torch.float16, changed) | equal_as(torch.bfloat16, changed)
-        # A single one may look rounded by chance, as a norm's weight that is put back to ones.
-        return others if rounded == changed else others - changed
+        # A few may look rounded by chance, as norms' weights that are put back to ones.
+        if sum(self._sent[k].numel() * (1 if k in rounded else -1) for k in changed) <= 0:
+            rounded = {name for name in rounded if not self._tensors[name].requires_grad}
+        return (others - changed) | rounded
 
     @torch.no_grad()
     def _take_over(self) -> None:
