@@ -607,3 +607,27 @@ def test_hooks_of_a_pull_run_in_the_order_of_a_load(client, name):
         layer.register_load_state_dict_post_hook(lambda one, _: called.append(one))
     pull_state_dict(client, name, net)
     assert called == [*net, net]
+
+
+def test_a_cleared_state_tells_of_the_schedule_of_the_model(client, name):
+    halving = Optimizer("sgd", schedule="step", schedule_hyper={"size": 1, "gamma": 0.5})
+    create_from_module(client, name, net := network(), optimizer=halving, **BSP)
+    with client.join(name, 0) as worker:
+        train(net, optimizer := RemoteOptimizer(net, worker))
+        optimizer.state.clear()
+        with pytest.warns(UserWarning, match="begins anew"):
+            train(net, optimizer)
+
+
+@pytest.mark.parametrize(
+    ("kind", "option"), [(torch.optim.RMSprop, "momentum"), (torch.optim.Adam, "amsgrad")]
+)
+def test_a_state_lacks_the_slots_that_its_groups_have_switched_off(beside, kind, option):
+    former = nn.Linear(4, 2)
+    train(former, without := kind(former.parameters()))
+
+    def loop(net, optimizer):
+        optimizer.load_state_dict(copy.deepcopy(without.state_dict()))
+        train(net, optimizer)
+
+    beside(loop, lambda net: kind(net.parameters(), **{option: 1}), copy.deepcopy(former))

@@ -40,7 +40,7 @@ from tensorhold.torch._loading import has_post_hooks, held_by, load_copies, warn
 from tensorhold.torch._marks import Mark
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._refresh import refresh
-from tensorhold.torch._sources import source_of, warning_of_undone_writes
+from tensorhold.torch._sources import note_filled, source_of, warning_of_undone_writes
 from tensorhold.torch._structure import (
     Structure,
     fits,
@@ -146,6 +146,7 @@ class Buffers:
                 refresh(self._core, self._loop, again)
         if module is not None:
             edits.follow(module, names, known)
+            note_filled(worker.model, module, state)
         others = [
             one
             for one in edits.modules

@@ -25,7 +25,7 @@ from tensorhold.model import Model
 from tensorhold.torch._creation import parameters_of, params_of
 from tensorhold.torch._loading import held_by, state_of
 from tensorhold.torch._parts import require_place
-from tensorhold.torch._sources import has_views_of_source, reassembled, source_of
+from tensorhold.torch._sources import has_views_of_source, reassembled, source_of, warn_of_stranger
 from tensorhold.torch.state import require_values
 
 Group = dict[str, Any]
@@ -187,7 +187,7 @@ def whole_module(
             if is_whole and module is made_of:  # its names count, whatever order others have
                 whole = [one for one in whole if one.called == whole[-1].called]
                 break
-    whole = [one for one in whole if one.module is given] or whole  # not its traces and copies
+    whole = _preferring(given, whole, model)
     container = None if whole or names else reassembled(model)
     if container is not None and ids <= {id(one) for one in torch.nn.Module.parameters(container)}:
         return container, names
@@ -234,12 +234,31 @@ def whole_module(
     found_in, prefix = outer[0].module, outer[0].prefix
     if not at_word:
         require_place(found_in, model, names, prefix)
+    if not whole and not names and said != outer[0].called:
+        warn_of_stranger(model, zip(outer[0].called, wanted, strict=True))
     if prefix:
         names = {
             key: prefix + names.get(key, key)
             for key in [*state_of(found_in), *keys_by_id(found_in).values()]
         }
     return found_in, names
+
+
+def _preferring(given: Any, whole: list[_Holder], model: Model) -> list[_Holder]:
+    """The given module rather than its traces and copies. A mere list settles no other order."""
+    own = [one for one in whole if one.module is given]
+    pairs = (zip(one.called, other.called, strict=True) for one in own for other in whole)
+    for here, there in chain.from_iterable(pairs):
+        if model[here].name != model[there].name:
+            if type(given) in (torch.nn.ModuleList, torch.nn.ParameterList):
+                return whole
+            warnings.warn(
+                f'a tensor is taken for {here} of model "{model.name}", and another module has it '
+                f"as {there}: say which counts, as in RemoteOptimizer(…, module=net)",
+                stacklevel=1,
+            )
+            break
+    return own or whole
 
 
 def _warn_of_buffers(model: Model) -> None:
@@ -338,11 +357,12 @@ def named(
         return [(names.get(key, key), one) for key, one in zip(given, tensors, strict=True)]
     if module is not None:
         for one in tensors:
-            if id(one) not in known:
+            if id(one) not in known and one.requires_grad:
                 raise error(
                     "PARAMETER_UNKNOWN", f"a tensor {list(one.shape)} is no parameter of the module"
                 )
-        return [(names.get(known[id(one)], known[id(one)]), one) for one in tensors]
+        own = (known.get(id(one), "") for one in tensors)
+        return [(names.get(key, key), one) for key, one in zip(own, tensors, strict=True)]
     return _by_shape(tensors, model, taken)
 
 
@@ -369,6 +389,7 @@ def _by_shape(
                 f"parameters and groups, or (name, tensor) pairs",
             )
         found.append((alike[0].name, tensor))
+    warn_of_stranger(model, found)
     return found
 
 

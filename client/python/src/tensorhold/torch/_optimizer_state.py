@@ -116,6 +116,8 @@ class StoredState(defaultdict[torch.Tensor, Any]):
             if any(slot is not None for slot in now.get(one, {}).values())
             and sent.has_step_of(pulled, one)
         }
+        if any(not now.get(one) for one in edited):
+            _warn_of_schedule(self._worker)
         await store_states(self._worker, tensors, now, with_values=(), same_steps=same_steps)
         pulled.become(sent)
 
@@ -292,6 +294,23 @@ class Origin:
         return self._checksums.get((place, "step")) == other._checksums.get((place, "step"))
 
 
+def _warn_of_schedule(worker: Worker) -> None:
+    """Warns that removing a tensor's state resets the count that the model's schedule reads."""
+    model = worker.model
+    counts_own = not model.spec.optimizer.schedule.hyper.get("model_steps")
+    if worker.last_step and _is_scheduled(model) and counts_own:
+        warnings.warn(
+            f'the schedule of model "{model.name}" begins anew for tensors without a state: to go '
+            f'on, zero the state in place, except for "step"',
+            stacklevel=1,
+        )
+
+
+def _is_scheduled(model: Model) -> bool:
+    schedule = model.spec.optimizer.schedule
+    return schedule.kind not in ("", "constant") or any(schedule.hyper.values())
+
+
 def _copied(state: Mapping[str, Any]) -> dict[str, Any]:
     return {key: one.clone() if torch.is_tensor(one) else one for key, one in dict(state).items()}
 
@@ -327,9 +346,7 @@ def states_of(worker: Worker, tensors: Mapping[str, torch.Tensor]) -> States:
     """
     model = worker.model
     stored = worker._loop.run(pull_states(worker.core.cluster, model, tensors))
-    schedule = model.spec.optimizer.schedule
-    scheduled = schedule.kind not in ("", "constant") or any(schedule.hyper.values())
-    counts = scheduled or model.spec.optimizer.kind != "sgd"
+    counts = _is_scheduled(model) or model.spec.optimizer.kind != "sgd"
     states: States = {}
     for name, tensor in tensors.items():
         step = float(stored[name].pop("step"))
@@ -426,7 +443,7 @@ def _state(parameter: Parameter, given: Mapping[str, Any]) -> State:
     tensors = {key: one for key, one in given.items() if one is not None and key != "step"}
     if not given or (not tensors and not given.get("step")):
         return state
-    if set(tensors) != set(slots.names):
+    if not tensors.keys() <= set(slots.names) <= tensors.keys() | _optional(parameter):
         raise error(
             "OPTIMIZER_INVALID",
             f"state of {parameter.name}: value={', '.join(tensors) or 'none'} "
@@ -448,6 +465,11 @@ def _state(parameter: Parameter, given: Mapping[str, Any]) -> State:
             )
         state[name] = values
     return state
+
+
+def _optional(parameter: Parameter) -> set[str]:
+    """Slots that torch.optim lacks in a group that has switched them off."""
+    return {"momentum_buffer" if parameter.optimizer == "rmsprop" else "max_exp_avg_sq"}
 
 
 def _same(tensor: torch.Tensor, stored: Array) -> bool:

@@ -44,6 +44,36 @@ class _Outline:
 
 _OUTLINES: dict[tuple[str, int], _Outline] = {}
 """By name and id of the model."""
+_FILLED: dict[tuple[str, int], weakref.ref[torch.nn.Module]] = {}
+"""Likewise, the latest module that has taken all its values."""
+
+
+def note_filled(model: Model, module: torch.nn.Module, names: Iterable[str]) -> None:
+    """Notes that a module has got these tensors of a model."""
+    if set(model) <= set(names):
+        key, filled = (model.name, model.id), _FILLED
+        filled[key] = weakref.ref(module, lambda _: filled.pop(key, None))
+
+
+def warn_of_stranger(model: Model, inferred: Iterable[tuple[str, torch.Tensor]]) -> None:
+    """Warns if a name that only fits a tensor belongs to another in the model's own module.
+
+    A copy, such as a master weight in float32, has the same values. A fresh stage of a pipeline
+    can't be told from a new head, so this is no error.
+    """
+    filled = _FILLED.get((model.name, model.id), lambda: None)()
+    modules = [_plain_tensors(one, model) for one in (filled, source_of(model)) if one is not None]
+    for name, tensor in inferred:
+        rivals = [one[name] for one in modules if name in one]
+        if rivals and not tensor.is_meta and not any(one.equal(tensor.to(one)) for one in rivals):
+            warnings.warn(
+                f'a tensor {list(tensor.shape)} is taken for {name} of model "{model.name}" since '
+                f"it fits there, although the model's module has another: its steps overwrite "
+                f"{name}. Train a new tensor with torch.optim; if it is {name}, say so with "
+                f"(name, tensor) pairs or names=",
+                stacklevel=1,
+            )
+            return
 
 
 def remember(model: Model, module: torch.nn.Module) -> None:

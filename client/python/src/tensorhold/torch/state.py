@@ -40,7 +40,7 @@ from tensorhold.torch._holders import (
 )
 from tensorhold.torch._loading import load_copies, observer_buffers, state_of, warn_of_renamed
 from tensorhold.torch._progress import in_portions
-from tensorhold.torch._sources import remember
+from tensorhold.torch._sources import note_filled, remember
 from tensorhold.versions import Version
 
 Array = NDArray[Any]
@@ -451,6 +451,8 @@ def pull_state_dict(
     for some in in_portions(values.arrays, f"from {known.name}", progress):
         client.pull(known, some, codec=codec, out=values.arrays, version=version)
     values.fill(values.arrays)
+    if isinstance(into, torch.nn.Module):
+        note_filled(present, into, values.arrays)
     for filled in own.copy, values.load:  # what loading code changes is the program's edit
         tensors = filled()
         if version is None:
