@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import numpy as np
 import pytest
 import torch
+from test_training import together
 from torch import nn
 
 import tensorhold
@@ -478,3 +479,17 @@ def test_a_rank_without_gradient_does_not_count_in_the_next_job(client, name, fo
         first = threads.submit(step, a, 1, 1)
         assert not wait([first], 0.5).done
         assert step(b, 3, 3) == first.result() == [2, 2]
+
+
+def test_a_round_has_the_rate_of_its_gradient_that_is_logged_with_a_late_one(client, name):
+    ones = {f"t{i}": np.ones(100_000, "f4") for i in range(24)}
+    zeros = {key: 0 * one for key, one in ones.items()}
+    client.create_model(name, zeros, optimizer=Optimizer("sgd", {"lr": 1}), quorum=2)
+    with client.join(name, 0) as late, client.join(name, 1) as timely:
+        client.pull(late.model)
+        together(lambda rank: (late, timely)[rank].step(ones), 2)
+        for _ in range(20):
+            client.push(name, zeros)
+            client.pull(timely.model)
+            together(lambda r: (late, timely)[r].step(ones, hyper={"": {"lr": 1 + r}}), 2)
+            assert {round(float(one[0]), 3) for one in client.pull(name).values()} == {-2}

@@ -25,6 +25,7 @@ import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.proto.v1.ServerStatus;
+import io.tensorhold.proto.v1.StragglerPolicy;
 import java.lang.foreign.MemorySegment;
 import java.util.Arrays;
 import java.util.List;
@@ -222,6 +223,34 @@ class GradientCodecTest {
     for (int i = 0; i < ELEMENTS; i++) {
       assertThat(-values[i]).isCloseTo(gradient[i], within(1e-6f));
     }
+  }
+
+  @Test
+  void diLoCoTakesOverAllFragmentsThatWereSteppedWithoutIt() {
+    ModelSpec.Builder spec =
+        new NewModel(name)
+            .tensor("a", 1)
+            .tensor("b", 1)
+            .optimizer("sgd", Map.of("lr", 1.0))
+            .bsp(2)
+            .spec();
+    ModelHandle model =
+        client.create(
+            spec.setOnStraggler(StragglerPolicy.PROCEED).setStragglerTimeoutMs(500).build());
+    Parameter a = model.parameter("a");
+    Parameter b = model.parameter("b");
+    Map<Parameter, float[]> values = Map.of(a, new float[1], b, new float[1]);
+    try (Worker late = client.joinModel(name, 1, 2)) {
+      DiLoCo outer = new DiLoCo(late, List.of(List.of(a), List.of(b)), values, 2, 0);
+      try (Worker other = client.joinModel(name, 0, 2)) {
+        other.step(1, Map.of(a, MemorySegment.ofArray(new float[] {1}))).join();
+        other.step(2, Map.of(b, MemorySegment.ofArray(new float[] {2}))).join();
+      }
+      assertThatThrownBy(outer::afterInnerStep).isInstanceOf(TensorholdException.class);
+      outer.finish();
+    }
+    assertThat(values.get(a)).containsExactly(-1);
+    assertThat(values.get(b)).containsExactly(-2);
   }
 
   /** The mean of what is small on the wire is f32 in the log, whose entries have a limit. */

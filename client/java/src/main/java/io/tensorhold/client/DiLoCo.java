@@ -281,7 +281,7 @@ public final class DiLoCo {
   /** Replaces the values of a fragment with the stored ones. */
   private void pull(List<Parameter> fragment) {
     for (Parameter parameter : fragment) {
-      float[] updated = worker.reader().pullFloats(worker.model().parameter(parameter.id()));
+      float[] updated = stored(parameter);
       System.arraycopy(updated, 0, valuesOf(parameter), 0, updated.length);
       received.put(parameter, updated);
     }
@@ -393,29 +393,38 @@ public final class DiLoCo {
     return why;
   }
 
-  /** Applies the stored values in place of a step's answer, and skips the steps that are made. */
+  /** Skips the steps that are made, and applies the stored values in place of their answers. */
   private void catchUp(Sent step) {
-    for (Parameter parameter : step.fragment) {
-      Parameter own = worker.model().parameter(parameter.id());
-      step.updated.put(parameter, worker.reader().pullFloats(own));
-    }
     LongStream made = worker.training().shards().stream().mapToLong(ShardSteps::getClosedStep);
     // A shard that has lost its overlay repeats steps that the others still have.
-    outerSteps =
-        Math.max(outerSteps, (worker.model().checkpointed() ? made.min() : made.max()).orElse(0));
+    long last = (worker.model().checkpointed() ? made.min() : made.max()).orElse(0);
+    for (long skipped = outerSteps;
+        skipped < Math.min(last, outerSteps + fragments.size() - 1);
+        skipped++) {
+      for (Parameter parameter : fragmentAfter(skipped)) {
+        rebase(parameter, received.get(parameter), stored(parameter));
+      }
+    }
+    step.fragment.forEach(parameter -> step.updated.put(parameter, stored(parameter)));
+    outerSteps = Math.max(outerSteps, last);
     apply(step);
   }
 
+  private float[] stored(Parameter parameter) {
+    return worker.reader().pullFloats(worker.model().parameter(parameter.id()));
+  }
+
   private void apply(Sent done) {
-    for (Parameter parameter : done.fragment) {
-      float[] own = valuesOf(parameter);
-      float[] then = done.then.get(parameter);
-      float[] updated = done.updated.get(parameter);
-      for (int i = 0; i < own.length; i++) {
-        own[i] = updated[i] + (own[i] - then[i]);
-      }
-      received.put(parameter, updated);
-    }
+    done.fragment.forEach(one -> rebase(one, done.then.get(one), done.updated.get(one)));
     sent = null;
+  }
+
+  /** Gives a parameter new values, plus the worker's own changes since it had others. */
+  private void rebase(Parameter parameter, float[] then, float[] updated) {
+    float[] own = valuesOf(parameter);
+    for (int i = 0; i < own.length; i++) {
+      own[i] = updated[i] + (own[i] - then[i]);
+    }
+    received.put(parameter, updated);
   }
 }

@@ -298,17 +298,19 @@ final class SspBarrier {
             && ranks.entrySet().stream()
                 .anyMatch(
                     one -> one.getValue().step() > Math.max(waiting, made(spec, one.getKey())));
-    return left ? beside : restoredBase(spec, rank);
+    if (left) {
+      return beside;
+    }
+    return spec.getWorkers() > 0 || clock(spec, rank, ranks) > 0
+        ? made(spec, rank)
+        : baseOfNewRank(spec);
   }
 
   /**
-   * The step after which a rank begins in a restored model. If that takes any number of workers, a
-   * new rank begins beside the one that came furthest: the others would wait for all their steps.
+   * In a restored model that takes any number of workers, a new rank begins beside the one that
+   * came furthest: the others would wait for all their steps.
    */
-  private static long restoredBase(ModelSpec spec, int rank) {
-    if (spec.getWorkers() > 0 || made(spec, rank) > 0) {
-      return made(spec, rank);
-    }
+  private static long baseOfNewRank(ModelSpec spec) {
     long furthest = spec.getMadeStepsList().stream().reduce(0L, Math::max);
     return furthest > spec.getStaleness() + 1L ? furthest : 0;
   }

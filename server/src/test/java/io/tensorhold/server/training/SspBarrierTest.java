@@ -90,6 +90,15 @@ class SspBarrierTest {
     }
   }
 
+  @Test
+  void newRankOfARestoredModelIsPlacedOnlyOnce() {
+    ModelSpec spec =
+        ModelSpec.newBuilder().setStaleness(2).addMadeSteps(10).addMadeSteps(100).build();
+    assertThat(SspBarrier.base(spec, 2, Map.of(), Map.of())).isEqualTo(100);
+    var begun = Map.of(0, new RankProgress(1, 16, 16), 2, new RankProgress(2, 16, 16));
+    assertThat(SspBarrier.base(spec, 2, begun, Map.of())).isLessThanOrEqualTo(16);
+  }
+
   private void schedule(SimulatedShard shard, long model, int staleness) {
     int workers = 2 + random.nextInt(3);
     int last = 3 + random.nextInt(6);

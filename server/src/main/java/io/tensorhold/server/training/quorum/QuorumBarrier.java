@@ -76,6 +76,7 @@ public final class QuorumBarrier {
    */
   private final Map<Long, BitSet> sentSinceJoin = new HashMap<>();
 
+  private final EnteringParts entering = new EnteringParts();
   private final LongAdder waited = new LongAdder();
 
   /** The acknowledgement of a contribution that is in the log. */
@@ -120,12 +121,26 @@ public final class QuorumBarrier {
    * @return completes when the worker may go on
    */
   public CompletableFuture<PushAck> contribute(ClientPush push, long term, StepPart part) {
-    return sink.append(term, push.stepModel(), part, push.push(), push.parameters())
-        .thenCompose(
-            logged -> {
-              push.done().complete(logged);
-              return enter(push, term).thenApply(logged::in);
-            });
+    List<Part> parts = ((BlockPush) push.push()).parts();
+    entering.add(parts);
+    try {
+      return sink.append(term, push.stepModel(), part, push.push(), push.parameters())
+          .thenApply(
+              logged -> {
+                push.done().complete(logged);
+                return enter(push, term).thenApply(logged::in);
+              })
+          .whenComplete((entered, failure) -> entering.remove(parts))
+          .thenCompose(answered -> answered);
+    } catch (RuntimeException e) {
+      entering.remove(parts);
+      throw e;
+    }
+  }
+
+  private Part closingPart(OpenRound round) {
+    entering.of(round.parameter.id(), round.block).forEach(round::takeHyper);
+    return round.closingPart();
   }
 
   /**
@@ -150,7 +165,7 @@ public final class QuorumBarrier {
                     stored.number);
           }
           rounds.put(key, round);
-          parts.add(round.closingPart().at(stored.number));
+          parts.add(closingPart(round).at(stored.number));
         }
       }
     }
@@ -331,7 +346,7 @@ public final class QuorumBarrier {
               : "after %d ms".formatted(Roster.patience(overdue.spec()) / 1_000_000));
     }
     for (List<OpenRound> some : pushes) {
-      List<Part> parts = some.stream().map(OpenRound::closingPart).toList();
+      List<Part> parts = some.stream().map(this::closingPart).toList();
       long term = some.getFirst().term;
       unlocked.add(() -> close(some, parts, term));
     }
