@@ -340,12 +340,16 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     return catalog.silentSeconds();
   }
 
-  /** Waits until this server leads the groups that have no other member. */
+  /** Waits until this server leads the groups that have no other member, or a shard is stuck. */
   public void awaitLeadingAlone() throws IOException {
-    for (ShardReplica shard : shards) {
-      if (raft.holds(shard.group())) {
-        raft.groups().awaitLeadingAlone(shard.group(), "shard " + shard.shard());
+    try {
+      for (ShardReplica shard : shards) {
+        if (raft.holds(shard.group())) {
+          raft.groups().awaitLeadingAlone(shard.group(), "shard " + shard.shard());
+        }
       }
+    } catch (IOException stuck) { // the others have had that time, too
+      log.error("the server starts without waiting for its shards: {}", stuck.getMessage());
     }
     if (isCatalogMember()) {
       raft.groups().awaitLeadingAlone(catalog.group(), "the catalog");

@@ -106,10 +106,10 @@ public final class BlockList {
           });
       return empty[0];
     } catch (StoreException e) {
-      if (!e.damagedForGood()) {
+      if (!e.isOfOnlyCopy()) {
         throw e;
       }
-      return false; // there is something, though damaged
+      return false; // there may be some
     }
   }
 }

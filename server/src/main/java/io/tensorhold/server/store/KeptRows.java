@@ -5,6 +5,7 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.function.BooleanSupplier;
+import java.util.function.LongPredicate;
 import org.rocksdb.ReadOptions;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.RocksIterator;
@@ -53,7 +54,7 @@ public final class KeptRows {
           });
       return found[0];
     } catch (StoreException e) {
-      if (!e.damagedForGood()) {
+      if (!e.isOfOnlyCopy()) {
         throw e;
       }
       return true;
@@ -77,32 +78,43 @@ public final class KeptRows {
    * that has one, in order.
    *
    * @param keys ascending up to {@code count}
-   * @param losesDamaged whether a key that lies in a damaged part gets a lost row; otherwise this
-   *     fails
+   * @param inMemory whether the caller has the seal's row of a key, so that damage does not matter
+   * @param losesDamaged whether a key that may lie in a damaged part gets a lost row; otherwise
+   *     this fails
    */
   public void find(
       long table,
       long[] keys,
       int count,
       long seal,
+      LongPredicate inMemory,
       BooleanSupplier losesDamaged,
       Visitor visitor) {
     int[] next = {0};
     int step = count;
-    while (next[0] < count) {
-      int end = Math.min(count, next[0] + step);
-      try {
-        find(table, keys, next, end, seal, visitor);
-        next[0] = end;
-      } catch (StoreException e) {
-        if (!e.damagedForGood() || !losesDamaged.getAsBoolean()) {
-          throw e;
-        }
-        if (step == 1) {
-          boolean _ = visitor.visit(keys[next[0]], seal, RowLayout.lostHeader());
+    try (KeptRowSalvage salvage = new KeptRowSalvage(store)) {
+      while (next[0] < count) {
+        int end = Math.min(count, next[0] + step);
+        try {
+          find(table, keys, next, end, seal, visitor);
           next[0] = end;
+        } catch (StoreException e) {
+          if (!e.damagedForGood()) {
+            throw e;
+          }
+          if (step == 1) {
+            long key = keys[end - 1];
+            if (!inMemory.test(key)) {
+              MemorySegment row = salvage.find(table, key, seal);
+              if (row == null && !losesDamaged.getAsBoolean()) {
+                throw e;
+              }
+              boolean _ = visitor.visit(key, seal, row == null ? RowLayout.lostHeader() : row);
+            }
+            next[0] = end;
+          }
+          step = 1; // the damage may lie between the keys
         }
-        step = 1; // the damage may lie between the keys
       }
     }
   }
@@ -132,6 +144,11 @@ public final class KeptRows {
       next[0] = i;
       find(table, keys, next, i + 1, seal, visitor);
     }
+  }
+
+  /** Whether a row that is kept for a seal or a later one is known to be that seal's. */
+  public static boolean isOf(long seal, MemorySegment memory, long row) {
+    return !RowLayout.lost(memory, row) && RowLayout.logIndex(memory, row) <= seal;
   }
 
   /** Follows the kept rows of a key. */

@@ -259,7 +259,7 @@ public final class ShardStore implements AutoCloseable {
           !writes.blocks().isEmpty() && blocks().none(writes.blocks().navigableKeySet());
       reportCompaction();
       ingestion.run(
-          writes, apart, before, e -> failure("can't flush to " + directory, e).damagedForGood());
+          writes, apart, before, e -> failure("can't flush to " + directory, e).isOfOnlyCopy());
       writes
           .blocks()
           .forEach(

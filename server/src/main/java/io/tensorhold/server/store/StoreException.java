@@ -79,6 +79,14 @@ public final class StoreException extends RuntimeException {
     return damage && !beingMended;
   }
 
+  /**
+   * Whether a part of a file is damaged or unreadable, and is not being replaced. It may be of any
+   * model, so what can do without the answer goes on.
+   */
+  boolean isOfOnlyCopy() {
+    return !beingMended && (damage || saysUnreadable(String.valueOf(getMessage())));
+  }
+
   /** Whether a retry later or on another replica helps. */
   public boolean beingMended() {
     return beingMended;

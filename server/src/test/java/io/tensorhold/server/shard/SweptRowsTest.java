@@ -50,7 +50,7 @@ class SweptRowsTest {
       shard
           .store
           .keptRows()
-          .find(7, all, all.length, 0, () -> false, (key, _, _) -> found.add(key));
+          .find(7, all, all.length, 0, _ -> false, () -> false, (key, _, _) -> found.add(key));
       assertThat(found).containsExactly(-1000L, -999L, -1L, 500L, 999L);
     }
   }

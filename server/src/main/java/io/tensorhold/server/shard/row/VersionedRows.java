@@ -208,6 +208,7 @@ final class VersionedRows {
           keys,
           count,
           seal,
+          key -> isInMemory(table.id(), key, seal),
           losesDamaged,
           (key, keptFor, row) -> {
             while (keys[next[0]] != key) {
@@ -227,6 +228,16 @@ final class VersionedRows {
         }
       }
     }
+  }
+
+  private boolean isInMemory(long table, long key, long seal) {
+    for (RowCache layer : layers(table, seal)) {
+      int slot = layer.find(key);
+      if (slot != RowCache.ABSENT) {
+        return KeptRows.isOf(seal, layer.page(slot), layer.offset(slot));
+      }
+    }
+    return false;
   }
 
   private static void visitIfThen(

@@ -1,0 +1,40 @@
+/*
+ * Preloaded into a server. BAD_FILE: its byte at BAD_OFFSET can't be read. BAD_FOLDER: no table file can be
+ * created below it.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+static int is_bad(int fd, size_t bytes, off_t from) {
+  const char *file = getenv("BAD_FILE");
+  struct stat bad, read;
+  if (!file || stat(file, &bad) || fstat(fd, &read)) return 0;
+  off_t at = atoll(getenv("BAD_OFFSET"));
+  return bad.st_dev == read.st_dev && bad.st_ino == read.st_ino && from <= at && at < from + (off_t)bytes;
+}
+
+static int fail(void) {
+  errno = EIO;
+  return -1;
+}
+
+ssize_t pread(int fd, void *into, size_t bytes, off_t from) {
+  return is_bad(fd, bytes, from) ? fail() : syscall(SYS_pread64, fd, into, bytes, from);
+}
+
+int open(const char *path, int flags, ...) {
+  const char *folder = getenv("BAD_FOLDER");
+  if (folder && (flags & O_CREAT) && strstr(path, folder) && strstr(path, ".sst")) return fail();
+  va_list rest;
+  va_start(rest, flags);
+  int mode = va_arg(rest, int);
+  va_end(rest);
+  return syscall(SYS_openat, AT_FDCWD, path, flags, mode);
+}

@@ -1,0 +1,93 @@
+"""A lone server goes on with the models and shards that a fault of its disk has not hit."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+import pytest
+from conftest import Server
+
+import tensorhold
+
+pytestmark = pytest.mark.long
+
+MIB = np.ones(1 << 18, "f4")
+
+
+@pytest.fixture
+def lone() -> Iterator[Server]:
+    server = Server("--shards=2", "--memory.budget=64MiB")
+    try:
+        yield server.start()
+    finally:
+        server.stop()
+
+
+def flushed(server: Server) -> set[Path]:
+    server.command("status", "--checksums")
+    return set(server.folder.glob("data/shards/*/db/*.sst"))
+
+
+def restart_on_bad_disk(server: Server, **fault: object) -> None:
+    if not shutil.which("cc"):
+        pytest.skip("no C compiler")
+    library, source = server.folder / "bad.so", Path(__file__).with_name("bad_disk.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+    server.kill()
+    server._environment |= {key: str(one) for key, one in {**fault, "LD_PRELOAD": library}.items()}
+    server.start()
+
+
+def test_a_damaged_row_of_another_version_loses_no_rows_of_a_fork(lone):
+    keys, ones = np.arange(500), np.ones((500, 16), "f4")
+    with tensorhold.connect(lone.address, deadline=120) as client:
+        for name, value in ("a", 1), ("b", 777):
+            table = client.create_model(name, {"t": tensorhold.TableSpec(16)}).table("t")
+            client.push_rows(table, keys, value * ones)
+            client.versions(name).seal("v")
+            client.versions(name).seal("later")
+            client.push_rows(table, keys, ones, "add")
+            files = flushed(lone)
+        fork = client.versions("a").fork("v", "f").table("t")
+        lone.kill()
+        kept = (777 * ones[0]).tobytes()
+        for file in files:
+            file.write_bytes(file.read_bytes().replace(kept, bytes(len(kept)), 1))
+        lone.start()
+        with pytest.raises(tensorhold.DamagedError):
+            client.pull_rows(table, keys, version="v")
+        assert (client.pull_rows(client.model("a").table("t"), keys, version="v") == 1).all()
+        client.push_rows(fork, keys, ones, "add")
+        assert (client.pull_rows(fork, keys) == 2).all()
+
+
+def test_an_unreadable_block_of_another_model_stops_no_flush(lone):
+    values = {"w": np.tile(MIB, 8)}
+    with tensorhold.connect(lone.address, deadline=60) as client:
+        for name in "ab":
+            client.create_model(name, values)
+        before = flushed(lone)
+        client.push("b", values, "add")
+        file = max(flushed(lone) - before, key=lambda one: one.stat().st_size)
+        restart_on_bad_disk(lone, BAD_FILE=file, BAD_OFFSET=500_000)
+        client.push("a", values, "add")
+        client.create_model("more than memory", {"w": np.tile(MIB, 160)})
+        assert (client.pull("a")["w"] == 2).all()
+
+
+def test_a_shard_that_cannot_replay_its_log_leaves_the_others_served(lone):
+    with tensorhold.connect(lone.address, deadline=120) as client:
+        models = [client.create_model(f"m{i}", {"w": MIB[:4]}) for i in range(24)]
+        sound = next(one for one in models if list(one.shards()) == [0])
+        lone._flags += ("--memory.budget=1GiB",)
+        restart_on_bad_disk(lone, BAD_FOLDER="shards/001/")
+        client.create_model("more than memory", {"w": np.tile(MIB, 160)})
+        lone.kill()
+        lone._flags = lone._flags[:-1]
+        lone.start()
+        assert "did not get past index" in (lone.folder / "log").read_text()
+        assert (client.pull(sound)["w"] == 1).all()
