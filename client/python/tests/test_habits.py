@@ -631,3 +631,13 @@ def test_a_state_lacks_the_slots_that_its_groups_have_switched_off(beside, kind,
         train(net, optimizer)
 
     beside(loop, lambda net: kind(net.parameters(), **{option: 1}), copy.deepcopy(former))
+
+
+def test_groups_that_come_back_in_another_order_are_told(client, name):
+    groups = [{"params": ["weight"]}, {"params": ["bias"], "momentum": 0}]
+    nesterov = Optimizer("sgd", {"momentum": 0.9, "nesterov": 1})
+    create_from_module(client, name, nn.Linear(1, 1), optimizer=nesterov, groups=groups)
+    with pytest.warns(UserWarning, match="only sets options"):
+        create_from_module(
+            client, f"{name}2", nn.Linear(1, 1), optimizer=nesterov, groups=groups[::-1]
+        )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import warnings
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -335,3 +336,17 @@ def test_a_diloco_leaves_out_the_whole_step_under_accelerates_scaler(client, nam
             accelerator.backward(sum(terms.values()) + factor * terms[overflows])
             outer.step()
     assert client.pull(name)["0"].item() == client.pull_rows(table, [1]).item() == -1
+
+
+@pytest.mark.parametrize("diloco", [False, True])
+def test_a_wrapper_that_hides_a_scaler_from_other_ranks_is_told(client, name, diloco):
+    net, scaler = torch.nn.Linear(1, 1), torch.amp.GradScaler("cpu")
+    create_from_module(
+        client, name, net, optimizer=PLAIN, consistency="ssp", staleness=2, workers=2
+    )
+    with client.join(name, 0) as worker:
+        inner = torch.optim.SGD(net.parameters())
+        own = DiLoCo(net, inner, worker, 1) if diloco else RemoteOptimizer(net, worker)
+        scaler.scale(net.bias.sum()).backward()
+        with pytest.warns(UserWarning, match="on this rank alone"):
+            scaler.step(SimpleNamespace(param_groups=own.param_groups, step=own.step))

@@ -44,8 +44,8 @@ def test_layers_in_another_order_are_refused_or_told(client, name):
 
 def test_a_frozen_copy_beside_the_module_is_left_alone(client, name):
     right, net = network(), network()
-    train(right, momentum(right))
-    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    train(right, momentum(right[3]))
+    create_from_module(client, name, net, optimizer=momentum(net[3]), **BSP)
     task = nn.ModuleDict({"net": net, "average": copy.deepcopy(net).requires_grad_(False)})
     with client.join(name, 0) as worker:
         train(net, RemoteOptimizer(task, worker))

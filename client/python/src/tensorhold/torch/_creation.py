@@ -157,10 +157,14 @@ def optimizers(
     names = {id(one): name for name, one in tensors.items()}
     names |= {id(one): name for name, one in parameters_of(module)}  # the first of tied ones
     own: dict[str, Optimizer] = {}
+    asked: list[list[str]] = []
     for group in groups:
+        asked.append([])
         if whole is None:
             raise error("OPTIMIZER_INVALID", "groups need an optimizer, of which they differ")
         hyper = _hyper(group, whole.kind)
+        if hyper.get("momentum") == 0 and whole.hyper.get("nesterov"):
+            hyper["nesterov"] = 0.0
         params = params_of(group)
         for given in [params] if isinstance(params, (str, torch.Tensor)) else params:
             one: Any = given[1] if isinstance(given, tuple) else given
@@ -169,14 +173,38 @@ def optimizers(
             if name not in names.values():
                 what = name or f"a tensor {list(one.shape)}"
                 raise error("PARAMETER_UNKNOWN", f"groups: {what} is no parameter of the module")
+            asked[-1].append(name)
             earlier = own[name].hyper if name in own else {}
             own[name] = Optimizer(whole.kind, {**earlier, **hyper})
     common = whole.hyper if whole is not None else {}
+    if not isinstance(optimizer, torch.optim.Optimizer):
+        _warn_of_other_order(
+            module, asked, {key: {**common, **one.hyper} for key, one in own.items()}
+        )
     return whole, {
         name: one
         for name, one in own.items()
         if any(common.get(key) != value for key, value in one.hyper.items())
     }
+
+
+def _warn_of_other_order(
+    module: torch.nn.Module, groups: list[list[str]], options: Mapping[str, Mapping[str, float]]
+) -> None:
+    """Warns of groups that could be a whole optimizer's, and that a module does not get back."""
+    trained = dict.fromkeys(name for name, one in parameters_of(module) if one.requires_grad)
+    if not groups or not trained.keys() <= options.keys():
+        return
+    rebuilt: dict[object, list[str]] = {}
+    for name in trained:
+        rebuilt.setdefault(frozenset(options[name].items()), []).append(name)
+    if [*rebuilt.values()] != [[name for name in one if name in trained] for one in groups]:
+        warnings.warn(
+            "groups= only sets options: RemoteOptimizer(module, worker) will have other groups, in "
+            "the module's order. For schedules and states, which count by position, give it these "
+            "groups too, or create the model with an optimizer of torch.optim",
+            stacklevel=4,
+        )
 
 
 def existing(

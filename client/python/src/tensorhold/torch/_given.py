@@ -22,6 +22,12 @@ from tensorhold.torch._identity import (
 from tensorhold.torch._parts import as_said, require_place, unwrapped
 
 
+def _are_all_of(module: Module, tensors: list[torch.Tensor]) -> bool:
+    """Whether they are its parameters, apart from frozen ones such as a teacher's."""
+    own = set(Module.parameters(module))
+    return own == {one for one in tensors if one in own or one.requires_grad}
+
+
 class Given:
     """The arguments of a RemoteOptimizer as parameter groups, and the module of their tensors."""
 
@@ -46,7 +52,7 @@ class Given:
             isinstance(parameters, Module)
             and self.module is not None
             and not rows
-            and {*map(id, Module.parameters(self.module))} == {*map(id, tensors)}
+            and _are_all_of(self.module, tensors)
         ):
             self.groups = laid_out(model, self.module, self.names) or self.groups
         self.param_names: Mapping[torch.Tensor, str] = names_given(parameters, given, members)

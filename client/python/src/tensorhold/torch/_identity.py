@@ -145,7 +145,7 @@ class _Holder:
 
 
 def whole_module(
-    given: Any, members: Sequence[Any], model: Model, names: Mapping[str, str]
+    given: Any, members: Sequence[Any], model: Model, names: Mapping[str, str], steps: bool = True
 ) -> tuple[torch.nn.Module | None, Mapping[str, str]]:
     """The module that a model was made of, if these are its parameters, and its names in the model.
 
@@ -158,6 +158,7 @@ def whole_module(
         given: the module, or else.
         members: tensors, or (name, tensor).
         names: what a parameter is called in the model, where that differs.
+        steps: whether they are to be trained, and not only loaded.
 
     Returns:
         None, if they belong to no module that fits.
@@ -234,7 +235,7 @@ def whole_module(
     found_in, prefix = outer[0].module, outer[0].prefix
     if not at_word:
         require_place(found_in, model, names, prefix)
-    if not whole and not names and said != outer[0].called:
+    if steps and not whole and not names and said != outer[0].called:
         warn_of_stranger(model, zip(outer[0].called, wanted, strict=True))
     if prefix:
         names = {
@@ -287,7 +288,8 @@ def module_around(
     if outermost is None:
         return None, names
     with contextlib.suppress(UnknownNameError):
-        found = whole_module(outermost, list(torch.nn.Module.parameters(outermost)), model, names)
+        tensors = list(torch.nn.Module.parameters(outermost))
+        found = whole_module(outermost, tensors, model, names, steps=False)
         if found[0] is not None:
             return found
     warnings.warn(

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import sys
+import traceback
 import warnings
 import weakref
 from collections.abc import Iterable
@@ -127,6 +128,29 @@ def stepping_scaler(worker: Worker) -> tuple[torch.amp.GradScaler, Any] | None:
     scaler, given = frame.f_locals.get("self"), frame.f_locals.get("optimizer")
     if not isinstance(scaler, torch.amp.GradScaler) or given is None:
         return None
+    _check_divisors(scaler, worker)
+    return scaler, given
+
+
+def check_unasked(worker: Worker, advice: str) -> None:
+    """Looks in a step for a scaler that has decided alone, since a wrapper kept its question."""
+    if not worker.model.tables and not has_waiting_ranks(worker):
+        return
+    for frame, _ in traceback.walk_stack(sys._getframe(1)):
+        if frame.f_code.co_name == "_maybe_opt_step" and isinstance(
+            scaler := frame.f_locals.get("self"), torch.amp.GradScaler
+        ):
+            _check_divisors(scaler, worker)
+            if has_waiting_ranks(worker):
+                warnings.warn(
+                    f'after an overflow the GradScaler leaves out a step of "{worker.model.name}" '
+                    f"on this rank alone, and the others wait for it: {advice}",
+                    stacklevel=1,
+                )
+            return
+
+
+def _check_divisors(scaler: torch.amp.GradScaler, worker: Worker) -> None:
     divisors = take_tables(worker)
     for (table, own), scale in divisors.items():
         if own not in (None, scaler) and scale != scaler.get_scale():
@@ -143,7 +167,6 @@ def stepping_scaler(worker: Worker) -> tuple[torch.amp.GradScaler, Any] | None:
             f"scaler=scaler to their RemoteEmbedding, or set its attribute of that name",
             stacklevel=1,
         )
-    return scaler, given
 
 
 class _RowsOptimizer:

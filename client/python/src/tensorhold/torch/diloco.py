@@ -36,6 +36,7 @@ from tensorhold.torch._identity import (
 )
 from tensorhold.torch._memory import require_own_memory
 from tensorhold.torch._scaling import (
+    check_unasked,
     drop_rows,
     stepping_scaler,
     take_tables,
@@ -345,6 +346,7 @@ class DiLoCo:
             return None
         self._worker.core._fate = Fate.here()
         _inner.warn_of_accumulation()
+        check_unasked(self._worker, "give it the DiLoCo itself, and wrap the inner optimizer")
         if self._worker.core.closed:
             self._warn_of_unsent("its worker is closed; make a new DiLoCo with the next one")
         Edits.of(self._worker).warn_if_displaced(self._module)

@@ -43,6 +43,7 @@ from tensorhold.torch._refused import Attempt
 from tensorhold.torch._saved_groups import aligned
 from tensorhold.torch._scaling import (
     ScaledStep,
+    check_unasked,
     drop_rows,
     has_waiting_ranks,
     leaves_step_to,
@@ -88,8 +89,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
     Args:
         named_parameters: the module, its `named_parameters()` or `parameters()`, or a list of
             groups of them, as torch.optim takes them. A tensor is known by the module that has it.
-            A module is trained in the groups that the model was created with. Frozen ones are left
-            alone.
+            A module is trained in the groups of the torch.optim optimizer that the model was
+            created with, or else in one for each set of options. Frozen ones are left alone.
         worker: from `Client.join`; it encodes the gradients.
         overlap: send while backward runs.
         bucket_bytes: of gradients that are sent together.
@@ -338,6 +339,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self._stored_state.replace(_)
 
     @property
+    @not_compiled
     def _step_supports_amp_scaling(self) -> bool:
         """Whether a GradScaler leaves it to `step` what becomes of an overflow."""
         asking = stepping_scaler(self.worker)
@@ -381,6 +383,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 loss = closure()
         self._follow_groups()  # not in the turn: it may wait for hooks that look at the state
         self._warn_of_replaced()
+        if self._overlap is None:
+            check_unasked(self.worker, "have the wrapper forward _step_supports_amp_scaling")
         with self.worker._turn():
             self._make_step()
         return loss

@@ -222,7 +222,7 @@ def create_from_module(
             state.
         tables: that the model has besides, for a RemoteEmbedding.
         groups: as of torch.optim: `{"params": tensors or names, "weight_decay": 0}` has other
-            options than `optimizer` for some parameters.
+            options than `optimizer` for some parameters. Their order is not stored.
         exist_ok: return the model of that name if there is one, with the values that it has. Any
             number of processes may create it at once then.
         progress: show a bar; None: of long transfers, in a terminal or notebook with tqdm.
