@@ -8,6 +8,7 @@ import torch
 from torch.ao import quantization
 from torch.testing._internal.two_tensor import TwoTensor
 
+import tensorhold
 from tensorhold import InvalidError, TableSpec
 from tensorhold.torch import RemoteEmbedding, create_from_module, pull_state_dict, push_state_dict
 
@@ -64,9 +65,32 @@ def test_ids_are_any_array_of_integers(client, name, ids):
     assert RemoteEmbedding(client, table)(ids).tolist() == [[1]]
 
 
-@pytest.mark.parametrize("key", ["tied", "typo"])
-def test_an_array_of_out_that_is_passed_over_is_told(client, name, key):
-    values = torch.ones(2).numpy()
+@pytest.mark.parametrize("keys", [["w", "tied"], ["tied", "w"], ["tied"]])
+@pytest.mark.parametrize("codec", ["f32", "f16"])
+def test_all_arrays_of_a_tied_tensor_are_filled(client, name, keys, codec):
+    client.create_model(name, {"w": tensorhold.Tensor((1,), codec=codec)}, aliases={"tied": "w"})
+    versions, out = client.versions(name), {key: np.full(1, -9, "f4") for key in keys}
+    client.pull(name, out=out)
+    assert out == dict.fromkeys(keys, 0)
+    versions.seal("zero")
+    client.push_pull(name, {"w": [1]}, "add", out=out)
+    assert out == dict.fromkeys(keys, 1)
+    versions.seal("one")
+    following = versions.copy("zero", out)
+    assert out == dict.fromkeys(keys, 0)
+    assert following.update("one") >= set(keys)
+    assert out == dict.fromkeys(keys, 1)
+
+
+def test_a_state_dict_tells_of_the_views_that_it_lacks(server, client, name, tmp_path):
+    torch.save({"whole": (whole := torch.ones(4)), "part": whole[:2]}, tmp_path / "views.pt")
+    server.command("load", str(tmp_path / "views.pt"), "--name", name)
+    with pytest.warns(UserWarning, match="leaves out part"):
+        pull_state_dict(client, name)
+
+
+def test_an_array_of_out_that_is_passed_over_is_told(client, name):
+    key, values = "typo", torch.ones(2).numpy()
     client.create_model(name, {"w": values}, aliases={"tied": "w"})
     with pytest.warns(UserWarning, match=f"{key} of out is not filled"):
         client.pull(name, out={key: values.copy()})

@@ -609,6 +609,14 @@ def test_hooks_of_a_pull_run_in_the_order_of_a_load(client, name):
     assert called == [*net, net]
 
 
+def test_hooks_of_a_pull_learn_what_the_model_lacks(client, name):
+    create_from_module(client, name, nn.Linear(1, 1, bias=False))
+    net, missing = nn.Linear(1, 1), []
+    net.register_load_state_dict_post_hook(lambda _, keys: missing.extend(keys.missing_keys))
+    pull_state_dict(client, name, net, strict=False)
+    assert missing == ["bias"]
+
+
 def test_a_cleared_state_tells_of_the_schedule_of_the_model(client, name):
     halving = Optimizer("sgd", schedule="step", schedule_hyper={"size": 1, "gamma": 0.5})
     create_from_module(client, name, net := network(), optimizer=halving, **BSP)

@@ -85,3 +85,12 @@ def test_restored_weights_that_look_rounded_are_stored(client, name):
         outer.step()
         net.load_state_dict(best)
     torch.testing.assert_close(pull_state_dict(client, name), dict(best), atol=0, rtol=0)
+
+
+def test_a_clamp_that_looks_like_rounding_is_stored(client, name):
+    nn.init.constant_((net := nn.Linear(4, 1)).bias, 100.2)
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0) as worker:
+        DiLoCo(net, torch.optim.SGD(net.parameters()), worker, 1)
+        net.bias.data.clamp_(max=100)
+    assert client.pull(name)["bias"] == 100

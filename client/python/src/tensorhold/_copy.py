@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import aclosing
 from functools import partial
 from typing import Any
@@ -39,13 +39,16 @@ class CopyCore:
         self._cluster, self._model = cluster, model
         self._version = 0
         """Id of the version that all blocks are of; 0: they are not of one."""
-        self._blocks: dict[Key, tuple[memoryview, Callable[[memoryview], None] | None]] = {}
+        self._names = list(arrays)
+        self._blocks: dict[Key, memoryview] = {}
+        self._targets: dict[Key, list[Target]] = {}
+        """One for each array: a tied tensor may have several."""
         for name, array in arrays.items():
             parameter = model[name]
             targets = pull_targets(parameter, whole(parameter.shape), parameter.codec, array)
             for key, target in targets.items():
-                block = target.memory or memoryview(bytearray(target.nbytes or 0))
-                self._blocks[key] = block, target.done
+                self._blocks[key] = target.memory or memoryview(bytearray(target.nbytes or 0))
+                self._targets.setdefault(key, []).append(target)
 
     async def update(self, version: int) -> set[str]:
         """Gives the arrays the values of a version; returns the names of those that it changed."""
@@ -59,7 +62,8 @@ class CopyCore:
         if wrong:  # the array was changed by others: these blocks come whole
             await self._pull(version, 0, wrong)
         self._version = version
-        return {self._model.by_id(parameter).name for parameter, _ in changed}
+        own = {self._model.by_id(parameter).name for parameter, _ in changed}
+        return own | {name for name in self._names if self._model[name].name in own}
 
     async def _pull(
         self, version: int, since: int, keys: Collection[Key]
@@ -71,12 +75,16 @@ class CopyCore:
             header = changed.get(key)
             if header is None:
                 return
-            block, decoded = self._blocks[key]
+            block = self._blocks[key]
             _write(header, payload, block, self._model.by_id(key[0]).elements_in(key[1]))
             if header.has_crc and crc32c(block) != header.crc32c:
                 wrong.add(key)
-            elif decoded is not None:
-                decoded(block)
+                return
+            for target in self._targets[key]:
+                if target.memory and target.memory is not block:
+                    target.memory[:] = block
+                if target.done is not None:
+                    target.done(block)
 
         targets = {key: Target(done=partial(apply, key)) for key in keys}
         await BlockPull(

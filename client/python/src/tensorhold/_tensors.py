@@ -38,7 +38,8 @@ async def pull_tensors(
     asked = None if codec is None else codec_of(codec)
     if isinstance(names, str) and names in model:
         names = [names]
-    into, targets, copies = whole_targets(model, model if names is None else names, asked, out)
+    names = _with_tied(model, model if names is None else names, out)
+    into, targets, copies = whole_targets(model, names, asked, out)
     _warn_of_unfilled(model, into, out)
     await together(
         *(
@@ -76,7 +77,7 @@ def updated_arrays(
 ) -> dict[str, Array]:
     """Arrays for what a push makes of tensors: those in `out`, and new ones for the others."""
     into = {}
-    for name in names:
+    for name in _with_tied(model, names, out):
         array = out.get(name)
         into[name] = new_array(model[name], model[name].shape) if array is None else array
         if into[name].dtype != np.float32 or not into[name].flags.c_contiguous:
@@ -92,11 +93,19 @@ def updated_arrays(
     return into
 
 
+def _with_tied(model: Model, names: Iterable[str], out: Mapping[str, Array]) -> list[str]:
+    """These names, and the others that `out` has for the same tensors."""
+    asked = dict.fromkeys(names)
+    if model.aliases:
+        ids = {model[name].id for name in asked}
+        asked |= {name: None for name in out if name in model and model[name].id in ids}
+    return list(asked)
+
+
 def _warn_of_unfilled(model: Model, into: Mapping[str, Array], out: Mapping[str, Array]) -> None:
-    """Warns if a tensor gets a new array while `out` has one under an alias or an unknown name."""
-    new = {model[name].id for name in into if name not in out} if out else set()
-    for name in out if new else ():
-        if name not in into and (name not in model or model[name].id in new):
+    """Warns if a tensor gets a new array while `out` has one under an unknown name."""
+    for name in out if into.keys() - out.keys() else ():
+        if name not in into and name not in model:
             warnings.warn(
                 f'{name} of out is not filled: no tensor of model "{model.name}" is pulled under '
                 f"that name",

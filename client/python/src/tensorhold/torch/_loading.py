@@ -93,6 +93,16 @@ def warn_of_renamed(module: torch.nn.Module, state: dict[str, torch.Tensor]) -> 
             return
 
 
+def warn_of_views(model: Model, wanted: Container[str] | None) -> None:
+    """Warns of entries of a loaded file that are parts of others; None: all are wanted."""
+    if views := [name for name in model._views if wanted is None or name in wanted]:
+        warnings.warn(
+            f"the pull leaves out {', '.join(views[:5])} ({len(views)} in all), which are parts or "
+            f"other shapes of tensors such as {model._views[views[0]]}: slice or reshape those",
+            stacklevel=1,
+        )
+
+
 def observer_buffers(module: torch.nn.Module) -> Iterator[str]:
     """Names of the buffers of quantization, which get their shapes in a forward pass or a load."""
     for prefix, layer in module.named_modules(remove_duplicate=False):
@@ -170,9 +180,10 @@ def load_copies(
     copies = copies_in(module, state)
     if not any(name in filled for name in copies):
         _warn_of_skipped(module, [name for name in state if name in filled])
+        keys = _IncompatibleKeys([name for name in state if name not in filled], [])
         for layer in _in_order_of_loading(module):
             for hook in layer._load_state_dict_post_hooks.values():
-                hook(layer, _IncompatibleKeys([], []))
+                hook(layer, keys)
         return []
     loaded = copy.copy(state)  # with its `_metadata`, the versions of the layers
     for name in copies:

@@ -175,7 +175,7 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         return dict.__len__(self._look())
 
     def __iter__(self) -> Iterator[Any]:
-        return dict.__iter__(self._look())
+        return iter([*dict.keys(self._look())])  # a step or `state_dict()` empties the dict
 
     def __contains__(self, key: object) -> bool:
         return dict.__contains__(self._look_for(key), key)

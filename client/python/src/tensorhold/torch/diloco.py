@@ -83,6 +83,10 @@ class DiLoCo:
     ) -> None:
         if every < 1:
             raise error("REQUEST_INVALID", f"every: value={every} allowed=from 1")
+        if every % 1 > 0:
+            warnings.warn(
+                f"every={every} is no whole number, so outer steps may never come", stacklevel=2
+            )
         for place, group in enumerate(optimizer.param_groups if worker.model.tables else ()):
             if not group["params"]:
                 warnings.warn(
@@ -580,9 +584,10 @@ class DiLoCo:
             return {k for k in names if self._sent[k].equal(self._received[k].to(dtype).float())}
 
         changed = others - equal_as(torch.float32, others)
-        rounded = equal_as(torch.float16, changed) | equal_as(torch.bfloat16, changed)
-        # A few may look rounded by chance, as norms' weights that are put back to ones.
-        if sum(self._sent[k].numel() * (1 if k in rounded else -1) for k in changed) <= 0:
+        rounded = equal_as(torch.float16, others) | equal_as(torch.bfloat16, others)
+        # A few may look rounded by chance, as a clamped scale, or weights put back to ones.
+        telling = changed | (others - rounded)
+        if sum(self._sent[k].numel() * (1 if k in rounded else -1) for k in telling) <= 0:
             rounded = {name for name in rounded if not self._tensors[name].requires_grad}
         return (others - changed) | rounded
 

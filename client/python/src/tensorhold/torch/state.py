@@ -38,7 +38,13 @@ from tensorhold.torch._holders import (
     tell_pushed,
     under_own_names,
 )
-from tensorhold.torch._loading import load_copies, observer_buffers, state_of, warn_of_renamed
+from tensorhold.torch._loading import (
+    load_copies,
+    observer_buffers,
+    state_of,
+    warn_of_renamed,
+    warn_of_views,
+)
 from tensorhold.torch._progress import in_portions
 from tensorhold.torch._sources import note_filled, remember
 from tensorhold.versions import Version
@@ -492,6 +498,7 @@ class _Destination:
             self._load = partial(load_copies, module, into)
         self._given = into
         self._dtype = dtype
+        warn_of_views(model, into)
         if self._given is not None:
             _compare(model, set(self._given), strict, set(tied))
         backwards = reversed(list((self._given or {}).items()))

@@ -125,13 +125,16 @@ public final class QuorumBarrier {
     entering.add(parts);
     try {
       return sink.append(term, push.stepModel(), part, push.push(), push.parameters())
-          .thenApply(
+          .whenComplete((logged, failure) -> entering.remove(failure == null ? List.of() : parts))
+          .thenCompose(
               logged -> {
-                push.done().complete(logged);
-                return enter(push, term).thenApply(logged::in);
-              })
-          .whenComplete((entered, failure) -> entering.remove(parts))
-          .thenCompose(answered -> answered);
+                try {
+                  push.done().complete(logged);
+                  return enter(push, term).thenApply(logged::in);
+                } finally {
+                  entering.remove(parts);
+                }
+              });
     } catch (RuntimeException e) {
       entering.remove(parts);
       throw e;
