@@ -287,7 +287,8 @@ class Worker(Closing):
         """The step that failed for want of an answer, and that `retry` sends again.
 
         An interrupted one (Ctrl-C) is withdrawn: unless it is made already, as `last_step` says
-        then, the next gradients take its place.
+        then, the next gradients take its place. It is None, too, if no server answered before the
+        step could begin; `retry` makes that one all the same.
         """
         return self.core.unfinished
 

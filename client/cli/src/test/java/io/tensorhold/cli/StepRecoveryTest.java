@@ -172,6 +172,34 @@ class StepRecoveryTest {
   }
 
   /** Both ranks send steps ahead of a first one that is refused. */
+  @Test
+  void repeatedStepsCountWholeBeforeThoseThatAreSentAhead() {
+    int steps = 60;
+    NewModel uneven = new NewModel("repeated ahead").tensor("large", 3 << 18).tensor("small", 1);
+    ModelHandle model = client.create(uneven.optimizer("sgd", Map.of("lr", 2.0)).bsp(2));
+    Parameter large = model.parameter("large");
+    float[] ones = new float[3 << 18];
+    Arrays.fill(ones, 1);
+    MemorySegment small = MemorySegment.ofArray(new float[1]);
+    var counted = Map.of(large, MemorySegment.ofArray(ones), model.parameter("small"), small);
+    var zeros =
+        Map.of(
+            large, MemorySegment.ofArray(new float[ones.length]), model.parameter("small"), small);
+    try (Worker repeating = client.joinModel(model.name(), 0, 2);
+        Worker other = client.joinModel(model.name(), 1, 2)) {
+      for (int step = 1; step < steps; step += 2) {
+        var first = other.step(step, zeros);
+        var second = other.step(step + 1, zeros);
+        repeating.step(step, counted).cancel(true);
+        CompletableFuture.allOf(
+                first, second, repeating.step(step, counted), repeating.step(step + 1, counted))
+            .join();
+      }
+    }
+    assertThat(client.pullFloats(large)).containsOnly(-steps);
+    client.delete(model.name(), false);
+  }
+
   private static void failAhead(List<Worker> workers, int steps) {
     List<CompletableFuture<PushResult>> sent = new ArrayList<>();
     for (Worker worker : workers) {

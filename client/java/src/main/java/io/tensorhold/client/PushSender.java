@@ -174,20 +174,19 @@ final class PushSender {
    * the steps before it, or it could overtake them.
    *
    * @param exclusive see {@link #inOrder}
-   * @param afterCancelled it waits for the steps before it, too: a shard leaves out the rest of a
-   *     cancelled one only when no earlier message is under way
+   * @param inTurn it waits for the steps before it, too, of which one is repeated or cancelled: a
+   *     shard leaves out the rest of a cancelled one only when no earlier message is under way
    */
   CompletableFuture<PushResult> step(
       boolean exclusive,
       boolean withValues,
-      boolean afterCancelled,
+      boolean inTurn,
       List<PushMessage> messages,
       Supplier<CompletableFuture<PushResult>> push) {
     Supplier<CompletableFuture<PushResult>> admitted = exclusive ? enqueue(messages, push) : push;
     CompletableFuture<?> before;
     synchronized (this) {
-      before =
-          pulls == withValues && !afterCancelled ? CompletableFuture.completedFuture(null) : steps;
+      before = pulls == withValues && !inTurn ? CompletableFuture.completedFuture(null) : steps;
       pulls = withValues;
     }
     CompletableFuture<PushResult> result = inOrder(exclusive, before, admitted);

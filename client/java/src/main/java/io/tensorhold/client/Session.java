@@ -323,7 +323,8 @@ public final class Session implements AutoCloseable {
     return sender.step(
         twoPhases || !model.tables().isEmpty(),
         step.updated() != null,
-        !bsp && worker.progress().followsCancelled(step.step()),
+        worker.progress().followsRepetition(step.step())
+            || (!bsp && worker.progress().followsCancelled(step.step())),
         messages,
         () -> {
           if (twoPhases) {

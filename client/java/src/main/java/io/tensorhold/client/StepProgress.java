@@ -197,6 +197,16 @@ final class StepProgress {
     return underWay.stream().anyMatch(other -> other.number < number && other.memory.closed());
   }
 
+  /**
+   * Whether an earlier step is being repeated. A shard that got a later one first could not tell
+   * that it has made it with this rank, and its STEP_CLOSED would withdraw it from the others.
+   */
+  synchronized boolean followsRepetition(long number) {
+    return underWay.stream()
+        .filter(other -> other.number < number && other.givenUp == null && !other.memory.closed())
+        .anyMatch(other -> other.repetition.attempt() != 0);
+  }
+
   private void ended(Attempt attempt, @Nullable Throwable failure) {
     synchronized (this) {
       if (failure == null || TensorholdException.of(failure).reason().equals("STEP_CLOSED")) {
