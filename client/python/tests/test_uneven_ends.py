@@ -13,17 +13,11 @@ from test_training import together
 from torch import nn
 
 import tensorhold
-from tensorhold import _closing
 from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
 
 pytestmark = pytest.mark.long
 
-TWO = {"optimizer": PLAIN, "consistency": "bsp", "workers": 2}
-
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch):
-    monkeypatch.setattr(_closing, "CYCLE_MILLIS", 500)
+TWO = {"optimizer": PLAIN, "consistency": "bsp", "workers": 2, "straggler_timeout": 1.5}
 
 
 def zeros() -> nn.ParameterDict:

@@ -55,15 +55,23 @@ async def close_in_turn(worker: WorkerCore, thread: Fate) -> None:
 
 async def _awaited(closing: WorkerCore, others: Sequence[WorkerCore]) -> WorkerCore | None:
     """One that holds up a process for which the close waits. Processes are known by labels."""
+    timeouts = (one.model.spec.straggler_timeout_ms for one in (closing, *others))
+    millis = min([CYCLE_MILLIS, *(one // 3 for one in timeouts if one)])
     held_up: dict[str, WorkerCore] = {}
     for one, status in await _statuses(others):
         ranks = {
-            r for wait in _waits(status) if one.joined.rank in wait.missing for r in wait.waiting
+            r
+            for wait in _waits(status, millis)
+            if one.joined.rank in wait.missing
+            for r in wait.waiting
         }
         held_up |= dict.fromkeys(_labels(status, ranks), one)
     for one, status in await _statuses([*_with_deferred(closing)] if held_up else []):
         ranks = {
-            r for wait in _waits(status) if one.joined.rank in wait.waiting for r in wait.missing
+            r
+            for wait in _waits(status, millis)
+            if one.joined.rank in wait.waiting
+            for r in wait.missing
         }
         for label in _labels(status, ranks) & held_up.keys():
             return held_up[label]
@@ -83,8 +91,8 @@ async def _statuses(
     return zip(workers, await together(*asked), strict=True)
 
 
-def _waits(status: training_pb2.TrainingStatus) -> Iterator[training_pb2.StepWait]:
-    return (wait for shard in status.shards for wait in shard.waits if wait.age_ms >= CYCLE_MILLIS)
+def _waits(status: training_pb2.TrainingStatus, millis: int) -> Iterator[training_pb2.StepWait]:
+    return (wait for shard in status.shards for wait in shard.waits if wait.age_ms >= millis)
 
 
 def _labels(status: training_pb2.TrainingStatus, ranks: set[int]) -> set[str]:

@@ -583,16 +583,21 @@ class WorkerCore:
         self.closed = True
         LoopThread.to_close.pop(self, None)
         self._on_close()
-        deferred = self._closes_with.values()
         try:
-            try:
-                await self._close(leave, finished, patient, crashed)
-            finally:
-                if self._has_finished:  # else the others go on waiting
-                    await all_ended(*deferred)
+            await self._close(leave, finished, patient, crashed)
+        except BaseException as failure:
+            await self._end_deferred(wait=self._has_finished and isinstance(failure, Exception))
+            raise
+        await self._end_deferred(wait=self._has_finished)  # else the others may go on waiting
+
+    async def _end_deferred(self, wait: bool) -> None:
+        try:
+            if wait:
+                await all_ended(*self._closes_with.values())
         finally:
-            if unended := [task for task in deferred if task.cancel()]:
-                await uninterrupted(asyncio.wait(unended))
+            for worker, task in [one for one in self._closes_with.items() if one[1].cancel()]:
+                logger.warning('the last step of "%s" is given up, too', worker.model.name)
+                await uninterrupted(asyncio.wait([task]))
 
     async def _close(self, leave: bool, finished: bool, patient: bool, crashed: bool) -> None:
         _, send_local_state = self.cluster.local_state.pop(self, (0, None))

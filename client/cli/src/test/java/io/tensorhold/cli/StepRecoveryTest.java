@@ -171,7 +171,6 @@ class StepRecoveryTest {
     assertThat(client.pullFloats(model.parameter("a"))).matches(now -> within(now, allowed));
   }
 
-  /** Both ranks send steps ahead of a first one that is refused. */
   @Test
   void repeatedStepsCountWholeBeforeThoseThatAreSentAhead() {
     int steps = 60;
@@ -200,6 +199,7 @@ class StepRecoveryTest {
     client.delete(model.name(), false);
   }
 
+  /** Both ranks send steps ahead of a first one that is refused. */
   private static void failAhead(List<Worker> workers, int steps) {
     List<CompletableFuture<PushResult>> sent = new ArrayList<>();
     for (Worker worker : workers) {

@@ -55,7 +55,7 @@ final class PushSender {
   private final ReentrantLock turn = new ReentrantLock(true);
   private final InFlightWindow window;
 
-  /** Of exclusive steps that wait for the one before, and so have nothing of the window yet. */
+  /** Of steps that wait for the one before, and so have nothing of the window yet. */
   private final InFlightWindow queued;
 
   private final ReentrantLock queueing = new ReentrantLock(true);
@@ -183,7 +183,8 @@ final class PushSender {
       boolean inTurn,
       List<PushMessage> messages,
       Supplier<CompletableFuture<PushResult>> push) {
-    Supplier<CompletableFuture<PushResult>> admitted = exclusive ? enqueue(messages, push) : push;
+    Supplier<CompletableFuture<PushResult>> admitted =
+        exclusive || inTurn ? enqueue(messages, push) : push;
     CompletableFuture<?> before;
     synchronized (this) {
       before = pulls == withValues && !inTurn ? CompletableFuture.completedFuture(null) : steps;

@@ -5,10 +5,10 @@ import java.util.ArrayDeque;
 import java.util.Arrays;
 import java.util.Deque;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
 import org.rocksdb.AbstractNativeReference;
-import org.rocksdb.LiveFileMetaData;
 import org.rocksdb.Options;
 import org.rocksdb.ReadOptions;
 import org.rocksdb.RocksDBException;
@@ -36,19 +36,38 @@ final class KeptRowSalvage implements AutoCloseable {
     byte[] from = StoreKeys.keptRow(table, key, seal);
     byte[] end = StoreKeys.keptRow(table, key, -1);
     try {
-      for (LiveFileMetaData file : store.files()) {
-        if (Arrays.compareUnsigned(file.smallestKey(), end) < 0
-            && Arrays.compareUnsigned(from, file.largestKey()) <= 0) {
-          MemorySegment row = first(file.path() + file.fileName(), from, end);
-          if (row != null && RowLayout.fault(row) == null && KeptRows.isOf(seal, row, 0)) {
-            return row;
+      while (true) {
+        List<String> files = filesBetween(from, end);
+        try {
+          return findIn(files, from, end, seal);
+        } catch (RocksDBException e) {
+          if (filesBetween(from, end).containsAll(files)) { // else a compaction has replaced one
+            throw e;
           }
         }
       }
-      return null;
     } catch (RocksDBException e) {
       throw store.failure("can't read rows of versions in " + store, e);
     }
+  }
+
+  private List<String> filesBetween(byte[] from, byte[] end) throws RocksDBException {
+    return store.files().stream()
+        .filter(file -> Arrays.compareUnsigned(file.smallestKey(), end) < 0)
+        .filter(file -> Arrays.compareUnsigned(from, file.largestKey()) <= 0)
+        .map(file -> file.path() + file.fileName())
+        .toList();
+  }
+
+  private @Nullable MemorySegment findIn(List<String> files, byte[] from, byte[] end, long seal)
+      throws RocksDBException {
+    for (String file : files) {
+      MemorySegment row = first(file, from, end);
+      if (row != null && RowLayout.fault(row) == null && KeptRows.isOf(seal, row, 0)) {
+        return row;
+      }
+    }
+    return null;
   }
 
   private @Nullable MemorySegment first(String file, byte[] from, byte[] end)
