@@ -33,6 +33,7 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.Consumer;
+import java.util.stream.LongStream;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -175,6 +176,14 @@ class TrainingTest {
     } catch (TensorholdException closed) {
       return CompletableFuture.failedFuture(closed);
     }
+  }
+
+  /** How long a step has waited, on each shard. */
+  private LongStream waitMillis(long step) {
+    return client.training(client.model(name)).shards().stream()
+        .flatMap(shard -> shard.getWaitsList().stream())
+        .filter(wait -> wait.getStep() == step)
+        .mapToLong(wait -> wait.getAgeMs());
   }
 
   private String waits() {
@@ -374,11 +383,17 @@ class TrainingTest {
         Worker b = join(1)) {
       var first = step(a, 1, 2);
       var ahead = step(a, 2, 100);
-      Replicas.until("both to wait", () -> waits().contains("step 2"));
+      Replicas.until("both to wait", () -> waitMillis(2).min().orElse(0) > 200);
+      long cancelled = System.nanoTime();
       ahead.cancel(true);
       var again = step(a, 2, 4);
       var last = step(a, 3, 8);
-      Replicas.until("the last to wait", () -> last.isDone() || waits().contains("step 3"));
+      Replicas.until(
+          "step 2 to wait anew",
+          () ->
+              again.isDone()
+                  || waitMillis(2).max().orElse(Long.MAX_VALUE)
+                      <= TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - cancelled));
       step(b, 1, 0).join();
       first.join();
       assertThat(again).isNotCompletedExceptionally();
