@@ -33,6 +33,14 @@ from tensorhold.errors import (
     error,
 )
 from tensorhold.model import Model
+from tensorhold.torch._conversion import (
+    Array,
+    check_assignment,
+    is_float8,
+    to_stored,
+    torch_dtype,
+    unconverted,
+)
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
 from tensorhold.torch._kept_edits import KeptEdits
@@ -46,14 +54,6 @@ from tensorhold.torch._structure import (
     fits,
     tensors_by_name,
     warn_of_overwritten,
-)
-from tensorhold.torch.state import (
-    Array,
-    _check_assignment,
-    _is_float8,
-    _to_stored,
-    _unconverted,
-    torch_dtype,
 )
 from tensorhold.worker import Worker
 
@@ -386,7 +386,7 @@ class Buffers:
         before = self._marks.get(name)  # now: another look may have sent some meanwhile
         if one.partial and one.mark.values is not None:
             if before is None or before.values is None:
-                await self._core.change({name: _to_stored(self._core.model[name], one.mark.values)})
+                await self._core.change({name: to_stored(self._core.model[name], one.mark.values)})
             else:
                 await self._edits.set_elements({name: one.mark.values}, {name: before.values})
             self._settle({name: one})
@@ -466,7 +466,7 @@ class Buffers:
                 continue
             key = model[stored].name
             if key not in self._dtypes:
-                self._dtypes[key] = _unconverted(model[key], tensor.dtype)
+                self._dtypes[key] = unconverted(model[key], tensor.dtype)
             converted = self._dtypes[key] != tensor.dtype
             # A layer that is added may have the name of one that another process trains.
             appeared = stored not in self._structure.first
@@ -489,7 +489,7 @@ class Buffers:
                     continue
                 changed[key] = _Change(
                     self._mark(key, tensor, now),
-                    now if converted else _to_stored(model[stored], now),
+                    now if converted else to_stored(model[stored], now),
                 )
         return changed
 
@@ -511,19 +511,19 @@ class Buffers:
 def _merged(model: Model, name: str, stored: Array, tensor: torch.Tensor) -> Array | None:
     """Stored values, with those of a tensor that are not these rounded; None if there are none."""
     there, now = torch.from_numpy(stored), tensor.detach().cpu()
-    if _is_float8(model[name]) and now.is_floating_point():
+    if is_float8(model[name]) and now.is_floating_point():
         there = there.view(torch_dtype(model[name])).float()
     if now.is_floating_point() or now.is_complex():
         same = there.to(now.dtype) == now
     else:  # `module.to` makes no integers: the program has set these, and its 0 is not 0.7
         same = there == now.to(there.dtype)
     merged = torch.where(same, there, now.to(there.dtype))
-    return None if same.all() else _to_stored(model[name], merged)
+    return None if same.all() else to_stored(model[name], merged)
 
 
 def _is_valid(model: Model, name: str, values: Array) -> bool:
     try:
-        _check_assignment(model[name], values)
+        check_assignment(model[name], values)
         check_range(model[name], values)
     except InvalidError:
         return False

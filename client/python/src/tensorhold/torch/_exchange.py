@@ -15,10 +15,10 @@ from tensorhold._steps import StepCore
 from tensorhold.errors import error
 from tensorhold.gradients import StepPlan
 from tensorhold.model import Model, Parameter
+from tensorhold.torch._conversion import to_numpy, torch_dtype
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._memory import require_own_memory
 from tensorhold.torch._model_options import ModelOptions
-from tensorhold.torch.state import to_numpy, torch_dtype
 from tensorhold.worker import Worker
 
 _LIVE: weakref.WeakKeyDictionary[Exchange, None] = weakref.WeakKeyDictionary()

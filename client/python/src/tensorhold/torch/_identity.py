@@ -22,11 +22,11 @@ import torch
 
 from tensorhold.errors import UnknownNameError, error
 from tensorhold.model import Model
+from tensorhold.torch._conversion import require_values
 from tensorhold.torch._creation import parameters_of, params_of
 from tensorhold.torch._loading import held_by, state_of
 from tensorhold.torch._parts import require_place
 from tensorhold.torch._sources import has_views_of_source, reassembled, source_of, warn_of_stranger
-from tensorhold.torch.state import require_values
 
 Group = dict[str, Any]
 

@@ -15,9 +15,9 @@ from tensorhold._optimizer_state import Slots, State, pull_states, push_states
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
+from tensorhold.torch._conversion import Array, to_stored
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._marks import checksum
-from tensorhold.torch.state import Array, _to_stored
 from tensorhold.worker import Worker
 
 States = dict[torch.Tensor, dict[str, Any]]
@@ -398,7 +398,7 @@ async def store_states(
     some = {name: one for name, one in tensors.items() if name in with_values}
     values = await client.pull(Model(model.message, model.shard_count), some) if some else {}
     changed = {
-        name: _to_stored(model[name], one)
+        name: to_stored(model[name], one)
         for name, one in some.items()
         if not _same(one, values[name])
     }

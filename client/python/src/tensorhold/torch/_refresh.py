@@ -11,8 +11,9 @@ from tensorhold._copy import differing
 from tensorhold._loop import LoopThread
 from tensorhold.session import WorkerCore
 from tensorhold.torch._bulk import same
+from tensorhold.torch._conversion import tied_names
+from tensorhold.torch._destination import Destination
 from tensorhold.torch._holders import tell_pulled
-from tensorhold.torch.state import _Destination, tied_names
 
 
 def refresh(core: WorkerCore, loop: LoopThread, tensors: Mapping[str, torch.Tensor]) -> list[str]:
@@ -20,7 +21,7 @@ def refresh(core: WorkerCore, loop: LoopThread, tensors: Mapping[str, torch.Tens
     # The model may have two parameters for one of the module: it trains the first.
     tied = tied_names({k: one for k, one in tensors.items() if isinstance(one, torch.nn.Parameter)})
     distinct = {key: one for key, one in tensors.items() if key not in tied}
-    values = _Destination(core.model, distinct, strict=False, dtype=None)
+    values = Destination(core.model, distinct, strict=False, dtype=None)
     values.read()
     wrong = loop.run(differing(core.cluster, core.model, values.arrays))
     loop.run(aio.AsyncClient(core.cluster, aio.ROOM).pull(core.model, wrong, out=values.arrays))

@@ -54,8 +54,8 @@ from tensorhold._specs import parameter_specs, with_codecs
 from tensorhold.client import Client
 from tensorhold.errors import TensorholdError, error
 from tensorhold.model import Model, Tensor
+from tensorhold.torch._conversion import DTYPES, to_numpy, torch_dtype
 from tensorhold.torch._holders import send_before_restoring
-from tensorhold.torch.state import DTYPES, to_numpy, torch_dtype
 
 logger = logging.getLogger("tensorhold")
 

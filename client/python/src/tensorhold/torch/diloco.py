@@ -35,6 +35,7 @@ from tensorhold.torch._identity import (
     whole_module,
 )
 from tensorhold.torch._memory import require_own_memory
+from tensorhold.torch._outer_step import OuterStep, on_host
 from tensorhold.torch._scaling import (
     check_unasked,
     drop_rows,
@@ -130,11 +131,8 @@ class DiLoCo:
         """Tensors that this looks after, or that the program was warned of."""
         self._worker = worker
         self._every = every
-        self._sent: dict[str, torch.Tensor] = {}
-        self._sent_thawed: set[str] = set()
-        """Those of `_sent` that the inner optimizer was training in the steps that are sent."""
-        self._sent_work = 0, 0
-        self._updated: dict[str, torch.Tensor] = {}
+        self._outer = OuterStep({})
+        """The latest one."""
         self._assigning: Mapping[str, torch.Tensor] | None = None
         """The values of an outer step, while only some tensors may have them."""
         self.inner_steps = 0
@@ -154,10 +152,7 @@ class DiLoCo:
             self._module, self._worker, self._names, {*self._tensors}, self._parts
         )
         self._buffers.trains(self._tensors)
-        self._received = {
-            name: one.detach().to("cpu", torch.float32, copy=True).contiguous()
-            for name, one in self._tensors.items()
-        }
+        self._received = {name: on_host(one) for name, one in self._tensors.items()}
         """The values that the inner steps began with, rounded as the tensors hold them."""
         self._pending: int | None = None
         """The outer step that was sent, until its values are taken over or it is refused."""
@@ -198,13 +193,13 @@ class DiLoCo:
             if filled(one):
                 self._worker.model._renew_pulls(through[name], through)
         if all(map(filled, self._tensors.values())):
-            pending = (0, 0) if self._pending is None else self._sent_work
+            pending = (0, 0) if self._pending is None else self._outer.work
             self._unsent_steps, self._unsent_samples = pending
         for name, one in self._tensors.items():
             if filled(one):
-                self._received[name] = one.detach().to("cpu", torch.float32, copy=True).contiguous()
-                if name in self._sent:
-                    self._sent[name] = self._received[name]
+                self._received[name] = on_host(one)
+                if name in self._outer.sent:
+                    self._outer.sent[name] = self._received[name]
 
     def _note_pushed(self, values: Mapping[str, torch.Tensor]) -> None:
         """Has the inner steps begin anew at pushed values that the tensors have, now or later."""
@@ -242,7 +237,7 @@ class DiLoCo:
         buffers.trains(thawed)
         for name, one in thawed.items():
             self._tensors[name] = self._frozen.pop(name)
-            self._received[name] = one.detach().to("cpu", torch.float32, copy=True).contiguous()
+            self._received[name] = on_host(one)
         self._parts.trained.update(thawed)
         if self._worker.model.consistency == "quorum":
             self._pull_unseen()
@@ -443,7 +438,7 @@ class DiLoCo:
                 worker.retry()
             else:
                 with self._weighted():
-                    worker.step_and_pull(*self._arrays())
+                    worker.step_and_pull(*self._outer.arrays(self._received))
         except InvalidError:
             self._pending = None  # the next one has this work too
             self._parts.refused = worker.last_step + 1
@@ -459,7 +454,7 @@ class DiLoCo:
         return self._pending is not None and self._pending <= self._worker.last_step
 
     async def _catch_up(self) -> None:
-        await self._pull(self._updated)
+        await self._pull(self._outer.updated)
         self._take_over()
 
     async def _sync_rest(self) -> None:
@@ -485,7 +480,7 @@ class DiLoCo:
         self._begin()
         try:
             with self._weighted():
-                await core.step(*self._arrays())
+                await core.step(*self._outer.arrays(self._received))
         except InvalidError as refusal:
             self._pending, self._parts.refused = None, core.last_step + 1
             if core.closed and "sent different blocks" in str(refusal):
@@ -517,17 +512,10 @@ class DiLoCo:
         warn_of_fewer_digits(self._worker, self._tensors)
         self._require_differences()
         self._follow_conversions()
-        self._sent_work = self._unsent_steps, self._unsent_samples
-        self._sent = {
-            name: one.detach().to("cpu", torch.float32, copy=True)
-            for name, one in self._tensors.items()
-        }
         groups = self._optimizer.param_groups if self._unsent_steps else []
         stepped = {one for group in groups for one in group["params"]}
-        self._sent_thawed = {
-            name for name, one in self._tensors.items() if one.requires_grad and one in stepped
-        }
-        self._updated = {name: torch.empty_like(one) for name, one in self._received.items()}
+        self._outer = OuterStep({})  # frees two copies of the tensors
+        self._outer = OuterStep(self._tensors, stepped, (self._unsent_steps, self._unsent_samples))
         self._pending, self._parts.refused = self._worker.last_step + 1, None
 
     def _require_differences(self) -> None:
@@ -557,7 +545,7 @@ class DiLoCo:
         """Gives the pending step its work and rows; other steps of the worker keep theirs."""
         core = self._worker.core
         former = core._work
-        core.set_work(*(max(1, count) for count in self._sent_work))
+        core.set_work(*(max(1, count) for count in self._outer.work))
         # A program that never calls `step` may train by means that accept none.
         core._kept.accepted_only = self.inner_steps > 0
         try:
@@ -565,51 +553,21 @@ class DiLoCo:
         finally:
             core._work, core._kept.accepted_only = former, False
 
-    def _arrays(self) -> tuple[dict[str, Any], dict[str, Any]]:
-        """The pseudo-gradients by name, and memory for the values that are made of them."""
-        idle = self._idle()
-        return (
-            {
-                name: None if name in idle else _difference(self._received[name], sent).numpy()
-                for name, sent in self._sent.items()
-            },
-            {name: one.numpy() for name, one in self._updated.items()},
-        )
-
-    def _idle(self) -> set[str]:
-        """Names of unchanged, untrained tensors, to which a step of zeros would apply momentum."""
-        others = self._sent.keys() - self._sent_thawed
-
-        def equal_as(dtype: torch.dtype, names: set[str]) -> set[str]:
-            return {k for k in names if self._sent[k].equal(self._received[k].to(dtype).float())}
-
-        changed = others - equal_as(torch.float32, others)
-        rounded = equal_as(torch.float16, others) | equal_as(torch.bfloat16, others)
-        # A few may look rounded by chance, as a clamped scale, or weights put back to ones.
-        telling = changed | (others - rounded)
-        if sum(self._sent[k].numel() * (1 if k in rounded else -1) for k in telling) <= 0:
-            rounded = {name for name in rounded if not self._tensors[name].requires_grad}
-        return (others - changed) | rounded
-
     @torch.no_grad()
     def _take_over(self) -> None:
-        values = {
-            name: self._updated[name]
-            + _difference(self._tensors[name].to("cpu", torch.float32), sent)
-            for name, sent in self._sent.items()
-        }
+        values = self._outer.with_later_changes()
         try:
             self._assigning = values
             self._assign(values)
         except BaseException:  # the step stays pending: taking it over again must add nothing
             self._assign(values)
-            self._sent = {name: self._received[name].clone() for name in values}
+            self._outer.sent = {name: self._received[name].clone() for name in values}
             raise
         finally:
             self._assigning = None
         self._pending = None
-        self._unsent_steps -= self._sent_work[0]
-        self._unsent_samples -= self._sent_work[1]
+        self._unsent_steps -= self._outer.work[0]
+        self._unsent_samples -= self._outer.work[1]
         self._buffers.stepped()
 
     @torch.no_grad()
@@ -618,7 +576,7 @@ class DiLoCo:
             tensor = self._tensors[name]  # autograd refuses a graph of one that was written to
             if not same(tensor, one.to(tensor)):
                 tensor.copy_(one)
-            self._receive(name, self._updated[name])
+            self._receive(name, self._outer.updated[name])
             Edits.of(self._worker).tell_peers(name, self._tensors[name])
 
     def __getstate__(self) -> dict[str, Any]:
@@ -634,11 +592,6 @@ class DiLoCo:
             stacklevel=3,
         )
         return self
-
-
-def _difference(one: torch.Tensor, other: torch.Tensor) -> torch.Tensor:
-    """It is 0 for equal infinities too, such as those of a mask."""
-    return (one - other).masked_fill_(one == other, 0)
 
 
 def _watch_inner_steps(outer: DiLoCo) -> None:

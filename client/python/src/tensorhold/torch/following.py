@@ -11,10 +11,10 @@ import torch
 from tensorhold.client import Client
 from tensorhold.errors import TensorholdError
 from tensorhold.model import Model
+from tensorhold.torch._destination import Destination
 from tensorhold.torch._holders import before_pull, place_of, under_own_names
 from tensorhold.torch._loading import copies_in, has_post_hooks, state_of
 from tensorhold.torch._table_rows import embeddings_in, looked_up, warn_of_related
-from tensorhold.torch.state import _Destination
 from tensorhold.versions import Version
 
 
@@ -46,7 +46,7 @@ def follow(
             print(version.name, evaluate(net.eval()))
     """
     known = client.model(model) if isinstance(model, str) else model
-    _Destination(known, into, strict, None)  # what does not fit is refused before the wait
+    Destination(known, into, strict, None)  # what does not fit is refused before the wait
     warn_of_related(known, into)
     if not rows and (tables := ", ".join(sorted(looked_up(known, into)))):
         warnings.warn(
@@ -65,7 +65,7 @@ def follow(
         before, places = places, (apart, _places(known, into))
         try:
             if places != before:
-                values = _Destination(known, into, strict, None, apart)
+                values = Destination(known, into, strict, None, apart)
             own = under_own_names(client.core.cluster, known, values.named())
             before_pull(client, known, own, version=True)  # a worker here may train the module
             if places != before:
