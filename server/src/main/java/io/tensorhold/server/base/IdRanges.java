@@ -49,6 +49,28 @@ public final class IdRanges {
     others.ranges.forEach(this::add);
   }
 
+  /** A new set of the ids that another one lacks. */
+  public IdRanges without(IdRanges others) {
+    IdRanges rest = new IdRanges();
+    ranges.forEach((first, last) -> others.addGaps(first, last, rest));
+    return rest;
+  }
+
+  private void addGaps(long first, long last, IdRanges gaps) {
+    long next = first;
+    long from = contains(first) ? ranges.floorKey(first) : first;
+    for (Map.Entry<Long, Long> range : ranges.subMap(from, true, last, true).entrySet()) {
+      if (Long.compareUnsigned(next, range.getKey()) < 0) {
+        gaps.add(next, range.getKey() - 1);
+      }
+      if (Long.compareUnsigned(range.getValue(), last) >= 0) {
+        return;
+      }
+      next = range.getValue() + 1;
+    }
+    gaps.add(next, last);
+  }
+
   public boolean isEmpty() {
     return ranges.isEmpty();
   }

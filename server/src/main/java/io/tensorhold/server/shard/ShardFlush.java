@@ -1,25 +1,26 @@
 package io.tensorhold.server.shard;
 
-import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.shard.block.ShardBlocks;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
+import io.tensorhold.server.shard.metadata.UnflushedEntries;
 import io.tensorhold.server.shard.row.RowFlush;
 import io.tensorhold.server.shard.row.ShardRows;
 import io.tensorhold.server.store.FlushBatch;
 import io.tensorhold.server.store.ShardStore;
+import io.tensorhold.server.store.StoreException;
 import java.lang.foreign.MemorySegment;
 
 /**
  * State of a shard at one log index on its way to disk. Its blocks do not change until the flush
  * has ended; its rows do, see {@link RowFlush}.
  *
- * @param dropped parameters that the log has dropped since the flush before
+ * @param entries of the log since the flush before
  */
 public record ShardFlush(
     ShardStore store,
     FlushBatch batch,
-    IdRanges dropped,
+    UnflushedEntries entries,
     RowFlush dirtyRows,
     long term,
     long index) {
@@ -51,13 +52,20 @@ public record ShardFlush(
    *     that the database has, the log could not be sent to a server that is behind. Rows may even
    *     contain some that the state lacks: other entries would get their indexes, and the rows
    *     would skip them as a replay
-   * @throws io.tensorhold.server.store.StoreException if the disk fails; what it holds is then the
-   *     state before or this one
+   * @throws StoreException if the disk fails; what it holds is then the state before or this one
    */
   public void run(Runnable syncLog) {
-    store.flush(batch, syncLog);
+    try {
+      store.flush(batch, syncLog);
+    } catch (StoreException failure) {
+      if (failure.lacksSpace()) {
+        // The log has the deletion: it was synced before that was applied.
+        store.freeIfPossible(entries.droppedUnused());
+      }
+      throw failure;
+    }
     // Only now: after a kill, entries before this state may be applied again that copy from them.
-    store.free(dropped);
+    store.free(entries.dropped());
   }
 
   /** Ends the flush; under the shard's lock. */
@@ -67,7 +75,7 @@ public record ShardFlush(
     rows.endFlush(dirtyRows, written);
     metadata.parameters.endFlush(written);
     if (!written) {
-      metadata.undoFlush(dropped);
+      metadata.undoFlush(entries);
     }
   }
 }

@@ -98,7 +98,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
     this.shard = shard;
     this.store = store;
     this.metadata = ShardMetadata.of(store);
-    store.freeLeftBehind(metadata.dropped);
+    store.freeIfPossible(metadata.dropped); // a kill may have followed their flush
     LongSupplier half = () -> memory.getAsLong() / 2;
     BooleanSupplier losesDamaged = () -> applying && alone.getAsBoolean();
     this.mostBlocks = mostBlocks;
@@ -187,6 +187,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
   }
 
   private Outcome apply(long index, Command command) {
+    metadata.note(command);
     return switch (command) {
       case Command.PushBlocks push -> blocks.push(index, push.push(), push.step());
       case Command.PushRows push -> rows.commands().push(index, push.push(), push.step());

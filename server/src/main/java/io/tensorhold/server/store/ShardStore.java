@@ -363,11 +363,8 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
-  /**
-   * Frees the space of dropped parameters, if the process was killed between the flush that dropped
-   * them and {@link #free}. A disk that refuses it now is asked again at the next start.
-   */
-  public void freeLeftBehind(IdRanges parameters) {
+  /** As {@link #free}, but only logs a failure: a later flush or start tries again. */
+  public void freeIfPossible(IdRanges parameters) {
     try {
       free(parameters);
     } catch (StoreException e) {
@@ -377,7 +374,7 @@ public final class ShardStore implements AutoCloseable {
 
   /**
    * Frees the space of dropped parameters: their blocks and rows, with those kept for versions.
-   * Call it after the flush that drops them.
+   * Call it when no replay of the log can read them.
    */
   public void free(IdRanges parameters) {
     if (parameters.isEmpty()) {

@@ -13,6 +13,9 @@ public final class StoreException extends RuntimeException {
   private static final Pattern NO_RESOURCES =
       Pattern.compile("Too many open files|No file descriptors|allocate memory|Out of memory");
 
+  /** ENOSPC and EDQUOT. */
+  private static final Pattern NO_SPACE = Pattern.compile("No space left|[Qq]uota exceeded");
+
   private static final Pattern READING =
       Pattern.compile("While pread |for random read|While reading file sequentially");
 
@@ -67,6 +70,11 @@ public final class StoreException extends RuntimeException {
         && rocks.getStatus() != null
         && rocks.getStatus().getCode() == Status.Code.IOError
         && saysMissing(String.valueOf(failure.getMessage()));
+  }
+
+  /** Whether the disk is full. */
+  public boolean lacksSpace() {
+    return NO_SPACE.matcher(String.valueOf(getMessage())).find();
   }
 
   /** Whether the files are damaged. */

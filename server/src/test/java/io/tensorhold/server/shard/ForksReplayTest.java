@@ -120,6 +120,55 @@ class ForksReplayTest {
     assertThat(OffHeap.allocated()).isEqualTo(allocated);
   }
 
+  /** After each deletion of a model, flushes find no space, and the process is killed. */
+  @RepeatedTest(12)
+  void deletedModelsAreFreedWithoutAFlushUnlessAReplayReadsThem(RepetitionInfo repetition) {
+    random = new Random(repetition.getCurrentRepetition());
+    tables = repetition.getCurrentRepetition() % 2 == 0;
+    try (RocksDbResources rocks = new RocksDbResources(4 << 20);
+        ReplayedShard lives = new ReplayedShard(folder.resolve("lives"), 64 << 20, rocks);
+        ReplayedShard full = new ReplayedShard(folder.resolve("full"), 64 << 20, rocks)) {
+      forkVersion();
+      while (log.size() < ENTRIES) {
+        step();
+        compare(full);
+        if (random.nextBoolean()) {
+          full.flush();
+        }
+        if (records.size() > 1 && random.nextInt(8) == 0) {
+          drop(any(records.keySet().stream()));
+          compare(full);
+          full.flushWithoutSpace();
+          full.flushWithoutSpace();
+          full.reopen();
+        }
+      }
+      register(List.of(), new float[BLOCKS]);
+      push(lastParameter, 0);
+      compare(full);
+      full.flush();
+      assertThat(full.stored()).contains(lastParameter);
+      drop(lastParameter);
+      compare(full);
+      full.flushWithoutSpace();
+      assertThat(full.stored()).doesNotContain(lastParameter);
+      full.reopen();
+      compare(full);
+      compare(lives);
+      assertThat(full.state.checksum()).isEqualTo(lives.state.checksum());
+    }
+  }
+
+  private void drop(long parameter) {
+    versions.keySet().stream()
+        .filter(version -> versions.get(version).parameter == parameter)
+        .toList()
+        .forEach(this::delete);
+    log.add(EntryFormat.drop(parameter, parameter));
+    records.remove(parameter);
+    live.remove(parameter);
+  }
+
   /** Model 1, version 7 of it, from which it differs by now, and model 2, which is its fork. */
   private void forkVersion() {
     register(List.of(), new float[BLOCKS]);
@@ -128,6 +177,7 @@ class ForksReplayTest {
     log.add(version(Kind.SEAL_COMPARING, 7, 1));
     push(1, 0);
     fork(7);
+    lastVersion = 7;
   }
 
   /**

@@ -1,5 +1,7 @@
 package io.tensorhold.server.shard;
 
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.RowKey;
@@ -7,6 +9,7 @@ import io.tensorhold.server.shard.row.VersionSweep;
 import io.tensorhold.server.store.DiskFaults;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
+import io.tensorhold.server.store.StoreException;
 import io.tensorhold.server.store.StoreScan;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
@@ -95,6 +98,21 @@ final class ReplayedShard implements AutoCloseable {
     endFlush();
     beginFlush();
     endFlush();
+  }
+
+  /** A flush for whose files the disk has no space. */
+  void flushWithoutSpace() {
+    beginFlush();
+    ShardFlush failing = flush;
+    if (failing != null) {
+      StoreException full = new StoreException("No space left on device", null, false, false);
+      Runnable refuse =
+          () -> {
+            throw full;
+          };
+      assertThatThrownBy(() -> failing.run(refuse)).isSameAs(full);
+      endFlush(false, false);
+    }
   }
 
   /** Begins a flush that is under way until {@link #endFlush}. */

@@ -46,8 +46,8 @@ public final class ShardMetadata implements AutoCloseable {
   private long pushes;
   public final IdRanges dropped = new IdRanges();
 
-  /** What was dropped since the last flush began. */
-  private IdRanges droppedSinceFlush = new IdRanges();
+  /** Since the last flush began. */
+  private UnflushedEntries unflushed = new UnflushedEntries();
 
   public final ParameterTable parameters = new ParameterTable();
   public final SessionTable sessions = new SessionTable();
@@ -143,7 +143,6 @@ public final class ShardMetadata implements AutoCloseable {
   /** Removes the parameters with the ids from first to last. */
   public void drop(long first, long last) {
     dropped.add(first, last);
-    droppedSinceFlush.add(first, last);
     steps.drop(first, last);
     expiry.drop(first, last);
     versions.drop(first, last);
@@ -161,16 +160,21 @@ public final class ShardMetadata implements AutoCloseable {
     }
   }
 
-  /** Begins a flush, and returns the parameters that were dropped since the one before. */
-  public IdRanges beginFlush() {
-    IdRanges flushing = droppedSinceFlush;
-    droppedSinceFlush = new IdRanges();
+  /** Notes a command of the log for the next flush, before it is applied. */
+  public void note(Command command) {
+    unflushed.add(command, parameters);
+  }
+
+  /** Begins a flush, and returns what was noted since the one before. */
+  public UnflushedEntries beginFlush() {
+    UnflushedEntries flushing = unflushed;
+    unflushed = new UnflushedEntries();
     return flushing;
   }
 
   /** Takes back what {@link #beginFlush} returned, if the flush has failed. */
-  public void undoFlush(IdRanges flushing) {
-    droppedSinceFlush.addAll(flushing);
+  public void undoFlush(UnflushedEntries flushing) {
+    unflushed.addAll(flushing);
   }
 
   /**
