@@ -424,10 +424,7 @@ class StepCore:
         messages = [message for bucket in self._buckets for message in bucket]
         own = None
         if self._clips:
-            blocks = (block for message in messages for block in message.blocks)
-            factors = partial(own_factors, self._model, blocks, self._rows)
-            own = await self._computed(range(len(self._plan.buckets)), QUICK_ENCODED, factors)
-            self._header.factors.CopyFrom(own)
+            own = await self._own_factors(messages)
             self._start(self._pushes_of(messages))
         if self._rows:  # last, in the same order on all ranks
             self._start([RowPush(*one, own, pieces=self._pieces) for one in self._rows])
@@ -440,6 +437,15 @@ class StepCore:
         for name, received in self._receivers.items():
             if received is not self._targets[name]:
                 self._targets[name][...] = received
+
+    async def _own_factors(self, messages: Sequence[Message]) -> data_pb2.StepFactors:
+        """Computed once: before a retry, updated values may have replaced some gradients."""
+        if not self._header.HasField("factors"):
+            blocks = (block for message in messages for block in message.blocks)
+            factors = partial(own_factors, self._model, blocks, self._rows)
+            own = await self._computed(range(len(self._plan.buckets)), QUICK_ENCODED, factors)
+            self._header.factors.CopyFrom(own)
+        return self._header.factors
 
     async def _catch_up(
         self, messages: Sequence[Message], answers: Sequence[data_pb2.PushResponse]
@@ -490,6 +496,7 @@ class StepCore:
         try:
             while waiting and not failures:
                 done, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_EXCEPTION)
+                self._require_intact()  # another thread may have begun a step
                 failures += [why for one in done if (why := one.exception()) is not None]
         finally:
             await self.stop()
@@ -561,6 +568,10 @@ class StepCore:
     def taken(self) -> bool:
         """Whether a shard may have a part of it."""
         return any(push.taken for push in self._pushes)
+
+    def _has_duplicates(self) -> bool:
+        answers = (push.answer for push in self._pushes)
+        return any(isinstance(one, data_pb2.PushResponse) and one.duplicate for one in answers)
 
     def _applied_pushes(self) -> Iterator[Push]:
         """Those that shards have applied, or may have.

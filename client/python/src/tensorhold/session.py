@@ -80,6 +80,8 @@ class WorkerCore:
         """Whether nothing had failed before `start` began the present step."""
         self._begun: StepCore | None = None
         """The latest step, until it is made."""
+        self._withdrawn = 0
+        """Number of the latest step that was withdrawn before any part seemed to be applied."""
         self.failed = False
         """Whether the last step is not made: the others wait until the rank has joined again."""
         self.edits: Any = None
@@ -335,6 +337,8 @@ class WorkerCore:
                 self.encoder.made()
             elif any(begun._applied_pushes()):
                 begun._log_if_partial("given up")
+            elif begun.taken:
+                self._withdrawn = begun.number
         self._begun = self.unfinished = None
 
     async def _is_made(self, number: int) -> bool:
@@ -513,6 +517,12 @@ class WorkerCore:
             raise
         replaced = step.number <= self.last_step
         self.made(step)
+        if step.number == self._withdrawn and step._has_duplicates():
+            logger.warning(
+                'step %d of model "%s" may have gradients of its earlier attempt, in parts that '
+                "were made before that was withdrawn",
+                step.number, self.model.name,
+            )  # fmt: skip
         try:
             await self._keep_texts(step._texts)
         except TensorholdError as failure:  # raised, it would have the step repeated

@@ -268,15 +268,17 @@ class Worker(Closing):
         """Sends the gradients that a step lacks, by bucket, and waits until it is made.
 
         A bad gradient is refused before any is sent. Whatever this raises, nothing reads the
-        gradients any more then: buckets that wait are given up, and the step has to be begun anew.
+        gradients any more then: buckets that wait are withdrawn, and the step has to be begun anew.
         """
 
         async def complete() -> None:
             try:
                 self.core._add_kept_rows(step)
                 await step.send_all(buckets)
-            except BaseException:
+            except BaseException as failure:
                 await step.stop()
+                if isinstance(failure, Exception) and step.taken and step is self.core._begun:
+                    await self.core._withdraw()  # before other ranks complete what has left
                 raise
             await self.core.finish(step)
 

@@ -1,0 +1,87 @@
+"""What becomes of the parts of a step that had left when it failed."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import numpy as np
+import pytest
+from conftest import until
+
+from tensorhold import InvalidError, Optimizer, UnavailableError
+from tensorhold._steps import StepCore
+from tensorhold._waits import training_status
+from tensorhold.errors import error
+
+SGD = Optimizer("sgd", {"lr": 1})
+ONE = np.ones(1, np.float32)
+
+
+@pytest.fixture
+def ranks(client, name):
+    client.create_model(name, {"u": [1], "v": [1]}, optimizer=SGD, consistency="bsp", workers=2)
+    with client.join(name, 0, 2) as first, client.join(name, 1, 2) as second:
+        yield first, second
+
+
+def begin(worker, u: float) -> StepCore:
+    step = worker.begin(worker.plan([[worker.model["u"]], [worker.model["v"]]]))
+    worker.send(step, 0, {"u": u * ONE})
+    return step
+
+
+def waiting(worker) -> bool:
+    status = worker._loop.run(training_status(worker.core.cluster, worker.model.id))
+    return any(worker.rank in wait.waiting for shard in status.shards for wait in shard.waits)
+
+
+def complete_both(ranks, second_step: StepCore) -> None:
+    with ThreadPoolExecutor(1) as pool:
+        other = pool.submit(ranks[1].complete, second_step, {1: {"v": 0 * ONE}})
+        ranks[0].complete(begin(ranks[0], 2), {1: {"v": 2 * ONE}})
+        other.result()
+
+
+def test_a_refused_bucket_withdraws_those_that_wait(client, name, ranks, caplog):
+    first, second = ranks
+    step = begin(first, 1000)
+    until(lambda: waiting(first))
+    with pytest.raises(InvalidError, match="NONFINITE"):
+        first.complete(step, {1: {"v": np.nan * ONE}})
+    other = begin(second, 0)
+    until(lambda: waiting(second) or client.pull(name)["u"].any())
+    complete_both(ranks, other)
+    assert client.pull(name) == {"u": -1, "v": -1}
+    assert "earlier attempt" not in caplog.text
+
+
+def test_a_bucket_that_is_made_just_before_it_is_withdrawn_is_told(client, name, ranks, caplog):
+    first, second = ranks
+    step = begin(first, 1000)
+    until(lambda: waiting(first))
+    first._loop.run(step.stop())  # the first half of a withdrawal
+    other = begin(second, 0)
+    until(lambda: client.pull(name)["u"].any())
+    complete_both(ranks, other)
+    assert "gradients of its earlier attempt" in caplog.text
+
+
+def test_a_retry_clips_by_the_norm_of_gradients_that_values_have_replaced(client, name):
+    client.create_model(
+        name, {"u": [1], "v": [1]}, optimizer=Optimizer("sgd", {"lr": 1}, clip_norm=1)
+    )
+    gradients = {"u": 3 * ONE, "v": 4 * ONE}
+    send = StepCore._send
+
+    async def first_alone(step: StepCore, pushes) -> None:
+        await send(step, pushes[:1])
+        raise error("UNAVAILABLE", "no answer")
+
+    with client.join(name) as worker:
+        step = worker.begin(worker.plan([[worker.model["u"]], [worker.model["v"]]]), gradients)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(StepCore, "_send", first_alone)
+            with pytest.raises(UnavailableError):
+                worker.complete(step, {0: {"u": gradients["u"]}, 1: {"v": gradients["v"]}})
+        worker.retry()
+    assert [one.item() for one in client.pull(name).values()] == pytest.approx([-0.6, -0.8])
