@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -46,7 +47,7 @@ def interrupt(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("owner", "function"), [(_edits, "same"), (_edits, "copy"), (_buffers, "_to_stored")]
+    ("owner", "function"), [(_edits, "same"), (_edits, "copy"), (_buffers, "to_stored")]
 )
 def test_a_handler_seals_during_a_step(client, name, interrupt, owner, function):
     net, expected = network(), network()
@@ -76,7 +77,7 @@ def test_buffers_of_an_interrupted_step_are_stored(client, name, interrupt):
     create_from_module(client, name, net, optimizer=momentum(net), **BSP)
     with client.join(name, 0, 1) as worker:
         optimizer = RemoteOptimizer(net, worker)
-        interrupt(_buffers, "_to_stored", sys.exit)
+        interrupt(_buffers, "to_stored", sys.exit)
         with pytest.raises(SystemExit):
             train(net, optimizer)
     assert_stored(client, name, net)
@@ -141,3 +142,21 @@ def test_the_loop_serves_a_handler_that_has_interrupted_a_wait():
         thread.start(asyncio.sleep(0)).result(HANG_SECONDS)
     assert awaited.result(HANG_SECONDS)
     assert called.wait(HANG_SECONDS)
+
+
+@pytest.mark.parametrize("queued", [False, True])
+@pytest.mark.parametrize("call", ["run", "start"])
+def test_a_call_that_is_interrupted_on_its_way_to_the_loop_has_ended(monkeypatch, queued, call):
+    thread, work = LoopThread("interrupted"), asyncio.sleep(60)
+
+    def interrupt(*callback) -> None:
+        monkeypatch.undo()
+        if queued:
+            thread.loop.call_soon_threadsafe(*callback)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(thread.loop, "call_soon_threadsafe", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        getattr(thread, call)(work)
+    assert inspect.getcoroutinestate(work) == inspect.CORO_CLOSED
+    thread._exit()

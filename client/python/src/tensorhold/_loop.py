@@ -54,11 +54,31 @@ class Started(concurrent.futures.Future[T]):
         self._task: asyncio.Task[T] | None = None
         self.asked = False
         """Whether its result or exception was retrieved."""
-        thread.loop.call_soon_threadsafe(self._begin, work)
+        self._work = work
+        self._running = threading.Lock()
+        """Held until it is done. Ctrl-C in a condition's `wait` can become a RuntimeError."""
+        self._running.acquire()
 
-    def _begin(self, work: Coroutine[Any, Any, T]) -> None:
-        self._task = self._thread.loop.create_task(work)
-        self._task.add_done_callback(self._end)
+    def _submit(self, wait: bool, interrupted: threading.Event | None = None) -> None:
+        """Hands the coroutine to the loop. It has returned if this raises, wherever that was."""
+        try:
+            self._thread.loop.call_soon_threadsafe(self._begin)
+            if wait:
+                self._running.acquire()
+        except BaseException:
+            if interrupted is not None and not self.done():
+                interrupted.set()
+            if not self._thread.loop.is_closed():
+                self.cancel()
+            elif self._task is None:
+                self._work.close()
+            raise
+
+    def _begin(self) -> asyncio.Task[T]:
+        if self._task is None:
+            self._task = self._thread.loop.create_task(self._work)
+            self._task.add_done_callback(self._end)
+        return self._task
 
     def _end(self, task: asyncio.Task[T]) -> None:
         # A signal handler may have interrupted the lock's holder, and be waiting for this loop.
@@ -69,6 +89,7 @@ class Started(concurrent.futures.Future[T]):
             self._set_outcome(task)
         finally:
             self._condition.release()
+        self._running.release()
         super()._invoke_callbacks()  # type: ignore[misc]
 
     def _invoke_callbacks(self) -> None:
@@ -84,8 +105,7 @@ class Started(concurrent.futures.Future[T]):
             self.set_result(task.result())
 
     def _cancel_task(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
+        self._begin().cancel()  # an interrupt may have kept it from the loop
 
     def begin_cancel(self) -> None:
         """Cancels the coroutine, and does not wait for it."""
@@ -241,6 +261,11 @@ class LoopThread:
 
     def start(self, work: Coroutine[Any, Any, T]) -> Started[T]:
         """Runs a coroutine in the loop."""
+        future = self._future_of(work)
+        future._submit(wait=False)
+        return future
+
+    def _future_of(self, work: Coroutine[Any, Any, T]) -> Started[T]:
         try:
             self.require_process()
             if self.loop.is_closed():
@@ -281,14 +306,9 @@ class LoopThread:
         except RuntimeError:
             work.close()
             raise
-        future = self.start(work)
-        try:
-            return future.result()
-        except BaseException:
-            if interrupted is not None and not future.done():
-                interrupted.set()
-            future.cancel()
-            raise
+        future = self._future_of(work)
+        future._submit(wait=True, interrupted=interrupted)
+        return future.result()
 
     def iterate(self, values: AsyncIterator[T]) -> Iterator[T]:
         """Runs an asynchronous generator in the loop, as far as its values are asked for."""
