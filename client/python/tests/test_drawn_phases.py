@@ -25,6 +25,7 @@ def network() -> nn.ModuleDict:
     for one in net.parameters():
         nn.init.zeros_(one)
     net["frozen"].requires_grad_(False)
+    net["a"].register_buffer("mask", torch.zeros(1))
     return net
 
 
@@ -35,7 +36,7 @@ def numbers(state) -> dict[str, float]:
 class Program:
     """That of a rank, or without a worker that of torch.optim. All have the same gradients."""
 
-    CALLS = "edit", "edit", "edit", "step", "step", "step", "phase", "phase", "freeze", "reload"
+    CALLS = ("edit", "step", "phase") * 3 + ("mask", "mask", "freeze", "reload")
 
     def __init__(self, seed: int, worker=None, barrier=lambda: None) -> None:
         self.draw, self.net = random.Random(seed), network()
@@ -61,11 +62,23 @@ class Program:
         """To a new value: one that comes back through `.data` shows no edit on a later rank."""
         layer, value = self.net[self.pick(*LAYERS)], torch.full((1, 1), 100.0 * len(self.said))
         {
-            "load": lambda: layer.load_state_dict({"weight": value}),
+            "load": lambda: layer.load_state_dict({"weight": value}, strict=False),
             "add": lambda: layer.weight.add_(value),
             "add to data": lambda: layer.weight.data.add_(value),
             "set data": lambda: setattr(layer.weight, "data", value),
         }[self.pick("load", "add", "add to data", "set data")]()
+
+    def mask(self) -> None:
+        layer, value = self.net["a"], torch.full([1], 100.0 * len(self.said))
+        ways = {
+            "load": lambda: layer.load_state_dict({"mask": value}, strict=False),
+            "add": lambda: layer.mask.add_(value),
+            "add to data": lambda: layer.mask.data.add_(value),
+            "set data": lambda: setattr(layer.mask, "data", value),
+            "assign": lambda: setattr(layer, "mask", value),
+            "assign the first": lambda: setattr(layer, "mask", 0 * value),
+        }
+        ways[self.pick(*ways)]()
 
     def step(self) -> None:
         for one in self.net.parameters():

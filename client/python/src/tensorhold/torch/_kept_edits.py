@@ -7,6 +7,7 @@ edit that this rank has made, or have one that it is about to make.
 from __future__ import annotations
 
 import warnings
+import weakref
 from collections.abc import Iterable, Mapping, Set
 
 import torch
@@ -18,13 +19,31 @@ from tensorhold.errors import TensorholdError
 from tensorhold.torch._bulk import same
 from tensorhold.torch._edits import Edits, has_elements
 from tensorhold.torch._holders import Filled
-from tensorhold.torch._marks import Writes, checksum
+from tensorhold.torch._marks import Mark, Writes, checksum
 from tensorhold.torch._refresh import refresh
 from tensorhold.torch._structure import Origin, Structure, origins_of
 from tensorhold.worker import Worker
 
 COMPARED_FROZEN = 16
 """Tensors that a rank compares with the store after its first step, while the others wait."""
+
+
+class _GivenBuffer:
+    """A buffer as the store gave it."""
+
+    def __init__(self, name: str, tensor: torch.Tensor) -> None:
+        self._memory = weakref.ref(tensor.untyped_storage())
+        self._form = tensor.dtype, tensor.device
+        self._mark = Mark(tensor)
+        self._is_statistic = name.rpartition(".")[2] in ("running_mean", "running_var")
+        """Of a norm layer, whose forward passes change it on each rank in another way."""
+
+    def is_set(self, now: torch.Tensor) -> bool:
+        """Whether the program has assigned it or written to `.data`; a conversion does neither."""
+        if now.untyped_storage() is not self._memory() and (now.dtype, now.device) == self._form:
+            return True
+        changed = not self._is_statistic and self._mark.differs(now, exactly=True)
+        return changed and not self._mark.is_only_converted(now)
 
 
 class KeptEdits:
@@ -48,6 +67,7 @@ class KeptEdits:
         self._writes: dict[str, Writes] = {}
         self._given: dict[str, tuple[torch.dtype, torch.Tensor | int]] = {}
         """Of parameters, the values that the store gave last, or their checksum."""
+        self._buffers: dict[str, _GivenBuffer] = {}
         self._note(structure.held())
 
     def _note(self, pulled: Mapping[str, torch.Tensor]) -> None:
@@ -56,6 +76,8 @@ class KeptEdits:
         for name, one in pulled.items():
             if type(one) is Parameter and has_elements(one):
                 self._given[name] = one.dtype, checksum(one)
+            elif type(one) is torch.Tensor and has_elements(one) and not one.requires_grad:
+                self._buffers[name] = _GivenBuffer(name, one)
 
     def _note_writes(self, tensors: Mapping[str, torch.Tensor]) -> None:
         self._writes |= {name: Writes.of(one) for name, one in tensors.items() if has_elements(one)}
@@ -101,12 +123,13 @@ class KeptEdits:
         held = {name: one for name, one in self._structure.held().items() if has_elements(one)}
         written = self._edited(held)
         if inner := self._edits.diloco and self._edits.diloco.tensors():  # whose steps write
-            written = {key for key in written - inner.keys() if isinstance(held[key], Parameter)}
+            written -= inner.keys()
         origins = origins_of(self._edits.modules)
         replaced = {
             name
-            for name in self._untrained(held)
+            for name, one in self._untrained(held).items()
             if origins.get(name, Origin()).replaces(self._origins.get(name, Origin()))
+            or (name in self._buffers and self._buffers[name].is_set(one))
         }
         names = written | replaced | (self._kept & held.keys())
         return {name: held[name].data_ptr() for name in names}
