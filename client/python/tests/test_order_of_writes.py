@@ -104,7 +104,7 @@ def test_a_load_after_a_push_counts_though_it_changes_nothing_in_the_module(clie
 
 
 def test_a_buffer_that_is_swapped_while_it_is_sent_ends_right(client, name, net, monkeypatch):
-    to_stored = _buffers._to_stored
+    to_stored = _buffers.to_stored
 
     def swapped(*arguments):
         net.seen.fill_(9)
@@ -114,7 +114,7 @@ def test_a_buffer_that_is_swapped_while_it_is_sent_ends_right(client, name, net,
         RemoteOptimizer(net, worker)
         edit(net)
         with monkeypatch.context() as patch:
-            patch.setattr(_buffers, "_to_stored", swapped)
+            patch.setattr(_buffers, "to_stored", swapped)
             client.versions(name).seal("v")
         edit(net)
     assert numbers(client.pull(name)) == [2, 2]

@@ -6,12 +6,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
+import torch
 from conftest import until
 
 from tensorhold import InvalidError, Optimizer, UnavailableError
 from tensorhold._steps import StepCore
 from tensorhold._waits import training_status
 from tensorhold.errors import error
+from tensorhold.torch import RemoteOptimizer
 
 SGD = Optimizer("sgd", {"lr": 1})
 ONE = np.ones(1, np.float32)
@@ -19,7 +21,7 @@ ONE = np.ones(1, np.float32)
 
 @pytest.fixture
 def ranks(client, name):
-    client.create_model(name, {"u": [1], "v": [1]}, optimizer=SGD, consistency="bsp", workers=2)
+    client.create_model(name, {"v": [1], "u": [1]}, optimizer=SGD, consistency="bsp", workers=2)
     with client.join(name, 0, 2) as first, client.join(name, 1, 2) as second:
         yield first, second
 
@@ -53,6 +55,20 @@ def test_a_refused_bucket_withdraws_those_that_wait(client, name, ranks, caplog)
     complete_both(ranks, other)
     assert client.pull(name) == {"u": -1, "v": -1}
     assert "earlier attempt" not in caplog.text
+
+
+def test_a_nan_during_backward_withdraws_the_buckets_that_wait(client, name, ranks):
+    first, second = ranks
+    u, v = (torch.zeros(1, requires_grad=True) for _ in "uv")
+    optimizer = RemoteOptimizer([("v", v), ("u", u)], first, overlap=True, bucket_bytes=4)
+    (1000 * u + torch.nan * v).backward()
+    until(lambda: waiting(first))
+    with pytest.raises(InvalidError, match="NONFINITE"):
+        optimizer.step()
+    other = begin(second, 0)
+    until(lambda: waiting(second) or client.pull(name)["u"].any())
+    complete_both(ranks, other)
+    assert client.pull(name) == {"u": -1, "v": -1}
 
 
 def test_a_bucket_that_is_made_just_before_it_is_withdrawn_is_told(client, name, ranks, caplog):

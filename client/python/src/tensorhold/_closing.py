@@ -33,10 +33,13 @@ async def close_in_turn(worker: WorkerCore, thread: Fate) -> None:
     if not others or (worker.before_leaving is None and not worker._closes_with):
         await worker.close()
         return
+    timeouts = (one.model.spec.straggler_timeout_ms for one in (worker, *others))
+    millis = min([CYCLE_MILLIS, *(one // 3 for one in timeouts if one)])
+    poll = min(POLL_SECONDS, millis / 2000)
     closing = asyncio.create_task(worker.close())
     try:
-        while not (await asyncio.wait([closing], timeout=POLL_SECONDS))[0]:
-            awaited = await _awaited(worker, others)
+        while not (await asyncio.wait([closing], timeout=poll))[0]:
+            awaited = await _awaited(worker, others, millis)
             if awaited is not None and not awaited.closed and not closing.done():
                 logger.warning(
                     'the last step of "%s" waits for a rank that waits for this one in "%s": the '
@@ -53,10 +56,10 @@ async def close_in_turn(worker: WorkerCore, thread: Fate) -> None:
     closing.result()
 
 
-async def _awaited(closing: WorkerCore, others: Sequence[WorkerCore]) -> WorkerCore | None:
+async def _awaited(
+    closing: WorkerCore, others: Sequence[WorkerCore], millis: int
+) -> WorkerCore | None:
     """One that holds up a process for which the close waits. Processes are known by labels."""
-    timeouts = (one.model.spec.straggler_timeout_ms for one in (closing, *others))
-    millis = min([CYCLE_MILLIS, *(one // 3 for one in timeouts if one)])
     held_up: dict[str, WorkerCore] = {}
     for one, status in await _statuses(others):
         ranks = {

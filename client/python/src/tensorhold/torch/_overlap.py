@@ -171,6 +171,8 @@ class Overlap:
             return False
         try:
             if self._refused is not None:
+                if self._sent:  # before other ranks complete what has left
+                    exchange.worker._loop.run(exchange.worker.core._withdraw())
                 raise self._refused
             self._check()
             self._warn_of_gradients()
