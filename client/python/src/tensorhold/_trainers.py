@@ -120,8 +120,18 @@ async def after_push(
     operation: str,
     sliced: Container[str] = (),
 ) -> None:
-    """Tells the trainers of whole tensors that were assigned, as `push_state_dict` does."""
-    if operation == "assign" and (found := holding(cluster, model, values)):
-        whole = {model[name].name: one for name, one in values.items() if name not in sliced}
-        held = {name: whole[name] for _, names in found for name in names if name in whole}
+    """Tells the trainers of tensors whose values in the store are newer than their modules'."""
+    # A gradient is a step, as those of other workers are.
+    found = holding(cluster, model, values) if operation != "gradient" else []
+    assigned = values.items() if found and operation == "assign" else ()
+    whole = {model[name].name: one for name, one in assigned if name not in sliced}
+    if held := {name: whole[name] for _, names in found for name in names if name in whole}:
         await in_thread(partial(found[0][0].tell_assigned, held))
+    for edits, names in found:
+        try:
+            if changed := names - whole.keys():
+                await _in_own_loop(partial(edits.tell_changed, changed))
+        except TensorholdError as failure:  # raised, it would have the push repeated
+            warnings.warn(
+                f"a push is made, and a DiLoCo knows nothing of it: {failure}", stacklevel=1
+            )

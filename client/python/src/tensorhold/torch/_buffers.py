@@ -156,7 +156,7 @@ class Buffers:
         self._marks: dict[str, Mark | None] = {}
         self._looked_at: set[str] = set()
         """What a seal, checkpoint or pull has sent since the last step; a change puts it back."""
-        self._pushed = Pushed()
+        self.pushed_over = Pushed()
         self._dtypes: dict[str, torch.dtype] = {}
         """The first that each tensor had."""
         self._sent: set[str] = set()
@@ -208,7 +208,7 @@ class Buffers:
             kept = fits(model, stored, tensor) and not self._is_trained(model[stored].name)
             if kept and filled(tensor):
                 self._marks[model[stored].name] = self._mark(model[stored].name, tensor)
-                self._pushed.forget(model[stored].name)
+                self.pushed_over.forget(model[stored].name)
         if self.viewed:
             self.viewed -= {name for name, one in self.held().items() if filled(one)}
 
@@ -216,7 +216,7 @@ class Buffers:
         """Has tensors be sent whole in place of pushed values, once the program writes to them."""
         for name, tensor in self.held().items():
             if name in values and not self._is_trained(name):
-                self._pushed.note(name, tensor, values[name])
+                self.pushed_over.note(name, tensor, values[name])
 
     def _mark(self, name: str, tensor: torch.Tensor, sent: torch.Tensor | None = None) -> Mark:
         if name in self._trained_first:
@@ -452,7 +452,7 @@ class Buffers:
         self._structure.warn_of_truncated(state, self._dtypes.copy())
         if exactly:
             self._structure.warn_of_removed(state)
-        self._marks.update(dict.fromkeys(self._pushed.take_written()))
+        self._marks.update(dict.fromkeys(self.pushed_over.take_written()))
         moved, due = self._structure.moved(state), self._due(state)
         for stored, tensor in state.items():
             if not fits(model, stored, tensor) or self._is_trained(model[stored].name):

@@ -130,7 +130,7 @@ def optimizers(
                 f"tensorhold.Optimizer has more",
             )
         decoupled = (one.get("decoupled_weight_decay") for one in optimizer.param_groups)
-        if kind == "adam" and all(decoupled) and optimizer.defaults.get("decoupled_weight_decay"):
+        if kind == "adam" and all(decoupled):
             kind = "adamw"
         _warn_of_differences(optimizer)
         # What others write to its groups, such as schedules, is theirs.

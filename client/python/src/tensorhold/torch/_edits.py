@@ -65,6 +65,9 @@ class Untrained(Protocol):
     """Keeps the store up to date with what a worker's modules have besides trained tensors."""
 
     viewed: set[str]
+    pushed_over: Pushed
+
+    def held(self) -> dict[str, torch.Tensor]: ...
 
     def send_now(self) -> None: ...
 
@@ -95,6 +98,8 @@ class Outer(Protocol):
     def abandon(self, names: Set[str]) -> None: ...
 
     def pulled(self, filled: Filled, through: Model) -> None: ...
+
+    def pushed(self, values: Mapping[str, torch.Tensor]) -> None: ...
 
 
 class Edits:
@@ -189,6 +194,13 @@ class Edits:
         self._pushed.forget(name)
         if self._counts:
             self._latest[name] = tensor.detach().to("cpu", copy=True)
+
+    def adopt(self, name: str, tensor: torch.Tensor) -> None:
+        """Watches a tensor that is added to an optimizer; a push stays newer than its values."""
+        if self.tensors.get(name) is not tensor or name not in self._pushed:
+            self.watch(name, tensor)
+        if self.buffers is not None and self._counts:
+            self.buffers.pushed_over.move(name, self._pushed)
 
     def follow(
         self, module: torch.nn.Module, names: Mapping[str, str], saved: Container[str]
@@ -333,6 +345,10 @@ class Edits:
                 self.tell_peers(name, tensor)
             finally:
                 self._stamps[name] = object()
+        self.forget_states()
+
+    def forget_states(self) -> None:
+        """Has all optimizers pull their states anew, since the store has others."""
         for state in list(self.states.values()):
             state.forget()
 
@@ -431,6 +447,22 @@ class Edits:
             values[name] = tensor.view(torch.bfloat16) if codec is Codec.BF16 else tensor
         tell_pushed(self._core.cluster, model, values)
 
+    async def tell_changed(self, names: Set[str]) -> None:
+        """Learns of pushes that have not assigned these tensors whole."""
+        if self.buffers is not None and self._counts:
+            held = await in_thread(self.buffers.held)
+            for name in (one for one in names if one in held and one not in self.outer):
+                pushed = self._pushed if name in self.tensors else self.buffers.pushed_over
+                pushed.note_changed(name, held[name])
+        if self.diloco is not None and (outer := [one for one in names if one in self.diloco]):
+            stored = await self._stored(outer)
+            self.diloco.pushed({name: torch.from_numpy(one) for name, one in stored.items()})
+
+    async def _stored(self, names: Iterable[str]) -> dict[str, Array]:
+        model, client = self._core.model, aio.AsyncClient(self._core.cluster, aio.ROOM)
+        # Another Model, because the worker's remembers what its gradients are computed at.
+        return await client.pull(Model(model.message, model.shard_count), names)
+
     def changes(self, of: Set[str] | None = None) -> dict[str, torch.Tensor]:
         """Copies of the values that have changed, by name; of all tensors, or of some."""
         self._latest.update(self._pushed.take_written())
@@ -467,9 +499,7 @@ class Edits:
     ) -> None:
         """Sets those elements in the store in which tensors differ from their former values."""
         model = self._core.model
-        client = aio.AsyncClient(self._core.cluster, aio.ROOM)
-        # Another Model, because the worker's remembers what its gradients are computed at.
-        stored = await client.pull(Model(model.message, model.shard_count), changes)
+        stored = await self._stored(changes)
         together = model.consistency == "bsp"  # then nobody makes a step now
         assigned: dict[str, Array] = {}
         added: dict[str, Array] = {}

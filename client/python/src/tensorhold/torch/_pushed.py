@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import torch
 
+from tensorhold._waits import logger
 from tensorhold.torch._bulk import same
 from tensorhold.torch._holders import ORIGINALS, writes
 
@@ -16,7 +17,8 @@ class Pushed:
     """
 
     def __init__(self) -> None:
-        self._noted: dict[str, tuple[torch.Tensor, int, torch.Tensor]] = {}
+        self._noted: dict[str, tuple[torch.Tensor, int, torch.Tensor | None]] = {}
+        """The tensor, its writes so far, and the pushed values if they were a whole assignment."""
 
     def note(self, name: str, tensor: torch.Tensor, values: torch.Tensor) -> None:
         """Notes the values that were pushed in place of a tensor's, unless they are the same."""
@@ -24,9 +26,22 @@ class Pushed:
         if tensor.shape == values.shape:
             there = values.detach().to("cpu", tensor.dtype)
             if not same(tensor.detach().cpu(), there):
-                original = ORIGINALS.get(tensor)
-                watched = original if isinstance(original, torch.Tensor) else tensor
-                self._noted[name] = watched, writes(watched), there.clone()
+                self._watch(name, tensor, there.clone())
+
+    def note_changed(self, name: str, tensor: torch.Tensor) -> None:
+        """Notes a push that adds, or has a slice."""
+        if name not in self._noted:
+            self._watch(name, tensor, None)
+
+    def _watch(self, name: str, tensor: torch.Tensor, values: torch.Tensor | None) -> None:
+        original = ORIGINALS.get(tensor)
+        watched = original if isinstance(original, torch.Tensor) else tensor
+        self._noted[name] = watched, writes(watched), values
+
+    def move(self, name: str, to: Pushed) -> None:
+        """Leaves a tensor to another one."""
+        if (noted := self._noted.pop(name, None)) is not None:
+            to._noted[name] = noted
 
     def __contains__(self, name: object) -> bool:
         return name in self._noted
@@ -36,8 +51,15 @@ class Pushed:
 
     def take_written(self) -> dict[str, torch.Tensor]:
         """Removes the tensors that were written to since; returns the pushed values by name."""
-        return {
+        written = {
             name: values
             for name, (tensor, before, values) in self._noted.copy().items()
             if writes(tensor) != before and self._noted.pop(name, None) is not None
         }
+        if changed := [name for name, values in written.items() if values is None]:
+            logger.warning(
+                "the program has written to %s without pulling what it had added or pushed to a "
+                "slice there: only changed values are sent; push_state_dict stores all",
+                ", ".join(changed[:5]),
+            )
+        return {name: values for name, values in written.items() if values is not None}

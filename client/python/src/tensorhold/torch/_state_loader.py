@@ -137,6 +137,7 @@ class StateLoader:
             model._renew_pulls(model[name])
         self._read = None
         self._stored_state.forget()
+        self._exchange.edits.forget_states()
 
 
 def _order(groups: Iterable[Group]) -> list[int]:

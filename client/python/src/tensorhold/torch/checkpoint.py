@@ -421,7 +421,7 @@ def _plain(value: Any) -> Any:
     """
     if isinstance(value, (np.bool_, np.integer, np.floating)):  # such as a rate of np.cos
         value = value.item()
-    elif isinstance(value, TorchVersion):
+    elif isinstance(value, (TorchVersion, np.str_)):
         value = str(value)
     elif isinstance(value, torch.Size):
         value = tuple(value)

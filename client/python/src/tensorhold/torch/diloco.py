@@ -210,6 +210,9 @@ class DiLoCo:
         }
         held = {name for name, one in pushed.items() if self._tensors[name].cpu().equal(one)}
         self._pushed = {name: one for name, one in pushed.items() if name not in held}
+        for name, one in self._pushed.items() if self._pending is None else ():
+            if (now := self._tensors[name].detach().cpu()).shape == one.shape:  # as of a slice
+                self._received[name] = torch.where(now == one, one.float(), self._received[name])
         if tensors := {self._tensors[name] for name in held}:
             self._pulled(tensors.__contains__, self._worker.model)
 

@@ -260,7 +260,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 if self._made and self._module is None and name in edits.tensors:
                     edits.tensors[name] = tensor  # its values are an edit of its predecessor's
                 elif self._made:  # later than the others
-                    edits.watch(name, tensor)
+                    edits.adopt(name, tensor)
                 if self._overlap is not None:
                     self._overlap.watch(name)
         self._stored_state.extend()
