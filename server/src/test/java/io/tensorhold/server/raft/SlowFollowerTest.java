@@ -4,16 +4,35 @@ import static io.tensorhold.server.raft.SingleServerNode.until;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.server.raft.log.HeldTransactions;
+import io.tensorhold.server.raft.log.LogWriters;
 import io.tensorhold.server.shard.ShardState;
 import java.io.IOException;
 import java.nio.file.Path;
+import java.time.Duration;
+import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.server.RaftServer;
+import org.apache.ratis.server.raftlog.RaftLogBase;
+import org.apache.ratis.thirdparty.com.google.protobuf.ByteString;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 /** A follower logs entries faster than it applies them, as one that catches up does. */
 class SlowFollowerTest {
+  /** Ratis holds the lock while a message has more entries than its writer's queue takes. */
+  @Test
+  @Tag("long")
+  void payloadsAreWrittenWhileTheLogIsLocked(@TempDir Path directory) throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      RaftServer.Division member = nodes.node("b").member(0);
+      LogEntryProto first = LogWriters.entry(1, 100, ByteString.copyFrom(new byte[5000]));
+      try (var _ = ((RaftLogBase) member.getRaftLog()).writeLock()) {
+        assertThat(member.getStateMachine().data().write(first, null))
+            .succeedsWithin(Duration.ofSeconds(30));
+      }
+    }
+  }
+
   @Test
   @Tag("long")
   void entriesWaitInTheLogAndNotInRatisTransactions(@TempDir Path directory) throws IOException {

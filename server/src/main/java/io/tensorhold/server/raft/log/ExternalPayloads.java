@@ -88,11 +88,14 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
   /**
    * First index that may be read: what Ratis has in memory, and what its files still hold. Of a log
    * that a copy of the database has emptied, it is the next one.
+   *
+   * <p>It must not take the log's lock, as {@code getNextIndex} does: Ratis holds that while it
+   * waits for space in its writer's queue, and the writer waits for payloads.
    */
   private static long logStart(RaftServer server, RaftGroupId group, GroupLog files) {
     try {
       RaftLog entries = server.getDivision(group).getRaftLog();
-      long next = entries.getNextIndex();
+      long next = entries.getLastCommittedIndex() + 1;
       long start = entries.getStartIndex();
       return start == RaftLog.INVALID_LOG_INDEX && RatisSegment.list(files).isEmpty()
           ? next

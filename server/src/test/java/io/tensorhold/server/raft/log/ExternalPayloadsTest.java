@@ -16,8 +16,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
-import org.apache.ratis.proto.RaftProtos.StateMachineEntryProto;
-import org.apache.ratis.proto.RaftProtos.StateMachineLogEntryProto;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.RaftServer;
 import org.apache.ratis.server.raftlog.LogProtoUtils;
@@ -38,15 +36,7 @@ class ExternalPayloadsTest {
   @TempDir private Path group;
 
   private static LogEntryProto entry(long index) {
-    return LogEntryProto.newBuilder()
-        .setTerm(1)
-        .setIndex(index)
-        .setStateMachineLogEntry(
-            StateMachineLogEntryProto.newBuilder()
-                .setLogData(PayloadReference.to(PAYLOAD).toByteString())
-                .setStateMachineEntry(
-                    StateMachineEntryProto.newBuilder().setStateMachineData(PAYLOAD)))
-        .build();
+    return LogWriters.entry(1, index, PAYLOAD);
   }
 
   /** The transaction that Ratis starts to apply an entry of its log. */
