@@ -280,6 +280,11 @@ public record DataFiles(Path directory) {
       return directory.resolve("EMPTIED");
     }
 
+    /** The members that go with a copy of the database, from its download until it is opened. */
+    public Path membersOfCopy() {
+      return directory.resolve("MEMBERS");
+    }
+
     /** There if the log is quarantined because its database could not be opened. */
     public Path unopened() {
       return directory.resolve("UNOPENED");

@@ -47,6 +47,7 @@ import org.slf4j.LoggerFactory;
 final class ReplicaRepair implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ReplicaRepair.class);
   private static final long PERIOD_MILLIS = 500;
+  private static final int MEMBER_ATTEMPTS = 3;
   private static final long HAND_OVER_MILLIS = 2000;
 
   /** Time after which a leader that can't apply entries gives way to other replicas. */
@@ -85,6 +86,9 @@ final class ReplicaRepair implements AutoCloseable {
 
   /** The last leader of each shard that was known as its group stopped here. */
   private final Map<ShardReplica, String> leaders = new ConcurrentHashMap<>();
+
+  /** How many copies in a row have come without the members of their group. */
+  private final Map<ShardReplica, Integer> unknownMembers = new ConcurrentHashMap<>();
 
   /** The last message about each shard that can't be repaired yet. */
   private final Map<ShardReplica, String> messages = new ConcurrentHashMap<>();
@@ -239,6 +243,7 @@ final class ReplicaRepair implements AutoCloseable {
     try {
       TermIndex database = machine.inspect(logs.firstIndex(shard.group()));
       logs.fitTo(shard.group(), database);
+      MembershipFile.adoptKept(logs.of(shard.group()));
       PayloadRecovery.run(logs.of(shard.group()), database.getIndex());
       return true;
     } catch (StoreException e) {
@@ -421,14 +426,12 @@ final class ReplicaRepair implements AutoCloseable {
     if (!keepsShard) {
       stop(shard);
     }
-    String peer;
     try {
-      peer =
-          fetch(
-              shard,
-              leaderFirst(peers, leaders.get(shard)),
-              Math.max(0, logs.firstIndex(shard.group()) - 1),
-              keepsShard || shard.stateMachine().isUnreadable());
+      fetch(
+          shard,
+          leaderFirst(peers, leaders.get(shard)),
+          Math.max(0, logs.firstIndex(shard.group()) - 1),
+          keepsShard || shard.stateMachine().isUnreadable());
     } catch (IOException e) {
       if (!shard.stateMachine().isUnreadable()) {
         throw e;
@@ -436,13 +439,12 @@ final class ReplicaRepair implements AutoCloseable {
       // The others may have lost their disks at the same time. Most of this one can be read.
       warn(shard, "shard %d goes on with what can be read of it: ".formatted(shard.shard()) + e, e);
       stop(shard);
-      resume(shard, null);
+      resume(shard);
       return;
     }
-    MembershipFile members = membersAt(shard, peer);
     stop(shard);
     shard.stateMachine().replaceDatabase();
-    resume(shard, members);
+    resume(shard);
     if (!isDamaged(shard)) {
       shard.stateMachine().deleteSpares(); // the former log may be what has filled the disk
       messages.remove(shard);
@@ -468,22 +470,13 @@ final class ReplicaRepair implements AutoCloseable {
     return List.copyOf(peers);
   }
 
-  /**
-   * Opens the database with a new state machine, and restarts the group.
-   *
-   * @param members of the group, from the server that provided the snapshot; null to keep them
-   */
-  private void resume(ShardReplica shard, @Nullable MembershipFile members) throws IOException {
+  /** Opens the database with a new state machine, and restarts the group. */
+  private void resume(ShardReplica shard) throws IOException {
     ShardStateMachine machine = shard.newStateMachine();
     stopped.add(shard);
     try {
-      if (open(machine, shard)) {
-        if (members != null) {
-          members.adopt(logs.of(shard.group()));
-        }
-        if (logs.isQuarantined(shard.group())) {
-          logs.release(shard.group());
-        }
+      if (open(machine, shard) && logs.isQuarantined(shard.group())) {
+        logs.release(shard.group());
       }
     } catch (IOException | RuntimeException e) {
       machine.close();
@@ -509,18 +502,27 @@ final class ReplicaRepair implements AutoCloseable {
     if (alone || !diskFull.getAsBoolean()) {
       log.warn("the group of shard {} has ended, and is restarted", shard.shard());
       logs.recover(shard.group());
-      resume(shard, null);
+      resume(shard);
     }
   }
 
-  /** The group's members as a peer has them; null if it can't say, as older versions can't. */
-  private @Nullable MembershipFile membersAt(ShardReplica shard, String peer) {
+  /**
+   * Stores the group's members as a peer has them. A failure repeats the repair, but not for ever:
+   * older versions can't say.
+   */
+  private void keepMembers(ShardReplica shard, String peer) throws IOException {
+    MembershipFile members;
     try {
-      return fetcher.members(shard.shard(), peer);
+      members = fetcher.members(shard.shard(), peer);
     } catch (IOException e) {
+      if (unknownMembers.merge(shard, 1, Integer::sum) % MEMBER_ATTEMPTS != 0) {
+        throw e;
+      }
       log.warn("shard {} keeps the members that it has: {}", shard.shard(), e.getMessage());
-      return null;
+      return;
     }
+    unknownMembers.remove(shard);
+    members.keepForCopy(logs.of(shard.group()));
   }
 
   private void stop(ShardReplica shard) throws IOException {
@@ -555,22 +557,22 @@ final class ReplicaRepair implements AutoCloseable {
   }
 
   /**
-   * Fetches a snapshot from the first peer that has one; the peer.
+   * Fetches a snapshot from the first peer that has one.
    *
    * @param keepsDatabase whether the database stays even if the disk has no space for both
    */
-  private String fetch(ShardReplica shard, List<String> peers, long minIndex, boolean keepsDatabase)
+  private void fetch(ShardReplica shard, List<String> peers, long minIndex, boolean keepsDatabase)
       throws IOException {
     IOException failure = new IOException("no other replica");
     for (String peer : peers) {
       try {
         DataFiles.Replica files = shard.stateMachine().files();
         if (keepsDatabase) {
-          fetcher.fetch(shard.shard(), files, peer, minIndex);
+          fetcher.fetch(shard.shard(), files, peer, minIndex, () -> keepMembers(shard, peer));
         } else {
-          fetcher.replace(shard.shard(), files, peer, minIndex);
+          fetcher.replace(shard.shard(), files, peer, minIndex, () -> keepMembers(shard, peer));
         }
-        return peer;
+        return;
       } catch (IOException e) {
         failure = e;
       }

@@ -50,6 +50,39 @@ class LeaderlessRepairTest {
   }
 
   @Test
+  void copyThatIsOpenedAtAStartBringsItsMembers() throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      nodes.stop("c");
+      nodes.join("d");
+      List<String> later = List.of("a", "c", "d");
+      CatalogCommand.Builder place = CatalogCommand.newBuilder();
+      place.getPlaceBuilder().addAllReplicas(ALL).addShardsBuilder().addAllServers(later);
+      nodes.node("a").catalog().append(place.build()).join();
+      until(
+          "another voter",
+          () -> {
+            var _ = nodes.node("a").align(any -> true, any -> true);
+            return nodes.node("a").shard(0).members().equals(later);
+          });
+      nodes.node("a").shard(0).append(Tensors.register()).join();
+      DataFiles.Replica files = new DataFiles(directory.resolve("c")).shard(0);
+      Files.writeString(files.database().resolve("CURRENT"), "MANIFEST-999999\n");
+      Files.createFile(files.receiving());
+      nodes.start("c");
+      FileUtil.delete(files.staging());
+      Files.createFile(files.staging()); // this process can't open the copy
+      Files.delete(files.receiving());
+      until("the copy", () -> Files.exists(files.received()));
+      nodes.stop("c");
+      Files.delete(files.staging());
+
+      ClusterNode repaired = nodes.start("c");
+
+      until("its members", () -> repaired.shard(0).members().equals(later));
+    }
+  }
+
+  @Test
   void databasesThatWereAwayAtOneStartAreOpenedAtTheNext() throws IOException {
     try (LocalNodes nodes = new LocalNodes(directory)) {
       long last = write(nodes, 1);

@@ -38,11 +38,31 @@ public final class MembershipFile {
             .toByteArray());
   }
 
+  /** Stores it for {@link #adoptKept}, if it is later than a log's own. */
+  public void keepForCopy(GroupLog log) throws IOException {
+    if (Files.exists(log.directory()) && bytes.length > 0 && isLaterThan(log)) {
+      FileUtil.replace(log.membersOfCopy(), out -> out.write(bytes));
+    }
+  }
+
+  /** Adopts the members that were kept for a copy, once the log fits the database. */
+  public static void adoptKept(GroupLog log) throws IOException {
+    if (!Files.notExists(log.membersOfCopy())) {
+      new MembershipFile(Files.readAllBytes(log.membersOfCopy())).adopt(log);
+      Files.delete(log.membersOfCopy());
+    }
+  }
+
+  private boolean isLaterThan(GroupLog log) throws IOException {
+    byte[] own = read(log);
+    return own.length == 0 || index(bytes) > index(own);
+  }
+
   /**
    * Replaces the file of a log without entries, if this one is later; entries would have later
    * members.
    */
-  public void adopt(GroupLog log) throws IOException {
+  void adopt(GroupLog log) throws IOException {
     if (RatisSegment.list(log).isEmpty()) {
       write(log);
     }
@@ -50,8 +70,7 @@ public final class MembershipFile {
 
   /** Replaces the file of a log if this one is later, or if a full disk has left that one empty. */
   public void write(GroupLog log) throws IOException {
-    byte[] own = read(log);
-    if (own.length == 0 || index(bytes) > index(own)) {
+    if (isLaterThan(log)) {
       FileUtil.replace(log.members(), out -> out.write(bytes));
     }
   }

@@ -1,6 +1,7 @@
 package io.tensorhold.server.raft.ratis;
 
 import io.tensorhold.server.base.FileUtil;
+import io.tensorhold.server.raft.log.Truncations;
 import io.tensorhold.server.raft.statemachine.ReplicaStateMachine;
 import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import java.io.IOException;
@@ -77,7 +78,10 @@ public final class VoteSync implements GrpcServices.Customizer, ServerIntercepto
           && machine.hasFailedLog()) {
         throw new IOException("the log could not be written");
       }
-      long written = member.getRaftLog().getFlushIndex();
+      long written =
+          member.getStateMachine().data() instanceof Truncations truncations
+              ? truncations.lastWritten(member.getRaftLog())
+              : member.getRaftLog().getFlushIndex();
       if (member.getStateMachine() instanceof ShardStateMachine shard) {
         shard.beforeAcknowledging(written);
       }

@@ -83,6 +83,11 @@ public final class SnapshotFetcher implements AutoCloseable {
       Executors.newSingleThreadExecutor(
           Thread.ofPlatform().name("fetch-catalog").daemon().factory());
 
+  /** What has to be on disk before a downloaded copy counts as received. */
+  public interface Preparation {
+    void run() throws IOException;
+  }
+
   /** A fetcher to a disk that has space for everything. */
   public SnapshotFetcher(
       PeerReplicas peers, Function<String, @Nullable String> addressOf, Duration stallTimeout) {
@@ -156,7 +161,8 @@ public final class SnapshotFetcher implements AutoCloseable {
             () -> {
               try {
                 scope.enter();
-                return fetch(shard, files, serverId, address(serverId, fallback), minIndex, false);
+                return fetch(
+                    shard, files, serverId, address(serverId, fallback), minIndex, false, () -> {});
               } catch (IOException e) {
                 throw new UncheckedIOException(e.getMessage(), e);
               } finally {
@@ -194,18 +200,20 @@ public final class SnapshotFetcher implements AutoCloseable {
    * @return the last entry that it holds
    * @throws IOException if the transfer breaks; call again to resume
    */
-  public TermIndex fetch(int shard, DataFiles.Replica files, String serverId, long minIndex)
+  public TermIndex fetch(
+      int shard, DataFiles.Replica files, String serverId, long minIndex, Preparation before)
       throws IOException {
-    return fetch(shard, files, serverId, address(serverId, ""), minIndex, false);
+    return fetch(shard, files, serverId, address(serverId, ""), minIndex, false, before);
   }
 
   /**
    * The same for a replica whose database is closed and no longer needed: it is deleted first if
    * the disk has no space for both.
    */
-  public TermIndex replace(int shard, DataFiles.Replica files, String serverId, long minIndex)
+  public TermIndex replace(
+      int shard, DataFiles.Replica files, String serverId, long minIndex, Preparation before)
       throws IOException {
-    return fetch(shard, files, serverId, address(serverId, ""), minIndex, true);
+    return fetch(shard, files, serverId, address(serverId, ""), minIndex, true, before);
   }
 
   private TermIndex fetch(
@@ -214,7 +222,8 @@ public final class SnapshotFetcher implements AutoCloseable {
       String serverId,
       String address,
       long minIndex,
-      boolean replaces)
+      boolean replaces,
+      Preparation preparation)
       throws IOException {
     Lock turn = turns.computeIfAbsent(shard, _ -> new ReentrantLock());
     try {
@@ -224,7 +233,7 @@ public final class SnapshotFetcher implements AutoCloseable {
       throw new IOException("interrupted while another fetch was under way", e);
     }
     try {
-      return transfer(shard, files, serverId, address, minIndex, replaces);
+      return transfer(shard, files, serverId, address, minIndex, replaces, preparation);
     } finally {
       ended.put(shard, System.nanoTime());
       turn.unlock();
@@ -262,7 +271,8 @@ public final class SnapshotFetcher implements AutoCloseable {
       String serverId,
       String address,
       long minIndex,
-      boolean replaces)
+      boolean replaces,
+      Preparation preparation)
       throws IOException {
     space.requireFor(shard, replaces);
     String begun = stuck.contains(shard) ? "" : begun(files, serverId);
@@ -308,6 +318,7 @@ public final class SnapshotFetcher implements AutoCloseable {
       }
     }
     FileUtil.force(directory);
+    preparation.run();
     Files.move(directory, files.received());
     FileUtil.delete(files.receiving());
     FileUtil.force(files.directory());

@@ -68,7 +68,7 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   }
 
   @Override
-  public DataApi data() {
+  DataApi logFiles() {
     return log;
   }
 

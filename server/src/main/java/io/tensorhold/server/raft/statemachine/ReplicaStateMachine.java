@@ -4,6 +4,7 @@ import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.raft.log.MembershipFile;
 import io.tensorhold.server.raft.log.SafeFlush;
+import io.tensorhold.server.raft.log.Truncations;
 import io.tensorhold.server.raft.log.WriteBuffer;
 import io.tensorhold.server.raft.snapshot.ApiAddress;
 import io.tensorhold.server.raft.snapshot.FetchScope;
@@ -62,6 +63,7 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
   private final SnapshotFetcher fetcher;
   private final FetchScope fetches = new FetchScope();
   private final LeasedSnapshots snapshots;
+  private final Truncations truncations;
 
   private final CompletableFuture<Void> logFailure = new CompletableFuture<>();
 
@@ -79,6 +81,7 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
   ReplicaStateMachine(int shard, DataFiles.Replica files, SnapshotFetcher fetcher) {
     this.shard = shard;
     this.files = files;
+    this.truncations = new Truncations(this::logFiles);
     this.fetcher = fetcher;
     this.snapshots = new LeasedSnapshots(files, this::writeSnapshot, System::nanoTime);
   }
@@ -139,6 +142,14 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
     return own != null && own.getInfo().getLifeCycleState().isClosingOrClosed();
   }
 
+  /** What is written and synced with the log's entries. */
+  abstract DataApi logFiles();
+
+  @Override
+  public final Truncations data() {
+    return truncations;
+  }
+
   /** Opens the replica of a group that starts, whose log is in a directory. */
   abstract void start(RaftServer server, RaftGroupId group, Path logFiles) throws IOException;
 
@@ -149,7 +160,7 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
   @Override
   public void notifyLogFailed(Throwable cause, @Nullable LogEntryProto entry) {
     RaftServer.Division own = Objects.requireNonNull(member);
-    boolean stored = entry != null && entry.getIndex() <= own.getRaftLog().getFlushIndex();
+    boolean stored = entry != null && entry.getIndex() <= truncations.lastWritten(own.getRaftLog());
     if (!stored && !logFailure.isDone()) {
       WriteBuffer.discard(own); // first: the failure has the log closed
       logFailure.complete(null);

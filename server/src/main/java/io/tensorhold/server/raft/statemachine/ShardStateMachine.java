@@ -299,7 +299,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   }
 
   @Override
-  public DataApi data() {
+  DataApi logFiles() {
     return payloads;
   }
 

@@ -7,6 +7,7 @@ import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.raft.log.GroupLogs;
+import io.tensorhold.server.raft.log.Truncations;
 import java.io.IOException;
 import java.lang.reflect.Proxy;
 import java.nio.file.Files;
@@ -23,6 +24,7 @@ import org.apache.ratis.protocol.RaftPeerId;
 import org.apache.ratis.server.RaftServer;
 import org.apache.ratis.server.raftlog.segmented.SegmentedRaftLog;
 import org.apache.ratis.server.storage.RaftStorage;
+import org.apache.ratis.statemachine.StateMachine.DataApi;
 import org.apache.ratis.statemachine.impl.BaseStateMachine;
 import org.apache.ratis.util.SizeInBytes;
 import org.junit.jupiter.api.AfterEach;
@@ -43,6 +45,25 @@ class LogTruncationTest {
 
   /** Completes when Ratis closes the group. */
   private final CompletableFuture<Void> closed = new CompletableFuture<>();
+
+  /** The log's writer waits for it before it acknowledges entries. */
+  private volatile CompletableFuture<Void> disk = CompletableFuture.completedFuture(null);
+
+  private final DataApi slowFiles =
+      new DataApi() {
+        @Override
+        public CompletableFuture<Void> flush(long index) {
+          return disk;
+        }
+      };
+  private final Truncations truncations = new Truncations(() -> slowFiles);
+  private final BaseStateMachine machine =
+      new BaseStateMachine() {
+        @Override
+        public DataApi data() {
+          return truncations;
+        }
+      };
 
   @BeforeEach
   @Timeout(60)
@@ -74,13 +95,14 @@ class LogTruncationTest {
                 (_, method, _) ->
                     switch (method.getName()) {
                       case "close" -> closed.complete(null);
-                      case "getStateMachine" -> new BaseStateMachine();
+                      case "getStateMachine" -> machine;
                       default -> null;
                     });
     log =
         SegmentedRaftLog.newBuilder()
             .setMemberId(RaftGroupMemberId.valueOf(RaftPeerId.valueOf("a"), RaftGroupId.randomId()))
             .setServer(group)
+            .setStateMachine(machine)
             .setStorage(storage)
             .setProperties(new RaftProperties())
             .build();
@@ -93,13 +115,16 @@ class LogTruncationTest {
   }
 
   private void append(long term, long index) {
-    log.appendEntry(
-            LogEntryProto.newBuilder()
-                .setTerm(term)
-                .setIndex(index)
-                .setStateMachineLogEntry(StateMachineLogEntryProto.getDefaultInstance())
-                .build())
-        .join();
+    beginAppend(term, index).join();
+  }
+
+  private CompletableFuture<Long> beginAppend(long term, long index) {
+    return log.appendEntry(
+        LogEntryProto.newBuilder()
+            .setTerm(term)
+            .setIndex(index)
+            .setStateMachineLogEntry(StateMachineLogEntryProto.getDefaultInstance())
+            .build());
   }
 
   private void truncate(long index) {
@@ -131,6 +156,24 @@ class LogTruncationTest {
     assertThat(closed).isNotDone();
     assertThat(segments()).containsExactly("log_0-2", "log_inprogress_3");
     assertThat(log.getLastEntryTermIndex().getTerm()).isEqualTo(5);
+  }
+
+  @Test
+  void discardedEntriesDoNotCountAsWrittenWhileTheDiskStalls() {
+    disk = new CompletableFuture<>();
+    var _ = beginAppend(3, 15);
+    while (disk.getNumberOfDependents() == 0) {
+      Thread.yield();
+    }
+    var _ = log.truncate(12);
+    CompletableFuture<Long> replaced = beginAppend(4, 12);
+    List<Long> stalled = List.of(log.getFlushIndex(), truncations.lastWritten(log));
+    disk.complete(null);
+    replaced.join();
+    append(4, 13);
+
+    assertThat(stalled).containsExactly(14L, 11L);
+    assertThat(truncations.lastWritten(log)).isEqualTo(13);
   }
 
   /** A gap would be taken for that of a purge, and the segments before it for obsolete. */
