@@ -47,7 +47,6 @@ import org.slf4j.LoggerFactory;
 final class ReplicaRepair implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ReplicaRepair.class);
   private static final long PERIOD_MILLIS = 500;
-  private static final int MEMBER_ATTEMPTS = 3;
   private static final long HAND_OVER_MILLIS = 2000;
 
   /** Time after which a leader that can't apply entries gives way to other replicas. */
@@ -86,9 +85,6 @@ final class ReplicaRepair implements AutoCloseable {
 
   /** The last leader of each shard that was known as its group stopped here. */
   private final Map<ShardReplica, String> leaders = new ConcurrentHashMap<>();
-
-  /** How many copies in a row have come without the members of their group. */
-  private final Map<ShardReplica, Integer> unknownMembers = new ConcurrentHashMap<>();
 
   /** The last message about each shard that can't be repaired yet. */
   private final Map<ShardReplica, String> messages = new ConcurrentHashMap<>();
@@ -506,23 +502,25 @@ final class ReplicaRepair implements AutoCloseable {
     }
   }
 
-  /**
-   * Stores the group's members as a peer has them. A failure repeats the repair, but not for ever:
-   * older versions can't say.
-   */
-  private void keepMembers(ShardReplica shard, String peer) throws IOException {
-    MembershipFile members;
-    try {
-      members = fetcher.members(shard.shard(), peer);
-    } catch (IOException e) {
-      if (unknownMembers.merge(shard, 1, Integer::sum) % MEMBER_ATTEMPTS != 0) {
-        throw e;
+  /** Stores the group's members as the source of a copy has them, or else as another peer does. */
+  private void keepMembers(ShardReplica shard, String source) throws IOException {
+    List<String> asked = new ArrayList<>(List.of(source));
+    asked.addAll(leaderFirst(peersOf(shard), source));
+    for (String peer : asked) {
+      MembershipFile members;
+      try {
+        members = fetcher.members(shard.shard(), peer).checked();
+      } catch (IOException e) { // older versions can't say
+        log.warn("server {} names no members of shard {}: {}", peer, shard.shard(), e.getMessage());
+        LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(PERIOD_MILLIS));
+        continue;
       }
-      log.warn("shard {} keeps the members that it has: {}", shard.shard(), e.getMessage());
+      members.keepForCopy(logs.of(shard.group()));
       return;
     }
-    unknownMembers.remove(shard);
-    members.keepForCopy(logs.of(shard.group()));
+    if (Thread.currentThread().isInterrupted()) {
+      throw new IOException("the server stops");
+    }
   }
 
   private void stop(ShardReplica shard) throws IOException {

@@ -38,9 +38,9 @@ public final class MembershipFile {
             .toByteArray());
   }
 
-  /** Stores it for {@link #adoptKept}, if it is later than a log's own. */
+  /** Stores it for {@link #adoptKept}. */
   public void keepForCopy(GroupLog log) throws IOException {
-    if (Files.exists(log.directory()) && bytes.length > 0 && isLaterThan(log)) {
+    if (Files.exists(log.directory())) {
       FileUtil.replace(log.membersOfCopy(), out -> out.write(bytes));
     }
   }
@@ -53,9 +53,10 @@ public final class MembershipFile {
     }
   }
 
-  private boolean isLaterThan(GroupLog log) throws IOException {
-    byte[] own = read(log);
-    return own.length == 0 || index(bytes) > index(own);
+  /** Itself, if it names members. */
+  public MembershipFile checked() throws IOException {
+    var _ = index(bytes);
+    return this;
   }
 
   /**
@@ -70,7 +71,8 @@ public final class MembershipFile {
 
   /** Replaces the file of a log if this one is later, or if a full disk has left that one empty. */
   public void write(GroupLog log) throws IOException {
-    if (isLaterThan(log)) {
+    byte[] own = read(log);
+    if (own.length == 0 || index(bytes) > index(own)) {
       FileUtil.replace(log.members(), out -> out.write(bytes));
     }
   }

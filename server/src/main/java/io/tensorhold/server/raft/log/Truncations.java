@@ -48,11 +48,14 @@ public final class Truncations implements DataApi {
   public long lastWritten(RaftLog log) {
     long last = Long.MAX_VALUE;
     for (Truncation one : pending) { // first: the flush index is right once they are gone
-      if (one.from > log.getSnapshotIndex()) { // a snapshot empties the writer's queue
-        last = Math.min(last, one.from - 1);
-      }
+      last = Math.min(last, one.from - 1);
     }
     return Math.min(last, log.getFlushIndex());
+  }
+
+  /** Forgets them all: Ratis empties its writer's queue when it installs a snapshot. */
+  public void clear() {
+    pending.clear();
   }
 
   @Override

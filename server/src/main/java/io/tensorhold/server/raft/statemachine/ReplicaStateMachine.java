@@ -298,6 +298,7 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
    */
   @Override
   public void reinitialize() throws IOException {
+    truncations.clear();
     TermIndex expected = received;
     received = null;
     reload();
