@@ -47,6 +47,8 @@ def test_a_loaded_state_leaves_a_push(client, name, net, worker, way, added):
     if added == "after":
         optimizer.add_param_group({"params": [net.bias]})
     saved = torch.optim.SGD([{"params": [one]} for one in net.parameters()]).state_dict()
+    if way != "whole":
+        net.bias.detach().clamp_(-1, 1)
     optimizer.load_state_dict(saved)
     worker.close()
     assert client.pull(name)["bias"].tolist() == [5, 0]
@@ -74,6 +76,15 @@ def test_a_diloco_does_not_send_pushed_elements_again(client, name, net, worker,
         push(client, name, way)
     worker.close()
     assert client.pull(name)["bias"].tolist() == [5, 1]
+
+
+def test_a_diloco_knows_pushed_values_after_an_addition(client, name, net, worker):
+    DiLoCo(net, torch.optim.SGD(net.parameters()), worker, 2)
+    push(client, name, "whole")
+    push(client, name, "add")
+    net.bias.data[0] = 5
+    worker.close()
+    assert client.pull(name)["bias"].tolist() == [10, 0]
 
 
 def test_a_loaded_state_is_that_of_all_optimizers(client, name, net):

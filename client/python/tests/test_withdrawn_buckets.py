@@ -57,14 +57,18 @@ def test_a_refused_bucket_withdraws_those_that_wait(client, name, ranks, caplog)
     assert "earlier attempt" not in caplog.text
 
 
-def test_a_nan_during_backward_withdraws_the_buckets_that_wait(client, name, ranks):
+@pytest.mark.parametrize("skipped", [False, True])
+def test_a_nan_during_backward_withdraws_the_buckets_that_wait(client, name, ranks, skipped):
     first, second = ranks
     u, v = (torch.zeros(1, requires_grad=True) for _ in "uv")
     optimizer = RemoteOptimizer([("v", v), ("u", u)], first, overlap=True, bucket_bytes=4)
     (1000 * u + torch.nan * v).backward()
     until(lambda: waiting(first))
-    with pytest.raises(InvalidError, match="NONFINITE"):
-        optimizer.step()
+    if skipped:
+        optimizer.zero_grad()
+    else:
+        with pytest.raises(InvalidError, match="NONFINITE"):
+            optimizer.step()
     other = begin(second, 0)
     until(lambda: waiting(second) or client.pull(name)["u"].any())
     complete_both(ranks, other)

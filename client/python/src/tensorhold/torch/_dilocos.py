@@ -77,6 +77,11 @@ class DiLoCos:
                     assigned = table.checked_keys(keys.cpu().numpy())
                     worker.core._kept.forget_assigned(name, assigned, tried=not pending)
 
+    def changed(self, values: Mapping[str, torch.Tensor]) -> None:
+        """The same for the model's values after a push that adds, or has a slice."""
+        for one in self.all:
+            one._note_changed(values)
+
     def abandon(self, names: Set[str]) -> None:
         """Ends those that train any of these tensors, for another worker."""
         for one in self.all:

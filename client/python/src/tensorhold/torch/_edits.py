@@ -99,7 +99,7 @@ class Outer(Protocol):
 
     def pulled(self, filled: Filled, through: Model) -> None: ...
 
-    def pushed(self, values: Mapping[str, torch.Tensor]) -> None: ...
+    def changed(self, values: Mapping[str, torch.Tensor]) -> None: ...
 
 
 class Edits:
@@ -456,7 +456,7 @@ class Edits:
                 pushed.note_changed(name, held[name])
         if self.diloco is not None and (outer := [one for one in names if one in self.diloco]):
             stored = await self._stored(outer)
-            self.diloco.pushed({name: torch.from_numpy(one) for name, one in stored.items()})
+            self.diloco.changed({name: torch.from_numpy(one) for name, one in stored.items()})
 
     async def _stored(self, names: Iterable[str]) -> dict[str, Array]:
         model, client = self._core.model, aio.AsyncClient(self._core.cluster, aio.ROOM)

@@ -171,8 +171,7 @@ class Overlap:
             return False
         try:
             if self._refused is not None:
-                if self._sent:  # before other ranks complete what has left
-                    exchange.worker._loop.run(exchange.worker.core._withdraw())
+                self._withdraw()
                 raise self._refused
             self._check()
             self._warn_of_gradients()
@@ -238,7 +237,14 @@ class Overlap:
                 "zero_grad() after backward: gradients have left already; call step() first, "
                 "or use overlap=False to leave out a batch",
             )
+        self._withdraw()
         self._free()
+
+    def _withdraw(self) -> None:
+        """Takes back the buckets that have left, before other ranks complete them."""
+        worker = self._exchange.worker
+        if self._sent and self._step is worker.core._begun:
+            worker._loop.run(worker.core._withdraw())
 
     def _free(self) -> None:
         """Clears `.grad` where gradients are gone, for the next backward pass."""

@@ -51,15 +51,17 @@ class Pushed:
 
     def take_written(self) -> dict[str, torch.Tensor]:
         """Removes the tensors that were written to since; returns the pushed values by name."""
-        written = {
-            name: values
-            for name, (tensor, before, values) in self._noted.copy().items()
-            if writes(tensor) != before and self._noted.pop(name, None) is not None
-        }
-        if changed := [name for name, values in written.items() if values is None]:
+        written = {}
+        for name, (tensor, before, values) in self._noted.copy().items():
+            if writes(tensor) == before or self._noted.pop(name, None) is None:
+                continue
+            if values is not None:
+                written[name] = values
+                continue
+            self._watch(name, tensor, None)  # the store's other elements are newer still
             logger.warning(
                 "the program has written to %s without pulling what it had added or pushed to a "
                 "slice there: only changed values are sent; push_state_dict stores all",
-                ", ".join(changed[:5]),
+                name,
             )
-        return {name: values for name, values in written.items() if values is not None}
+        return written

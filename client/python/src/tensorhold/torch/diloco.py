@@ -159,6 +159,7 @@ class DiLoCo:
         self._unsent_steps = self._unsent_samples = 0
         self._pushed: dict[str, torch.Tensor] = {}
         """Values that the program has pushed since the last step, and that the tensors lack."""
+        self._changed: dict[str, torch.Tensor] = {}
         if self._worker.model.consistency == "quorum":
             self._pull_unseen()
         self._parts.add(self)
@@ -203,6 +204,7 @@ class DiLoCo:
 
     def _note_pushed(self, values: Mapping[str, torch.Tensor]) -> None:
         """Has the inner steps begin anew at pushed values that the tensors have, now or later."""
+        self._changed = {name: one for name, one in self._changed.items() if name not in values}
         pushed = self._pushed | {
             name: values[name].detach().to("cpu", one.dtype, copy=True)
             for name, one in self._tensors.items()
@@ -210,17 +212,28 @@ class DiLoCo:
         }
         held = {name for name, one in pushed.items() if self._tensors[name].cpu().equal(one)}
         self._pushed = {name: one for name, one in pushed.items() if name not in held}
-        for name, one in self._pushed.items() if self._pending is None else ():
-            if (now := self._tensors[name].detach().cpu()).shape == one.shape:  # as of a slice
-                self._received[name] = torch.where(now == one, one.float(), self._received[name])
+        self._receive_equal(self._pushed)
         if tensors := {self._tensors[name] for name in held}:
             self._pulled(tensors.__contains__, self._worker.model)
+
+    def _note_changed(self, values: Mapping[str, torch.Tensor]) -> None:
+        """The same for the model's values after a push that adds, or has a slice."""
+        self._changed |= {name: values[name] for name in values.keys() & self._tensors.keys()}
+        self._receive_equal(self._changed)
+
+    def _receive_equal(self, stored: Mapping[str, torch.Tensor]) -> None:
+        """Keeps the elements in which tensors have the model's values from being sent."""
+        for name, one in stored.items() if self._pending is None else ():
+            if (now := self._tensors[name].detach().cpu()).shape == one.shape:
+                self._received[name] = now.float().where(now == one.to(now), self._received[name])
 
     def _settle_pushed(self) -> None:
         """Before a step: tensors that lack pushed values still have their changes added to them."""
         if self._pushed:
             self._note_pushed({})
             self._pushed = {}
+        self._receive_equal(self._changed)
+        self._changed = {}
         if (buffers := Edits.of(self._worker).buffers) and buffers.viewed:
             buffers.warn_of_version_in_round()
 
