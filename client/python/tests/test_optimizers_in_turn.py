@@ -120,3 +120,20 @@ def test_a_diloco_takes_a_thawed_layer_from_another_one(client, name):
         lower(10, whole)
     stored = {key: one.item() for key, one in client.pull(name).items()}
     assert stored == {"0.weight": -11, "1.weight": -10}
+
+
+@pytest.mark.parametrize("other", ["diloco", "part", "whole", "closed"])
+def test_backward_sends_nothing_while_the_worker_has_another_optimizer(client, name, other):
+    net = torch.nn.Linear(1, 1)
+    create_from_module(client, name, net, optimizer=torch.optim.SGD(net.parameters()))
+    with client.join(name, 0) as worker:
+        if other == "diloco":
+            earlier = DiLoCo([net.weight], torch.optim.SGD([net.weight]), worker, 2)
+        else:
+            earlier = RemoteOptimizer([net.bias] if other == "part" else net, worker)
+        if other == "closed":
+            earlier.close()
+        later = RemoteOptimizer([net.bias] if other == "diloco" else net, worker, overlap=True)
+        net(torch.ones(1)).backward()
+        assert (type(net.bias.grad) is torch.Tensor) == (other != "closed")
+        later.step()

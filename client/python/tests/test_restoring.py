@@ -10,7 +10,7 @@ import torch
 from test_habits import BSP, PLAIN, assert_stored, momentum, network, train
 from torch.distributed import checkpoint as dcp
 
-from tensorhold import TableSpec
+from tensorhold import GradientCodec, TableSpec
 from tensorhold.torch import (
     DiLoCo,
     RemoteEmbedding,
@@ -241,3 +241,18 @@ def test_a_copy_of_the_latest_state_undoes_steps_of_others(client, name, loaded)
         else:
             optimizer.load_state_dict(copy.deepcopy(state) if loaded == "copy" else state)
     assert client.pull(name)["0"] == (0 if loaded == "copy" else -1)
+
+
+def test_a_loaded_state_drops_the_error_feedback_of_later_steps(client, name):
+    net = torch.nn.ParameterList([torch.zeros(2)])
+    create_from_module(client, name, net, optimizer=PLAIN)
+    with client.join(name, 0) as worker:
+        worker.encode_gradients(GradientCodec("topk", fraction=0.5))
+        optimizer = RemoteOptimizer(net, worker)
+        weights, state = copy.deepcopy((net.state_dict(), optimizer.state_dict()))
+        for gradient in [900.0, 800.0], [1.0, 0.0]:
+            net.load_state_dict(weights)
+            optimizer.load_state_dict(state)
+            net[0].grad = torch.tensor(gradient)
+            optimizer.step()
+    assert client.pull(name)["0"].tolist() == [-1, 0]

@@ -84,6 +84,11 @@ class Encoder:
         self._before.clear()
         self._counted.clear()
 
+    def _forget(self, parameter: Parameter) -> None:
+        """Drops what was left out of steps that are undone."""
+        self.residuals.pop(parameter.id, None)
+        self._before.pop(parameter.id, None)
+
     def _count(self, blocks: Iterable[BlockPart]) -> None:
         """Has blocks of a failed attempt count, which shards may have applied.
 

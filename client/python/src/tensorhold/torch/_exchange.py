@@ -80,6 +80,8 @@ class Exchange:
         """Names of the tensors of the present step, in the order in which they are sent."""
         self.keeps_gradients = False
         """Whether gradients stay in `.grad` when their step is made."""
+        self.closed = False
+        """Whether its optimizer was closed, and has made no step since."""
         self._bucket_bytes, self._dtype = bucket_bytes, dtype
         self._updated: dict[str, torch.Tensor] = {}
         self._spare: dict[str, torch.Tensor] = {}
@@ -100,17 +102,17 @@ class Exchange:
     def is_alone(self) -> bool:
         """Whether a backward pass can only be meant for its step, which may then begin early.
 
-        A worker has one step at a time, so another optimizer's would break it off. One that was
-        replaced, or whose worker is closed, may live on in a schedule or a notebook's results.
+        A worker has one step at a time, so another optimizer's would break it off. One that is
+        closed, or whose worker is, may live on in a schedule or a notebook's results.
         """
-        if self.in_diloco():
+        if self.edits.diloco is not None and self.edits.diloco.tensors():
             return False
         later = False
         for other in _of_open_workers():
             if other is self:
                 later = True
             elif other.worker.core is self.worker.core:
-                if later or not other.tensors.keys() <= self.tensors.keys():
+                if later or not other.closed or not other.tensors.keys() <= self.tensors.keys():
                     return False
             elif later and any(other.tensors.get(key) is one for key, one in self.tensors.items()):
                 return False
@@ -119,6 +121,7 @@ class Exchange:
     def begin(self, hyper: Hyper) -> StepCore:
         """Begins a step of all tensors but the frozen ones."""
         self.worker.core.failed = True  # also if it does not come to begin
+        self.closed = False
         require_shapes(self.worker.model, self.tensors)
         names = [
             name for name, one in self.tensors.items() if one.requires_grad or one.grad is not None

@@ -135,6 +135,7 @@ class StateLoader:
         model = self._worker.model
         for name in self._exchange.tensors:  # the state's step count is no number of missed steps
             model._renew_pulls(model[name])
+            self._worker.core.encoder._forget(model[name])
         self._read = None
         self._stored_state.forget()
         self._exchange.edits.forget_states()

@@ -582,6 +582,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     def close(self) -> None:
         """Takes its hooks off the parameters; the worker stays."""
+        self._exchange.closed = True
         if self._overlap is not None:
             self._overlap.close()
 
