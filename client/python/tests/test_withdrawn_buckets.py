@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -105,3 +106,22 @@ def test_a_retry_clips_by_the_norm_of_gradients_that_values_have_replaced(client
                 worker.complete(step, {0: {"u": gradients["u"]}, 1: {"v": gradients["v"]}})
         worker.retry()
     assert [one.item() for one in client.pull(name).values()] == pytest.approx([-0.6, -0.8])
+
+
+def test_an_overflow_is_not_sent_again_for_the_stale_sums_of_another_part(client, name):
+    clipped = Optimizer("sgd", {"lr": 1}, clip_norm=1)
+    options = {"consistency": "bsp", "workers": 1, "allow_nonfinite": True}
+    client.create_model(name, {"u": [1], "v": [1]}, optimizer=clipped, **options)
+    answers = StepCore._answers
+
+    async def one_stale(step: StepCore):
+        given = await answers(step)
+        given[0].sums.made_of ^= 1  # as if it had met another rank's former batch
+        return given
+
+    with client.join(name, 0, 1) as worker, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(StepCore, "_answers", one_stale)
+        step = begin(worker, 1)
+        with pytest.raises(InvalidError, match="NONFINITE"):
+            worker.complete(step, {1: {"v": np.inf * ONE}})
+    assert max(Counter((one.shard, one.header.part) for one in step._pushes).values()) == 1

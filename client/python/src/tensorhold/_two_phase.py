@@ -219,7 +219,7 @@ class SecondPhase:
             if made is not None:
                 await self._send(waiting, made)
                 continue
-            if self._mixed() and time.monotonic() < ends:
+            if self._mixed() and self._finite() and time.monotonic() < ends:
                 await asyncio.sleep(JOINING_POLL_SECONDS)
                 await self._send(waiting, None)
                 continue
@@ -243,6 +243,12 @@ class SecondPhase:
                 # made this step and a later one: either way, the remaining answers are outdated.
                 ends = time.monotonic() + JOINING_SECONDS
                 await self._send([i for i in waiting if i != first], None)
+
+    def _finite(self) -> bool:
+        """Otherwise the others give the step up: sent again, it would meet their next batches."""
+        sums = (one.sums for one in self._answers)
+        terms = (term for one in sums for term in (*one.gradient, *one.weights, *one.directions))
+        return all(map(math.isfinite, terms)) and math.isfinite(self._total_of_rows())
 
     def _mixed(self) -> bool:
         """Whether the sums are of different workers' gradients."""

@@ -362,6 +362,19 @@ class TrainingTest {
     }
   }
 
+  @ParameterizedTest
+  @EnumSource(names = {"BSP", "ASP"})
+  void infiniteNormIsRefusedAsSuch(Consistency consistency) {
+    model(
+        consistency,
+        s -> s.setWorkers(1).setAllowNonfinite(true).getOptimizerBuilder().setClipNorm(1));
+    try (Worker only = client.joinModel(name, 0, 1)) {
+      assertThat(refused(() -> step(only, 1, Float.POSITIVE_INFINITY).join()).reason())
+          .isEqualTo("NONFINITE");
+    }
+    assertThat(weights()).containsOnly(0f);
+  }
+
   @Test
   void conflictIsSeenWhileTheStepWaitsToo() {
     model(Consistency.BSP, s -> {});

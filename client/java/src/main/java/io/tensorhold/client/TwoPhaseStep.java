@@ -230,7 +230,7 @@ final class TwoPhaseStep {
         exchange(waiting, made);
         continue;
       }
-      if (mixed() && System.nanoTime() - measuredAt < JOINING.toNanos()) {
+      if (mixed() && isFinite(waiting) && System.nanoTime() - measuredAt < JOINING.toNanos()) {
         LockSupport.parkNanos(JOINING_POLL.toNanos());
         exchange(waiting, null);
         continue;
@@ -303,6 +303,13 @@ final class TwoPhaseStep {
             + " the last step");
   }
 
+  /** Otherwise the others give the step up: sent again, it would meet their next batches. */
+  private boolean isFinite(List<Integer> waiting) {
+    return Double.isFinite(ofRows(waiting))
+        && sums(waiting).stream()
+            .allMatch(one -> Double.isFinite(one.gradient() + one.weights() + one.direction()));
+  }
+
   /** Whether the sums are of different workers' gradients. */
   private boolean mixed() {
     return Arrays.stream(answers)
@@ -344,9 +351,8 @@ final class TwoPhaseStep {
   private static float scale(ModelHandle model, List<SquaredNorms> blocks, double rows) {
     double squares = SquaredNorms.total(blocks, SquaredNorms::gradient) + rows;
     double limit = model.model().getSpec().getOptimizer().getClipNorm();
-    float scale = SquaredNorms.clipCoefficient(squares, limit);
-    requireFinite("gradient", scale);
-    return scale;
+    requireFinite("gradient", squares);
+    return SquaredNorms.clipCoefficient(squares, limit);
   }
 
   private void addTrust(StepFactors.Builder factors, List<SquaredNorms> sums) {

@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.FileUtil;
+import io.tensorhold.server.raft.SingleServerNode;
 import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.raft.log.Truncations;
 import java.io.IOException;
@@ -162,9 +163,7 @@ class LogTruncationTest {
   void discardedEntriesDoNotCountAsWrittenWhileTheDiskStalls() {
     disk = new CompletableFuture<>();
     var _ = beginAppend(3, 15);
-    while (disk.getNumberOfDependents() == 0) {
-      Thread.yield();
-    }
+    SingleServerNode.until("the writer to wait", () -> disk.getNumberOfDependents() > 0);
     var _ = log.truncate(12);
     CompletableFuture<Long> replaced = beginAppend(4, 12);
     List<Long> stalled = List.of(log.getFlushIndex(), truncations.lastWritten(log));
