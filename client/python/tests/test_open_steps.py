@@ -177,3 +177,15 @@ def test_a_batch_whose_gradients_have_partly_left_cannot_be_left_out(client, nam
             optimizer.zero_grad()
         optimizer.step()
     assert [one.tolist() for one in net] == [[0, 0], [-1, -1]]
+
+
+def test_a_gradient_that_a_frozen_tensor_gets_during_an_overlapping_step_is_told(client, name):
+    net = nn.Linear(1, 1)
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, overlap=True)
+        net.bias.requires_grad_(False)
+        net(torch.ones(1)).backward()
+        net.bias.grad = torch.ones(1)
+        with pytest.warns(UserWarning, match="made without it"):
+            optimizer.step()

@@ -169,6 +169,10 @@ class StoredState(defaultdict[torch.Tensor, Any]):
             self._replaced = replaced
 
     def __bool__(self) -> bool:
+        # PyTorch's checkpoints ask this, and then take the names of slots from the entries.
+        if self._pulled is not None and not dict.__len__(self) and not self._worker.core.closed:
+            self._edits.send_states()
+            self.forget()
         return True
 
     def __len__(self) -> int:

@@ -190,6 +190,14 @@ class Overlap:
                 f"param_groups: value={hyper()} allowed={self._begun_with}, with which the step "
                 f"began during backward: change them after step(), or use overlap=False",
             )
+        begun = {name for bucket in self._exchange.buckets for name in bucket}
+        for name, tensor in self._exchange.tensors.items():
+            if name not in begun and tensor.grad is not None:
+                warnings.warn(
+                    f"{name} has got a gradient after the step began during backward, which is "
+                    f"made without it: use overlap=False",
+                    stacklevel=1,
+                )
         for name, (left, version) in self._left.items():
             now = self._exchange.tensors[name].grad
             if now is not left or now._version != version:

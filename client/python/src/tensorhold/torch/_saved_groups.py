@@ -30,6 +30,14 @@ def aligned(saved: Sequence[Group], groups: Sequence[Group]) -> list[Group]:
 
 def _for_rows(saved: Group, group: Group) -> Group:
     """A saved group for the tables that the group in its place has now."""
+    if TABLES in group and saved.keys() <= {"params", "param_names"}:
+        warnings.warn(
+            f"the state has no options for the rows of {', '.join(group[TABLES])}, which keep "
+            f"theirs, at lr={group.get('lr')}: PyTorch's set_state_dict passes them on only if "
+            f"their group is the last",
+            stacklevel=1,
+        )
+        return {**group, "params": []}
     # One that names no tables has the model's options, which are not those of unequal ones.
     if TABLES not in group or (TABLES not in saved and UNEQUAL in group):
         return dict(saved)
