@@ -155,6 +155,7 @@ def test_gradients_that_left_during_backward_are_not_changed(client, name):
             change()
     pair.remote.step()
 
+    pair.remote.close()
     pair.remote = RemoteOptimizer(net, pair.worker, overlap=True, keep_gradients=True)
     for change in (
         lambda: nn.utils.clip_grad_norm_(net.parameters(), 1e-3),

@@ -108,7 +108,8 @@ def test_a_retry_clips_by_the_norm_of_gradients_that_values_have_replaced(client
     assert [one.item() for one in client.pull(name).values()] == pytest.approx([-0.6, -0.8])
 
 
-def test_an_overflow_is_not_sent_again_for_the_stale_sums_of_another_part(client, name):
+@pytest.mark.parametrize(("stale", "fresh", "sent"), [(1, np.inf, [1, 1]), (np.inf, 1, [2, 1])])
+def test_an_overflow_is_sent_again_only_if_it_met_a_former_batch(client, name, stale, fresh, sent):
     clipped = Optimizer("sgd", {"lr": 1}, clip_norm=1)
     options = {"consistency": "bsp", "workers": 1, "allow_nonfinite": True}
     client.create_model(name, {"u": [1], "v": [1]}, optimizer=clipped, **options)
@@ -121,7 +122,8 @@ def test_an_overflow_is_not_sent_again_for_the_stale_sums_of_another_part(client
 
     with client.join(name, 0, 1) as worker, pytest.MonkeyPatch.context() as patch:
         patch.setattr(StepCore, "_answers", one_stale)
-        step = begin(worker, 1)
+        step = begin(worker, stale)
+        until(lambda: step._pushes and step._pushes[0].answer)
         with pytest.raises(InvalidError, match="NONFINITE"):
-            worker.complete(step, {1: {"v": np.inf * ONE}})
-    assert max(Counter((one.shard, one.header.part) for one in step._pushes).values()) == 1
+            worker.complete(step, {1: {"v": fresh * ONE}})
+    assert [*Counter((one.shard, one.header.part) for one in step._pushes).values()] == sent

@@ -6,6 +6,7 @@ import asyncio
 import bisect
 import collections
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
@@ -68,6 +69,7 @@ class Push:
         """Number of blocks, or pieces of a table, that it has for a step."""
         self.pulled_bytes = 0
         self.answer: Answer | None = None
+        self.answered_at = 0.0
         self.done: Callable[[Push], None] = lambda _: None
         """Called once, when it has its answer."""
         self.terms: Mapping[tuple[int, int], int] | None = None
@@ -123,7 +125,7 @@ class Push:
             return self._users == 0
 
     def end(self, answer: Answer) -> None:
-        self.answer = answer
+        self.answer, self.answered_at = answer, time.perf_counter()
         self.done(self)
 
 

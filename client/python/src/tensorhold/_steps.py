@@ -483,7 +483,7 @@ class StepCore:
 
         async def both() -> None:
             answers = await self._answers()
-            await SecondPhase(self._model, messages, answers, parts.exchange).run()
+            await SecondPhase(self._model, messages, answers, parts.exchange, self._pushes).run()
 
         cluster = self._session.cluster
         renewing = parts.renew(cluster, self._model, self._header, messages, self._pushes)

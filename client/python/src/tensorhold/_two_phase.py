@@ -198,6 +198,7 @@ class SecondPhase:
 
     Args:
         answers: to the messages, in their order.
+        pushes: all of the step, also later ones.
     """
 
     def __init__(
@@ -206,7 +207,9 @@ class SecondPhase:
         messages: Sequence[Message],
         answers: Sequence[data_pb2.PushResponse],
         exchange: Exchange,
+        pushes: Sequence[Push],
     ) -> None:
+        self._pushes = pushes
         self._model, self._messages, self._exchange = model, messages, exchange
         self._answers = list(answers)
 
@@ -219,9 +222,9 @@ class SecondPhase:
             if made is not None:
                 await self._send(waiting, made)
                 continue
-            if self._mixed() and self._finite() and time.monotonic() < ends:
+            if self._mixed() and time.monotonic() < ends and (again := self._outdated(waiting)):
                 await asyncio.sleep(JOINING_POLL_SECONDS)
-                await self._send(waiting, None)
+                await self._send(again, None)
                 continue
             scale = 1.0
             if self._model.clip_norm > 0:
@@ -244,11 +247,26 @@ class SecondPhase:
                 ends = time.monotonic() + JOINING_SECONDS
                 await self._send([i for i in waiting if i != first], None)
 
-    def _finite(self) -> bool:
-        """Otherwise the others give the step up: sent again, it would meet their next batches."""
-        sums = (one.sums for one in self._answers)
-        terms = (term for one in sums for term in (*one.gradient, *one.weights, *one.directions))
-        return all(map(math.isfinite, terms)) and math.isfinite(self._total_of_rows())
+    def _outdated(self, waiting: Sequence[int]) -> Sequence[int]:
+        """The parts of mixed sums that are measured anew.
+
+        The latest sums are of the others' present batches. If those overflow, the others give the
+        step up, and a part that is sent again would meet their next ones.
+        """
+        sums = {i: self._answers[i].sums for i in waiting}
+        overflown = {one.made_of for one in sums.values() if not _is_finite(one)}
+        if not overflown:
+            return waiting
+        _, latest = max(
+            (one.answered_at, one.answer.sums.made_of)
+            for one in self._pushes
+            if isinstance(one.answer, data_pb2.PushResponse) and one.answer.sums.made_of
+        )
+        return (
+            []
+            if latest in overflown
+            else [i for i in waiting if sums[i].made_of not in (0, latest)]
+        )
 
     def _mixed(self) -> bool:
         """Whether the sums are of different workers' gradients."""
@@ -326,6 +344,11 @@ class SecondPhase:
                 raise _not_finite(parameter.name)
             ratios.append(trust_ratio(weights, directions))
         return ratios
+
+
+def _is_finite(sums: data_pb2.StepSums) -> bool:
+    terms = *sums.gradient, *sums.weights, *sums.directions, total_of_rows(sums.rows)
+    return all(map(math.isfinite, terms))
 
 
 def trust_ratio(weights: float, directions: float) -> float:

@@ -58,6 +58,8 @@ class Pushed:
             if values is not None:
                 written[name] = values
                 continue
+            if not tensor.requires_grad:  # it is sent whole if it has changed
+                continue
             self._watch(name, tensor, None)  # the store's other elements are newer still
             logger.warning(
                 "the program has written to %s without pulling what it had added or pushed to a "

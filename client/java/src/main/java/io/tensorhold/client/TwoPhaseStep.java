@@ -25,6 +25,7 @@ import java.util.Set;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.LockSupport;
@@ -67,6 +68,9 @@ final class TwoPhaseStep {
 
   /** When a push was last answered, or the servers were asked what they need again. */
   private volatile long quietSince = began;
+
+  /** What sums were made of, in the order in which that first came. */
+  private final CopyOnWriteArrayList<Long> firstSeen = new CopyOnWriteArrayList<>(List.of(0L));
 
   private final AtomicBoolean renewing = new AtomicBoolean();
   private volatile boolean ended;
@@ -201,7 +205,12 @@ final class TwoPhaseStep {
   /** Adds a message to the step, and notes when it is answered. */
   private void watch(PushMessage message) {
     submitted.add(message);
-    var _ = message.acknowledged.thenRun(() -> quietSince = System.nanoTime());
+    var _ = message.acknowledged.thenAccept(this::noteAnswer);
+  }
+
+  private void noteAnswer(PushResponse answer) {
+    quietSince = System.nanoTime();
+    firstSeen.addIfAbsent(answer.getSums().getMadeOf());
   }
 
   private CompletableFuture<PushResponse> submitAgain(PushMessage message) {
@@ -230,9 +239,10 @@ final class TwoPhaseStep {
         exchange(waiting, made);
         continue;
       }
-      if (mixed() && isFinite(waiting) && System.nanoTime() - measuredAt < JOINING.toNanos()) {
+      List<Integer> outdated = mixed() ? outdated(waiting) : List.of();
+      if (!outdated.isEmpty() && System.nanoTime() - measuredAt < JOINING.toNanos()) {
         LockSupport.parkNanos(JOINING_POLL.toNanos());
-        exchange(waiting, null);
+        exchange(outdated, null);
         continue;
       }
       List<SquaredNorms> sums = sums(waiting);
@@ -303,10 +313,29 @@ final class TwoPhaseStep {
             + " the last step");
   }
 
-  /** Otherwise the others give the step up: sent again, it would meet their next batches. */
-  private boolean isFinite(List<Integer> waiting) {
-    return Double.isFinite(ofRows(waiting))
-        && sums(waiting).stream()
+  /**
+   * The parts of mixed sums that are measured anew. The latest sums are of the others' present
+   * batches. If those overflow, the others give the step up, and a part that is sent again would
+   * meet their next ones.
+   */
+  private List<Integer> outdated(List<Integer> waiting) {
+    if (isFinite(waiting)) {
+      return waiting;
+    }
+    waiting.forEach(i -> firstSeen.addIfAbsent(madeOf(i))); // the last may not be noted yet
+    long latest = firstSeen.getLast();
+    return isFinite(waiting.stream().filter(i -> madeOf(i) == latest).toList())
+        ? waiting.stream().filter(i -> madeOf(i) != latest && madeOf(i) != 0).toList()
+        : List.of();
+  }
+
+  private long madeOf(int i) {
+    return answers[i].getSums().getMadeOf();
+  }
+
+  private boolean isFinite(List<Integer> parts) {
+    return Double.isFinite(ofRows(parts))
+        && sums(parts).stream()
             .allMatch(one -> Double.isFinite(one.gradient() + one.weights() + one.direction()));
   }
 
