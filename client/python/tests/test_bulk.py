@@ -5,6 +5,7 @@ import itertools
 import pytest
 import torch
 
+from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict
 from tensorhold.torch._bulk import copy, same
 
 
@@ -37,3 +38,17 @@ def test_a_copy_has_the_values_and_autograd_knows_of_it():
             copy(source, target)
             assert target.equal(twin.copy_(source))
             assert target._version > version
+
+
+@pytest.mark.parametrize("write", ["step", "pull"])
+def test_saved_tensors_are_cloned_before_the_store_writes_to_them(client, name, write):
+    net = torch.nn.Linear(1, 1, bias=False)
+    create_from_module(client, name, net, optimizer="sgd")
+    with client.join(name, 0, 1) as worker, torch.autograd.graph.allow_mutation_on_saved_tensors():
+        optimizer, expected = RemoteOptimizer(net, worker), 2 * net.weight.item()
+        loss = net.weight.square().sum()
+        loss.backward(retain_graph=True)
+        client.push(name, {"weight": torch.full([1, 1], 7.0).numpy()})
+        optimizer.step() if write == "step" else pull_state_dict(client, name, net)
+        assert net.weight.item() > 6
+        assert torch.autograd.grad(loss, net.weight)[0].item() == expected

@@ -147,3 +147,32 @@ def test_a_loaded_backbone_is_kept_before_rank_0_sends_it(client, name, phases):
         diloco(net, worker, 2) if phases == "to_diloco" else RemoteOptimizer(net[1], worker)
         assert net[0].weight == 7
         assert net.seen == 7 or phases == "beside_diloco"
+
+
+@pytest.mark.parametrize("later", ["frozen", "head", "twice", "other_values"])
+def test_an_average_that_rank_0_stored_for_a_seal_does_not_stay(client, name, later):
+    nets = [nn.Sequential(line(), line()) for _ in "ab"]
+    create_from_module(client, name, nets[0], optimizer=PLAIN, consistency="bsp", workers=2)
+
+    def step(optimizer: RemoteOptimizer) -> None:
+        for one in optimizer.param_groups[0]["params"]:
+            one.grad = torch.ones_like(one)
+        optimizer.step()
+
+    with (
+        client.join(name, 0, 2) as first,
+        client.join(name, 1, 2) as second,
+        ThreadPoolExecutor() as threads,
+    ):
+        list(threads.map(step, [*map(RemoteOptimizer, nets, (first, second))]))
+        nets[0][0].weight.data.fill_(7)
+        client.versions(name).seal("average")
+        nets[0][0].weight.data.fill_(3 if later == "other_values" else -1)
+        for net in nets:
+            net[0].requires_grad_(later != "frozen")
+        if later == "twice":
+            RemoteOptimizer(nets[1][1], second)
+        heads = RemoteOptimizer(nets[1][1], second), RemoteOptimizer(nets[0][1], first)
+        with pytest.warns(UserWarning, match=r"0\.weight tha[tn] rank 0 ha[ds] stored"):
+            list(threads.map(step, heads))
+    assert nets[1][0].weight == (7 if later == "other_values" else -1)

@@ -120,3 +120,16 @@ def test_weights_are_put_back_after_an_interrupt_at_the_end_of_a_step(client, na
             train(net, optimizer)
         net.load_state_dict(best.state_dict())
     assert_stored(client, name, best)
+
+
+def test_a_load_leaves_the_state_of_other_tensors_open_to_changes(client, name):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        body, head = (RemoteOptimizer(one.parameters(), worker) for one in (net[:2], net[3]))
+        earlier = head.state_dict()
+        train(net, head)
+        held = body.state[net[0].weight]
+        head.load_state_dict(earlier)
+        held["momentum_buffer"].fill_(3)
+        assert body.state_dict()["state"][0]["momentum_buffer"].eq(3).all()

@@ -220,3 +220,9 @@ def test_unknown_names_are_key_errors_that_name_similar_ones(client, name):
         assert isinstance(raised.value, tensorhold.UnknownError)
         assert near in str(raised.value)
     assert model.get("bias") is None
+
+
+def test_a_table_with_the_name_of_a_tensor_is_left_out_with_a_warning(client, name):
+    tables = {"weight": tensorhold.TableSpec(2)}
+    with pytest.warns(UserWarning, match="table weight is left out"):
+        assert not create_from_module(client, name, torch.nn.Linear(2, 2), tables=tables).tables

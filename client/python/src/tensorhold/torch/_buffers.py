@@ -43,7 +43,7 @@ from tensorhold.torch._conversion import (
 )
 from tensorhold.torch._edits import Edits, Named, Outer, has_elements
 from tensorhold.torch._holders import Filled, add_holder, tell_pulled
-from tensorhold.torch._kept_edits import KeptEdits
+from tensorhold.torch._kept_edits import Before, KeptEdits
 from tensorhold.torch._loading import has_post_hooks, held_by, load_copies, warn_of_transformed
 from tensorhold.torch._marks import Mark
 from tensorhold.torch._pushed import Pushed
@@ -125,6 +125,7 @@ class Buffers:
         if module is not None:
             warn_of_transformed(module, state, stepped)
         by_hand = edits.kept.addresses() if edits.kept else {}
+        before = edits.kept.before_refresh() if edits.kept else Before({}, set())
         kept = {
             key
             for key, one in known.items()
@@ -173,7 +174,7 @@ class Buffers:
         self.viewed: set[str] = set()
         if worker.rank > 0 and worker.model.consistency in ("bsp", "ssp"):
             left = by_hand.keys() - taken.keys()
-            edits.kept = KeptEdits(worker, self._structure, left, self.overwritten)
+            edits.kept = KeptEdits(worker, self._structure, left, self.overwritten, before)
         edits.buffers = self
         if self._may_count:
             self._settle(self._changed())

@@ -28,11 +28,17 @@ def same(one: torch.Tensor, other: torch.Tensor) -> bool:
 
 def copy(source: torch.Tensor, target: torch.Tensor) -> None:
     """Does what `target.copy_(source)` does under `no_grad`."""
-    if torch.get_num_threads() > 1 or target.is_inference() or not _laid_out_alike(source, target):
+    by_torch = torch.get_num_threads() > 1 or target.is_inference() or are_writes_watched()
+    if by_torch or not _laid_out_alike(source, target):
         target.copy_(source)
         return
     torch.autograd.graph.increment_version(target)
     ctypes.memmove(target.data_ptr(), source.data_ptr(), source.nbytes)
+
+
+def are_writes_watched() -> bool:
+    """Whether a mode such as `allow_mutation_on_saved_tensors` has to see each write."""
+    return torch._C._len_torch_dispatch_stack() > 0
 
 
 def _laid_out_alike(one: torch.Tensor, other: torch.Tensor) -> bool:

@@ -11,6 +11,7 @@ import torch
 from tensorhold._model import TIED
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
+from tensorhold.torch._bulk import are_writes_watched
 from tensorhold.torch._conversion import (
     LAZY,
     Array,
@@ -85,7 +86,7 @@ class Destination:
                     one.materialize(model[key].shape)
             if targets or self._given is None:
                 first_of = next(iter(self._written(key)), None)
-                if apart and first_of is not None:
+                if (apart or are_writes_watched()) and first_of is not None:
                     first_of = torch.empty_like(first_of, device="cpu")
                 self._made[key], self.arrays[key] = _place(model[key], first_of, dtype)
 

@@ -60,6 +60,8 @@ class PulledState(Protocol):
 
     def forget(self) -> None: ...
 
+    def shows_any(self, names: Iterable[str]) -> bool: ...
+
 
 class Untrained(Protocol):
     """Keeps the store up to date with what a worker's modules have besides trained tensors."""
@@ -347,10 +349,11 @@ class Edits:
                 self._stamps[name] = object()
         self.forget_states()
 
-    def forget_states(self) -> None:
-        """Has all optimizers pull their states anew, since the store has others."""
+    def forget_states(self, of: Set[str] | None = None) -> None:
+        """Has all optimizers, or those of some tensors, pull their states anew."""
         for state in list(self.states.values()):
-            state.forget()
+            if of is None or state.shows_any(of):
+                state.forget()
 
     async def send_all(self) -> None:
         """Sends the changes so far, also if a step was begun and has not ended."""

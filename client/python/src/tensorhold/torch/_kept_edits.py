@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import warnings
 import weakref
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping, Set
+from contextlib import suppress
+from typing import NamedTuple
 
 import torch
 from torch.nn import Parameter
@@ -20,12 +22,24 @@ from tensorhold.torch._bulk import same
 from tensorhold.torch._edits import Edits, has_elements
 from tensorhold.torch._holders import Filled
 from tensorhold.torch._marks import Mark, Writes, checksum
-from tensorhold.torch._refresh import refresh
-from tensorhold.torch._structure import Origin, Structure, origins_of
+from tensorhold.torch._refresh import outdated, refresh
+from tensorhold.torch._structure import Origin, Structure, fits, origins_of
 from tensorhold.worker import Worker
 
 COMPARED_FROZEN = 16
 """Tensors that a rank compares with the store after its first step, while the others wait."""
+
+
+_Given = tuple[torch.dtype, torch.Tensor | int]
+"""A parameter's dtype, and the values that the store gave it, or their checksum."""
+
+
+class Before(NamedTuple):
+    """What a rank had when another optimizer was about to be made."""
+
+    given: Mapping[str, _Given]
+    taken: Set[str]
+    """Names of the tensors that earlier optimizers have overwritten since the last step."""
 
 
 class _GivenBuffer:
@@ -55,20 +69,34 @@ class KeptEdits:
     """
 
     def __init__(
-        self, worker: Worker, structure: Structure, kept: Set[str], overwritten: Iterable[str]
+        self,
+        worker: Worker,
+        structure: Structure,
+        kept: Set[str],
+        overwritten: Iterable[str],
+        before: Before,
     ) -> None:
         self._core, self._loop, self._edits = worker.core, worker._loop, Edits.of(worker)
         self._structure = structure
         self._kept = set(kept)
         """Until a pull, a step of the tensor, or any BSP step."""
-        self._taken = list(overwritten)
+        self._taken = sorted({*overwritten, *before.taken})
         self._unconfirmed = set(self._taken)
+        self._former = {
+            name: (dtype, one if isinstance(one, int) else checksum(one.to(dtype)))
+            for name, (dtype, one) in before.given.items()
+            if name in self._unconfirmed
+        }
+        """Until the first step, what those had before."""
         self._origins: dict[str, Origin] = {}
         self._writes: dict[str, Writes] = {}
-        self._given: dict[str, tuple[torch.dtype, torch.Tensor | int]] = {}
-        """Of parameters, the values that the store gave last, or their checksum."""
+        self._given: dict[str, _Given] = {}
         self._buffers: dict[str, _GivenBuffer] = {}
         self._note(structure.held())
+
+    def before_refresh(self) -> Before:
+        """What its successor begins with."""
+        return Before({**self._given, **self._former}, self._unconfirmed)
 
     def _note(self, pulled: Mapping[str, torch.Tensor]) -> None:
         self._note_writes(pulled)
@@ -138,6 +166,7 @@ class KeptEdits:
         """Begins a step of an optimizer's tensors."""
         if self._taken and self._core.model.consistency == "bsp":
             self._undo_repeated()
+            self._take_back()
         for name, one in tensors.items():
             if one.requires_grad or one.grad is not None:  # a step that fails writes there, too
                 self._given.pop(name, None)
@@ -171,26 +200,70 @@ class KeptEdits:
             self._kept.clear()
         self._kept = {name for name in self._kept if not self._structure.is_trained(name)}
         if self._unconfirmed and not in_io_thread():
-            self._warn_of_stale()
+            with suppress(TensorholdError):  # the step is made all the same
+                self._take_back()
+                self._warn_of_stale()
+            self._unconfirmed, self._former = set(), {}
         self._note_writes(self._edits.tensors)
 
-    def _warn_of_stale(self) -> None:
-        """Tells after the first step of frozen tensors that rank 0 has stored since their pull."""
-        names, self._unconfirmed = self._unconfirmed, set()
-        held = self._untrained(self._structure.held())
-        frozen = [name for name in sorted(names & held.keys()) if isinstance(held[name], Parameter)]
-        for name in frozen[:: 1 + len(frozen) // COMPARED_FROZEN]:
-            if self._edited({name: held[name]}):
-                continue
-            stored = held[name].detach().to("cpu", copy=True)
-            try:
+    def _unwritten(self, names: Iterable[str]) -> dict[str, torch.Tensor]:
+        """The parameters among these to which autograd has counted no write since their pull."""
+        held = self._structure.held()
+        return {
+            name: one
+            for name in sorted(self._writes.keys() & names)
+            if isinstance(one := held.get(name), Parameter)
+            and fits(self._core.model, name, one)
+            and not self._writes[name].has_more(one)
+        }
+
+    def _stored_since(
+        self, tensors: Mapping[str, torch.Tensor]
+    ) -> Iterator[tuple[str, torch.Tensor]]:
+        """The model's values of the unedited tensors that have others."""
+        for name in outdated(self._core, self._loop, tensors) if tensors else ():
+            if name in tensors and not self._differs(name, tensors[name]):
+                stored = tensors[name].detach().to("cpu", copy=True)
                 refresh(self._core, self._loop, {name: stored})
-            except TensorholdError:  # the step is made all the same
-                return
-            if not same(stored, held[name].cpu()):
-                warnings.warn(
-                    f"this rank has other values of the frozen {name} than rank 0 has stored: "
-                    f"call pull_state_dict, and put a barrier before workers join again",
-                    stacklevel=1,
-                )
-                return
+                if not same(stored, tensors[name].cpu()):
+                    yield name, stored
+
+    def _take_back(self) -> None:
+        """Puts back what an optimizer has replaced, if rank 0 has done so since.
+
+        It may have stored an average for a seal. Any other change could be one that this rank is
+        about to make itself.
+        """
+        if not self._former or self._core.model.consistency != "bsp":
+            return
+        # To a DiLoCo, any change is the work of its inner steps.
+        taken = self._unwritten(one for one in self._former if one not in self._edits.outer)
+        back = {}
+        for name, stored in self._stored_since(taken):
+            if (stored.dtype, checksum(stored)) == self._former[name]:
+                taken[name].data.copy_(stored)
+                back[name] = taken[name]
+                del self._former[name]
+        if back:
+            self._note(back)
+            warnings.warn(
+                f"this rank's optimizer took values of {', '.join([*back][:5])} that rank 0 had "
+                f"stored for a while: it has the trained ones again, but its first gradients are "
+                f"of others; have rank 0 make its optimizer first, as with a barrier",
+                stacklevel=1,
+            )
+
+    def _warn_of_stale(self) -> None:
+        """Tells after the first step of tensors that it left out, and that rank 0 has stored."""
+        left = self._unwritten(self._unconfirmed)
+        if self._core.model.consistency != "bsp":  # other ranks may be training the rest
+            left = {name: one for name, one in left.items() if not one.requires_grad}
+        some = dict([*left.items()][:: 1 + len(left) // COMPARED_FROZEN])
+        for name, _ in self._stored_since(some):
+            kind = "untrained" if some[name].requires_grad else "frozen"
+            warnings.warn(
+                f"this rank has other values of the {kind} {name} than rank 0 has stored: call "
+                f"pull_state_dict, and have rank 0 close its worker or make its optimizer first",
+                stacklevel=1,
+            )
+            return

@@ -78,6 +78,10 @@ class StoredState(defaultdict[torch.Tensor, Any]):
             super().clear()
             super().update(own)
 
+    def shows_any(self, names: Iterable[str]) -> bool:
+        """Whether the state of one of these tensors was pulled."""
+        return not self._shown.keys().isdisjoint(names)
+
     def _entries(self) -> tuple[Origin, dict[str, torch.Tensor], States] | None:
         """What was pulled, of which tensors, and what it is now; None if it was forgotten."""
         pulled, shown, entries = self._pulled, self._shown, dict(super().items())

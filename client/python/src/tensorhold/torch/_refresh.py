@@ -16,6 +16,13 @@ from tensorhold.torch._destination import Destination
 from tensorhold.torch._holders import tell_pulled
 
 
+def outdated(core: WorkerCore, loop: LoopThread, tensors: Mapping[str, torch.Tensor]) -> list[str]:
+    """Names of the tensors that may differ from the model's; none is changed."""
+    values = Destination(core.model, tensors, strict=False, dtype=None)
+    values.read()
+    return loop.run(differing(core.cluster, core.model, values.arrays))
+
+
 def refresh(core: WorkerCore, loop: LoopThread, tensors: Mapping[str, torch.Tensor]) -> list[str]:
     """Pulls the tensors that differ, and returns their names. Most often none does."""
     # The model may have two parameters for one of the module: it trains the first.

@@ -138,7 +138,7 @@ class StateLoader:
             self._worker.core.encoder._forget(model[name])
         self._read = None
         self._stored_state.forget()
-        self._exchange.edits.forget_states()
+        self._exchange.edits.forget_states(of=self._exchange.tensors.keys())
 
 
 def _order(groups: Iterable[Group]) -> list[int]:

@@ -8,6 +8,7 @@ the first of their names; the others are its aliases, and a pull gives all of th
 from __future__ import annotations
 
 import contextlib
+import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -199,6 +200,8 @@ def _create(
     add_state: Callable[[Model], None],
     **options: Any,
 ) -> Model:
+    for both in sorted(tables.keys() & state.keys()):
+        warnings.warn(f"table {both} is left out, since a tensor has its name", stacklevel=3)
     arrays = {key: to_numpy(key, one) for key, one in state.items() if key not in tied}
     stored: dict[str, Tensor | TableSpec] = {**tables, **_tensors(state, tied, codec, own)}
     model = client.create_model(name, stored, aliases=tied, loading=True, **options)
