@@ -403,6 +403,12 @@ final class ReplicaRepair implements AutoCloseable {
       return;
     }
     List<String> peers = peersOf(shard);
+    if (peers.isEmpty() && shard.stateMachine().state() != null && isOnlyReplica(shard)) {
+      log.warn("shard {} has no other replica any more, and serves what is intact", shard.shard());
+      stop(shard);
+      resume(shard);
+      return;
+    }
     if (peers.isEmpty()) {
       warn(
           shard,

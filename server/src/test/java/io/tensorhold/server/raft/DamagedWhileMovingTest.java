@@ -12,10 +12,21 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 
-/** A shard is placed on server b alone, which leads it, while server a is still a member. */
+/** Damage that is found while a shard's only replica moves from server a to server b. */
 @Timeout(120)
 @Tag("long")
 class DamagedWhileMovingTest {
+  @Test
+  void replicaThatIsLeftAloneWithItsDamageServesAgain(@TempDir Path directory) throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ShardReplica alone = (ShardReplica) nodes.node("a").shard(0);
+      alone.append(Tensors.register()).join();
+      alone.stateMachine().markDamaged("found while it had another member");
+      until("it leads", () -> alone.stateMachine().damage() == null && alone.leadership().leads());
+      assertThat(alone.state().parameters()).hasSize(1);
+    }
+  }
+
   @Test
   void newReplicaKeepsTheFormerOneAndIsRepairedFromIt(@TempDir Path directory) throws IOException {
     try (LocalNodes nodes = new LocalNodes(directory)) {
