@@ -156,7 +156,9 @@ final class RaftGroups {
     return ids(former.isEmpty() ? configuration.getCurrentPeers() : former);
   }
 
-  /** Ids of the voters once they are committed; empty while they are being changed. */
+  /**
+   * Ids of the voters once they are applied, which syncs them; empty while they are being changed.
+   */
   List<String> committedMembers(RaftGroupId group) {
     RaftServer.Division division = raft.division(group);
     if (division == null || division.getInfo().getLifeCycleState() != LifeCycle.State.RUNNING) {
@@ -164,7 +166,7 @@ final class RaftGroups {
     }
     RaftConfiguration configuration = division.getRaftConf();
     return configuration.getPreviousPeers().isEmpty()
-            && configuration.getLogEntryIndex() <= division.getRaftLog().getLastCommittedIndex()
+            && configuration.getLogEntryIndex() <= division.getInfo().getLastAppliedIndex()
         ? ids(configuration.getCurrentPeers())
         : List.of();
   }

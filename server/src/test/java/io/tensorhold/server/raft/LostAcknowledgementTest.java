@@ -60,6 +60,7 @@ class LostAcknowledgementTest {
           .reconfigure(GROUP, List.of(server("first", first), server("second", second)), List.of());
 
       assertThat(lost).isTrue();
+      SingleServerNode.until("applied", () -> !leader.groups().committedMembers(GROUP).isEmpty());
       assertThat(leader.groups().committedMembers(GROUP)).containsExactly("first", "second");
     }
   }

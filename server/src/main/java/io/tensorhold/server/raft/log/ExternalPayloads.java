@@ -17,6 +17,7 @@ import org.apache.ratis.proto.RaftProtos.StateMachineLogEntryProto;
 import org.apache.ratis.protocol.RaftClientRequest;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.RaftServer;
+import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.server.raftlog.RaftLog;
 import org.apache.ratis.statemachine.StateMachine;
 import org.apache.ratis.statemachine.TransactionContext;
@@ -44,6 +45,9 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
 
   /** Indexes that are not acknowledged before an fsync, under a policy that would allow it. */
   private final NavigableSet<Long> toSync = new ConcurrentSkipListSet<>();
+
+  /** The term in which the log was last synced for a group's members, and their entry's index. */
+  private volatile @Nullable TermIndex syncedMembers;
 
   private volatile @Nullable PayloadLog log;
   private volatile @Nullable GroupLog written;
@@ -246,6 +250,21 @@ public final class ExternalPayloads implements StateMachine.DataApi, AutoCloseab
       List<Long> due = List.copyOf(toSync.headSet(index, true));
       GroupLogs.sync(later);
       due.forEach(toSync::remove);
+    }
+  }
+
+  /**
+   * Makes the log durable until that has included the latest entry that names members. A new
+   * member's log stands for data that others have flushed long ago, and are about to delete.
+   *
+   * @param members the present term, and the index of that entry
+   * @param index up to which the log is written
+   */
+  public void syncMembers(TermIndex members, long index) throws IOException {
+    GroupLog later = written;
+    if (later != null && !members.equals(syncedMembers)) {
+      GroupLogs.sync(later);
+      syncedMembers = members.getIndex() <= index ? members : null;
     }
   }
 

@@ -123,7 +123,7 @@ public final class LogPurger implements AutoCloseable {
     long named = division.getRaftConf().getLogEntryIndex();
     if (named <= purged && !Long.valueOf(named).equals(written.get(group))) {
       LogEntryProto entry = division.getRaftLog().get(named);
-      if (entry != null) {
+      if (entry != null && entry.hasConfigurationEntry()) { // a loss of power may have taken it
         Path log = division.getRaftStorage().getStorageDir().getRoot().toPath();
         new MembershipFile(entry.toByteArray()).write(new GroupLog(log));
       }

@@ -84,6 +84,7 @@ public final class VoteSync implements GrpcServices.Customizer, ServerIntercepto
               : member.getRaftLog().getFlushIndex();
       if (member.getStateMachine() instanceof ShardStateMachine shard) {
         shard.beforeAcknowledging(written);
+        shard.syncMembers(member, written);
       }
       return written;
     }

@@ -19,6 +19,7 @@ import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreException;
 import io.tensorhold.server.store.StoreScan;
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -31,6 +32,7 @@ import java.util.concurrent.CompletionException;
 import java.util.function.Predicate;
 import java.util.function.ToLongFunction;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
+import org.apache.ratis.proto.RaftProtos.RaftConfigurationProto;
 import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
 import org.apache.ratis.protocol.Message;
 import org.apache.ratis.protocol.RaftClientRequest;
@@ -296,6 +298,24 @@ public final class ShardStateMachine extends ReplicaStateMachine {
    */
   public void beforeAcknowledging(long index) throws IOException {
     payloads.beforeAcknowledging(index);
+  }
+
+  /** See {@link ExternalPayloads#syncMembers}. */
+  public void syncMembers(RaftServer.Division member, long index) throws IOException {
+    long named = member.getRaftConf().getLogEntryIndex();
+    payloads.syncMembers(TermIndex.valueOf(member.getInfo().getCurrentTerm(), named), index);
+  }
+
+  /** The file with the members is written now, and must not be ahead of the log. */
+  @Override
+  public void notifyConfigurationChanged(long term, long index, RaftConfigurationProto members) {
+    try {
+      payloads.sync();
+    } catch (UncheckedIOException e) {
+      if (!isClosing()) { // see applyTransaction
+        throw e;
+      }
+    }
   }
 
   @Override

@@ -18,6 +18,7 @@ import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.RaftServer;
+import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.server.raftlog.LogProtoUtils;
 import org.apache.ratis.statemachine.TransactionContext;
 import org.apache.ratis.statemachine.impl.BaseStateMachine;
@@ -107,6 +108,26 @@ class ExternalPayloadsTest {
       payloads.beforeAcknowledging(3);
       Files.delete(segments);
       payloads.beforeAcknowledging(4);
+    }
+  }
+
+  @Test
+  void aFollowerFsyncsUntilThatHasIncludedItsMembers() throws Exception {
+    try (ExternalPayloads payloads =
+        new ExternalPayloads(FsyncPolicy.NEVER, Duration.ofHours(1), true, heap)) {
+      payloads.open(starting(), RaftGroupId.randomId(), group);
+      Path segments = Files.createDirectories(new GroupLog(group).segments());
+      TermIndex members = TermIndex.valueOf(1, 5);
+      payloads.syncMembers(members, 4);
+      Files.delete(segments); // fsyncs fail from now on
+      assertThatThrownBy(() -> payloads.syncMembers(members, 5)).isInstanceOf(IOException.class);
+
+      Files.createDirectory(segments);
+      payloads.syncMembers(members, 5);
+      Files.delete(segments);
+      payloads.syncMembers(members, 6);
+      assertThatThrownBy(() -> payloads.syncMembers(TermIndex.valueOf(2, 5), 6))
+          .isInstanceOf(IOException.class);
     }
   }
 
