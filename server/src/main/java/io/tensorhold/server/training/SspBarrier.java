@@ -291,10 +291,11 @@ final class SspBarrier {
     LongStream clocks = others.stream().mapToLong(other -> clock(spec, other, ranks));
     long beside = (alone ? clocks.max() : clocks.min()).orElse(0);
     // Who waits for a rank has applied one step more than the bound, and has no answer to it. After
-    // a restore, ranks may be further apart: then who is ahead applies none.
+    // a restore, ranks may be further apart: then who is ahead applies none. Any rank that is
+    // further counts, or a job could begin so far apart that a killed rank would seem left behind.
     long waiting = clock(spec, rank, ranks) + spec.getStaleness() + 1;
     boolean left =
-        beside > waiting
+        beside > clock(spec, rank, ranks)
             && ranks.entrySet().stream()
                 .anyMatch(
                     one -> one.getValue().step() > Math.max(waiting, made(spec, one.getKey())));

@@ -317,6 +317,19 @@ class SspBarrierTest {
   }
 
   @Test
+  void jobBeginsSoCloseTogetherThatAKilledRankKeepsItsPlace() {
+    ModelSpec three = TWO_WORKERS.toBuilder().setWorkers(3).build();
+    Map<Integer, RankProgress> ranks = new HashMap<>();
+    for (int rank = 0; rank < 3; rank++) {
+      ranks.put(rank, new RankProgress(1 + rank, 20 - 2L * rank, 20 - 2L * rank));
+    }
+    assertThat(SspBarrier.base(three, 2, ranks, workers(0, 1))).isEqualTo(18);
+    assertThat(SspBarrier.base(three, 2, ranks, workers(1))).isEqualTo(18);
+    ranks.put(2, new RankProgress(3, 19, 19));
+    assertThat(SspBarrier.base(three, 2, ranks, workers())).isLessThanOrEqualTo(19);
+  }
+
+  @Test
   void rankThatNoWorkerHadBeforeAForkBeginsBesideTheOthers() {
     ModelSpec any = TWO_WORKERS.toBuilder().clearWorkers().addMadeSteps(0).addMadeSteps(20).build();
     assertThat(SspBarrier.base(any, 0, Map.of(), workers(0))).isEqualTo(20);
