@@ -104,8 +104,8 @@ final class TwoPhaseStep {
     long reserved = sender.reserve(); // acked_below stays below the messages of this step
     messages.forEach(step::watch);
     CompletableFuture<PushResult> made =
-        sender
-            .submit(messages)
+        CompletableFuture.completedFuture(messages)
+            .thenCompose(sender::submit) // the number is released if this throws, too
             .thenApplyAsync(step::finish, cluster.executor())
             .whenComplete((done, failure) -> step.ended = true)
             .whenComplete((done, failure) -> sender.release(reserved));
