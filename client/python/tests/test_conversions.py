@@ -10,7 +10,13 @@ from torch.testing._internal.two_tensor import TwoTensor
 
 import tensorhold
 from tensorhold import InvalidError, TableSpec
-from tensorhold.torch import RemoteEmbedding, create_from_module, pull_state_dict, push_state_dict
+from tensorhold.torch import (
+    RemoteEmbedding,
+    create_from_module,
+    follow,
+    pull_state_dict,
+    push_state_dict,
+)
 
 
 @pytest.mark.long
@@ -96,3 +102,16 @@ def test_an_array_of_out_that_is_passed_over_is_told(client, name):
         client.pull(name, out={key: values.copy()})
     with pytest.warns(UserWarning, match=f"{key} of out is not filled"):
         client.push_pull(name, {"w": values}, out={key: values.copy()})
+
+
+@pytest.mark.long
+def test_a_follower_gets_all_values_into_new_memory_at_the_former_address(client, name):
+    push_state_dict(client, name, {"w": torch.ones(2, 2)})
+    memory = np.zeros((2, 2), np.float32).T  # not contiguous, so it is filled through a copy
+    state = {"w": torch.from_numpy(memory)}
+    following = follow(client, name, state)
+    for version in "first", "unchanged":
+        client.versions(name).seal(version)
+        state["w"].data = torch.from_numpy(memory).zero_()
+        assert next(following).name == version
+        assert state["w"].eq(1).all()

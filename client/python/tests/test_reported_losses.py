@@ -37,3 +37,21 @@ def test_a_loss_is_reported_by_a_push_and_not_hidden_by_buffers(request):
             first.close()
             with pytest.raises(tensorhold.StepError, match="lacks rank 0"):
                 again.step({"w": [1]})
+
+
+def test_a_checkpoint_reports_the_loss_of_a_step_whose_answer_never_came(request):
+    server = Server("--shards=1").start()
+    request.addfinalizer(server.stop)
+    with tensorhold.connect(server.address) as client:
+        client.create_model("m", {"w": (1,)}, optimizer=PLAIN, durability="checkpointed", **BSP)
+        with client.join("m", 0, lease=120) as worker:
+            with pytest.MonkeyPatch.context() as patch:  # as after Ctrl-C
+                patch.setattr(worker.core.cluster.unsaved, "acknowledged", lambda *_: None)
+                worker.step({"w": [1]})
+            worker.core.last_step = 0
+            worker._loop.run(worker.core._join_again())
+            assert worker.last_step == 1
+            server.kill()
+            server.start()
+            with pytest.raises(tensorhold.StaleError):
+                client.checkpoint("m")

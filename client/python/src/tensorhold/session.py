@@ -205,7 +205,10 @@ class WorkerCore:
         self.unfinished = None  # only the former session could send it again
         self.session.continues(former)
         await former.aclose()
-        last, _ = await _rank.claim(self.cluster, self.model, joined)
+        last, terms = await _rank.claim(self.cluster, self.model, joined)
+        if last > self.last_step and self.model.checkpointed:  # made, and never acknowledged
+            for shard, term in terms.items():
+                self.cluster.unsaved.acknowledged(self.model.id, shard, term)
         self.last_step = max(self.last_step, last)
 
     def _require_open(self) -> None:

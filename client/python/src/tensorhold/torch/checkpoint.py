@@ -28,6 +28,7 @@ from typing import Any
 
 import numpy as np
 import torch
+from torch.distributed.checkpoint.default_planner import DefaultSavePlanner
 from torch.distributed.checkpoint.metadata import (
     BytesStorageMetadata,
     ChunkStorageMetadata,
@@ -229,6 +230,8 @@ class StoreWriter(StorageWriter):
         return done
 
     def _write(self, model: Model, plan: SavePlan, planner: SavePlanner) -> list[WriteResult]:
+        if any(item.type is WriteItemType.BYTE_IO for item in plan.items):
+            _warn_of_transforming(planner)
         results = []
         values: dict[str, np.ndarray[Any, Any]] = {}
         index: dict[str, Any] = {}
@@ -397,6 +400,13 @@ class StoreReader(StorageReader):
     @classmethod
     def validate_checkpoint_id(cls, checkpoint_id: str | os.PathLike[str]) -> bool:
         return StoreWriter.validate_checkpoint_id(checkpoint_id)
+
+
+def _warn_of_transforming(planner: SavePlanner) -> None:
+    """Tells of a planner's own code for plain values, whose result would be a pickle."""
+    for method in "resolve_data", "transform_object":
+        if getattr(type(planner), method, None) is not getattr(DefaultSavePlanner, method):
+            logger.warning("%s of the planner gets tensors only, no plain values", method)
 
 
 def _index(offsets: Any, sizes: Any) -> tuple[slice, ...]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import warnings
+import weakref
 from collections.abc import Iterator, Mapping
 
 import torch
@@ -91,4 +92,9 @@ def _places(model: Model, into: torch.nn.Module | Mapping[str, torch.Tensor]) ->
         state = state_of(into)
         copies = copies_in(into, state)
         into = {name: one for name, one in state.items() if name not in copies}
-    return {name: place_of(one) for name, one in into.items() if name in model}
+    # New memory often gets the address of the former.
+    return {
+        name: (place_of(one), weakref.ref(one.untyped_storage()))
+        for name, one in into.items()
+        if name in model
+    }
