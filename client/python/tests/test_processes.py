@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import gc
 import multiprocessing
 import os
 import pickle
 import platform
 import subprocess
 import sys
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
 import numpy as np
 import pytest
 import torch
+from conftest import until
 
 import tensorhold
 from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, create_from_module
@@ -132,6 +135,7 @@ def test_a_process_of_multiprocessing_leaves_its_gradients_and_weights(server, c
 
 LEAVES_ALL_OPEN = """
 import sys
+import threading
 import numpy as np, torch, tensorhold
 from tensorhold.torch import RemoteOptimizer, create_from_module
 client = tensorhold.connect(sys.argv[1])
@@ -278,3 +282,66 @@ def test_freed_memory_is_kept_for_the_next_gradients():
     done = ran(KEEPS)
     assert done.returncode == 0, done.stderr
     assert int(done.stdout) < 1000  # of 16,384 pages
+
+
+def descriptors() -> int:
+    return len(os.listdir("/dev/fd"))
+
+
+def look_up(client, model) -> None:
+    client.pull_rows(model.table("t"), [1])
+
+
+def add(client, model) -> None:
+    client.push(model, ONES, "add")
+    client.push_rows(model.table("t"), [1], np.ones((1, 2), np.float32), "add")
+
+
+def train_rows(client, model) -> None:
+    RemoteEmbedding(client, model.table("t"))(torch.tensor([2])).sum().backward()
+
+
+@pytest.mark.parametrize("task", [look_up, add, train_rows])
+def test_clients_that_nobody_closes_free_their_connections(client, name, task):
+    model = client.create_model(name, {**ONES, "t": tensorhold.TableSpec(2)}, optimizer=SGD)
+    before, threads = descriptors(), threading.active_count()
+    for _ in range(30):
+        task(pickle.loads(pickle.dumps(client)), model)
+
+    def freed() -> bool:
+        gc.collect()
+        return descriptors() < before + 10 and threading.active_count() < threads + 10
+
+    until(freed)
+    made = [30 * (task is add), -30 * (task is train_rows)]  # also the pushes that were under way
+    until(lambda: client.pull_rows(model.table("t"), [1, 2])[:, 0].tolist() == made)
+
+
+def test_workers_and_sessions_outlive_a_client_that_nobody_refers_to(server, client, name):
+    model = client.create_model(name, ONES, optimizer=SGD)
+    dropped = tensorhold.connect(server.address)
+    dropped.push(model, ONES, "add")
+    with dropped.session() as session:
+        with dropped.join(name, 0) as worker:
+            del dropped
+            gc.collect()
+            worker.step(ONES)
+        del worker
+        gc.collect()
+        session.push(model, ONES, "add").result()
+    assert client.pull(model)["w"].tolist() == [2, 2, 2]
+
+
+def test_a_task_of_a_pool_fails_when_its_client_finds_no_server(spare_server):
+    with tensorhold.connect(spare_server.address, deadline=20) as client:
+        model = client.create_model("m", {"t": tensorhold.TableSpec(2)})
+        client.core.cluster.deadline = 0.5
+        spare_server.kill()
+        with multiprocessing.get_context("fork").Pool(1) as pool:
+            task = pool.apply_async(look_up, (client, model))
+            with pytest.raises(tensorhold.UnavailableError):
+                task.get(60)
+        with pickle.loads(pickle.dumps(pickle.loads(pickle.dumps(client)))) as unused:
+            assert spare_server.address in repr(unused)
+        with pytest.raises(tensorhold.ClosedError):
+            unused.list_models()

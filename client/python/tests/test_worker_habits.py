@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 
-from tensorhold import Optimizer, TableSpec, session
+from tensorhold import Optimizer, StepError, TableSpec, connect, session
 
 SGD = Optimizer("sgd", {"lr": 1})
 ONES = {"w": np.ones(2, np.float32)}
@@ -26,6 +26,38 @@ def test_a_restarted_worker_without_a_rank_gets_the_missing_one(client, name, mo
         assert next_epoch.rank == 0
     with client.join(name, label="restarted") as restarted:
         assert restarted.rank == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("closed", ["worker", "client"])
+@pytest.mark.parametrize("handler", ["finally", "except"])
+def test_a_rank_that_is_closed_in_a_crash_is_missing(server, client, name, closed, handler, caplog):
+    model = client.create_model(
+        name, {"w": [2]}, optimizer=SGD, consistency="bsp", workers=2, on_straggler="fail",
+        straggler_timeout=3,
+    )  # fmt: skip
+    with connect(server.address) as other, client.join(model, 0) as worker:
+        ending = {"worker": other.join(model, 1), "client": other}[closed]
+
+        def crash() -> None:
+            try:
+                raise MemoryError
+            finally:
+                ending.close()
+
+        if handler == "finally":
+            with pytest.raises(MemoryError):
+                crash()
+            with pytest.raises(StepError, match="lacks rank 1"):
+                worker.step(ONES)
+            assert "closed while an exception is raised" in caplog.text
+        else:
+            try:
+                next(iter(()))
+            except StopIteration:
+                ending.close()
+            worker.step(ONES)
+            assert "is missing" not in caplog.text
 
 
 def test_restarted_workers_without_ranks_take_none_from_each_other(client, name):

@@ -53,30 +53,31 @@ class Token:
                     raise
         return [("authorization", f"Bearer {self._text}")] if self._text else []
 
-    def for_pickle(self) -> str | os.PathLike[str] | None:
-        """The `token` with which a pickled client connects.
-
-        Workers on other hosts need the token itself. Files of `torch.save` are passed on to other
-        people, as are the hyper-parameters that loggers write as text, and only the stack tells
-        that one is being written.
-        """
-        callers = {
-            one.f_globals.get("__name__") for one, _ in traceback.walk_stack(sys._getframe())
-        }
-        if self._file is None and any(str(one).split(".")[0] in _TO_TEXT for one in callers):
-            return None
-        if self._file is None and self._text and "torch.serialization" in callers:
-            if self._text == os.environ.get("TENSORHOLD_TOKEN", "").strip():
-                return None
-            warnings.warn(
-                "torch.save writes a client's token, which anyone with the file can then use: give "
-                "the token in TENSORHOLD_TOKEN or as the path of a file, or save a state_dict()",
-                stacklevel=1,
-            )
-        return self.source
-
     def __repr__(self) -> str:
         return "<a token>" if self._text else "<no token>"
+
+
+def for_pickle(source: str | os.PathLike[str] | None) -> str | os.PathLike[str] | None:
+    """The `token` with which a pickled client connects, given that of the original.
+
+    Workers on other hosts need the token itself. Files of `torch.save` are passed on to other
+    people, as are the hyper-parameters that loggers write as text, and only the stack tells that
+    one is being written.
+    """
+    if not isinstance(source, str):
+        return source
+    callers = {one.f_globals.get("__name__") for one, _ in traceback.walk_stack(sys._getframe())}
+    if any(str(one).split(".")[0] in _TO_TEXT for one in callers):
+        return None
+    if source and "torch.serialization" in callers:
+        if source.strip() == os.environ.get("TENSORHOLD_TOKEN", "").strip():
+            return None
+        warnings.warn(
+            "torch.save writes a client's token, which anyone with the file can then use: give "
+            "the token in TENSORHOLD_TOKEN or as the path of a file, or save a state_dict()",
+            stacklevel=1,
+        )
+    return source
 
 
 def _checked(text: str, what: str) -> str:

@@ -24,9 +24,10 @@ from tensorhold._checkpoint import checkpoint
 from tensorhold._cluster import Cluster
 from tensorhold._existing import require_same
 from tensorhold._hyper import Hyper
+from tensorhold._implicit import Implicit, RowStreams
 from tensorhold._loop import is_crash
 from tensorhold._map import MAP_SECONDS
-from tensorhold._rows import Keys, RowStream, pull_rows, row_of
+from tensorhold._rows import Keys, pull_rows, row_of
 from tensorhold._scan import RowScan, export
 from tensorhold._sharing import stored_bytes
 from tensorhold._specs import enum_of, parameter_specs
@@ -91,16 +92,11 @@ class AsyncClient:
         self._workers: list[WorkerCore] = []
         self._own: asyncio.Task[SessionCore] | None = None
         """Opens the session of its pushes, which belongs to one event loop."""
-        self._streams_of: dict[asyncio.AbstractEventLoop, dict[tuple[str, bool], RowStream]] = {}
+        self._implicit = Implicit(self)
 
     @property
-    def _row_streams(self) -> dict[tuple[str, bool], RowStream]:
-        """Those of the running loop: a stream is read by a task of its own loop."""
-        loop = asyncio.get_running_loop()
-        if loop not in self._streams_of:
-            kept = {one: some for one, some in self._streams_of.items() if not one.is_closed()}
-            self._streams_of = {**kept, loop: {}}
-        return self._streams_of[loop]
+    def _row_streams(self) -> RowStreams:
+        return self._implicit.row_streams()
 
     def _in_child(self) -> AsyncClient:
         """The same client with connections and a session of its own, as for a forked process."""
@@ -119,17 +115,20 @@ class AsyncClient:
         workers = (worker.close(finished=finished, crashed=crashed) for worker in self._workers)
         return await asyncio.gather(*workers, return_exceptions=True)
 
+    def _note_unwinding(self) -> None:
+        for worker in self._workers:
+            worker._note_unwinding()
+
     async def close(self) -> None:
         """Ends its sessions and connections; workers leave their models.
 
         Pushes that are under way are given up: to have them applied, close their session before.
         """
+        self._note_unwinding()
         ended = await self._leave(finished=True)
         loop = asyncio.get_running_loop()
         await asyncio.gather(*(one.aclose() for one in self._sessions if one.loop is loop))
-        for of, streams in self._streams_of.items():
-            for stream in () if of.is_closed() else streams.values():
-                stream.close()
+        self._implicit.close_streams()
         await self.cluster.close()
         for failure in ended:
             if isinstance(failure, BaseException):
@@ -480,14 +479,19 @@ class AsyncClient:
         self._sessions = [one for one in self._sessions if not one.closed] + [session]
         return session
 
+    async def _open_implicit(self, label: str = "") -> SessionCore:
+        session = await self.open_session(label)
+        self._implicit.add(session)
+        return session
+
     async def own_session(self) -> SessionCore:
-        """The session of this client's pushes, opened with the first of them."""
+        """The session of this client's pushes, from the first of them until the client is freed."""
         loop = asyncio.get_running_loop()
         if self._own is not None and self._own.get_loop() is not loop:  # of an earlier asyncio.run
             self._own = None
             self._sessions = [one for one in self._sessions if one.loop is loop]
         if self._own is None or (self._own.done() and self._own.exception() is not None):
-            self._own = loop.create_task(self.open_session())
+            self._own = loop.create_task(self._open_implicit())
         session = await asyncio.shield(self._own)
         await session._renew(this_process())
         return session

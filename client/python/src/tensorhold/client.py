@@ -14,7 +14,10 @@ from tensorhold._arrays import Array
 from tensorhold._blocking import Session, close_all
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, closing_after, is_crash
+from tensorhold._session import SessionCore
+from tensorhold._settings import Settings
 from tensorhold._threads import closes
+from tensorhold.errors import error
 from tensorhold.gradients import GradientCodec
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor
 from tensorhold.serving import ModelSnapshot, ServingCopy
@@ -65,11 +68,14 @@ class Client(Closing):
     All methods raise TensorholdError, and may be called from any thread.
 
     A forked process can use it too, by connections of its own. Sessions and workers stay with the
-    process that opened them. Another process that gets it pickled connects anew.
+    process that opened them. Another process that gets it pickled connects anew, at its first call.
     """
 
     def __init__(self, loop: LoopThread, core: aio.AsyncClient) -> None:
-        self._here = loop, core
+        self._begin((loop, core))
+
+    def _begin(self, here: tuple[LoopThread, aio.AsyncClient] | Settings) -> None:
+        self._here = here
         self._inherited: list[object] = []
         """What a forked process has of its parent's, whose destruction would run its cleanup."""
         self._sessions: list[Session] = []
@@ -78,12 +84,31 @@ class Client(Closing):
         self._opening = threading.RLock()
 
     def _in_this_process(self) -> tuple[LoopThread, aio.AsyncClient]:
+        if isinstance(settings := self._here, Settings):
+            loop = LoopThread.shared()
+            loop.run(self._connect(loop, settings))
+        assert not isinstance(self._here, Settings)
         if self._here[0].process != os.getpid():
             child = self._here[1]._in_child()
             self._inherited += [self._here, self._sessions]
             self._of_embeddings, self._opening = None, threading.RLock()
             self._here, self._sessions = (LoopThread.shared(), child), []
         return self._here
+
+    async def _connect(self, loop: LoopThread, settings: Settings) -> None:
+        core = None if settings.closed else await settings.connect()
+        if core is not None and (self._here is not settings or settings.closed):
+            await core.close()  # another thread was first
+        elif core is not None:
+            self._here = loop, core
+        if settings.closed:
+            raise error("CANCELLED", "the client is closed")
+
+    def _close_unused(self) -> bool:
+        """Closes it if it has not connected yet; returns whether that was so."""
+        if isinstance(settings := self._here, Settings):
+            settings.closed = True
+        return isinstance(self._here, Settings)
 
     @property
     def _loop(self) -> LoopThread:  # type: ignore[override]
@@ -94,15 +119,12 @@ class Client(Closing):
         """The same client as coroutines, which run in a thread of its own."""
         return self._in_this_process()[1]
 
+    def _settings(self) -> Settings:
+        here = self._here
+        return here if isinstance(here, Settings) else Settings.of(here[1])
+
     def __reduce__(self) -> tuple[Any, ...]:
-        cluster = self.core.cluster
-        return connect, (
-            cluster.seeds,
-            cluster.deadline,
-            self.core.room,
-            cluster.files,
-            cluster.token.for_pickle(),
-        )
+        return _unpickled, self._settings().pickled()
 
     def __enter__(self) -> Client:
         return self
@@ -114,6 +136,8 @@ class Client(Closing):
         value: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        if self._close_unused():
+            return
         self._in_this_process()
         try:
             if not is_crash(value):
@@ -136,16 +160,19 @@ class Client(Closing):
         `Session.close` does, unless it ends by another exception than `sys.exit(0)`. Gradients of
         embeddings are waited for here, too.
         """
+        if self._close_unused():
+            return
         loop, core = self._in_this_process()
         if loop.loop.is_closed():  # the process exits, and has closed everything
             return
+        core._note_unwinding()
         try:
             close_all(one for one in self._sessions if one is self._of_embeddings)
         finally:
             loop.run(core.close())
 
     def __repr__(self) -> str:
-        return f"<tensorhold.Client of {', '.join(self.core.cluster.seeds)}>"
+        return f"<tensorhold.Client of {', '.join(self._settings().servers)}>"
 
     def create_model(
         self,
@@ -506,7 +533,10 @@ class Client(Closing):
 
     def session(self, label: str = "") -> Session:
         """Opens a session of its own for pushes that are no steps of a worker."""
-        session = Session(self._loop, self._loop.run(self.core.open_session(label)))
+        return self._keep(self._loop.run(self.core.open_session(label)))
+
+    def _keep(self, core: SessionCore) -> Session:
+        session = Session(self._loop, core)
         with self._opening:
             self._sessions = [one for one in self._sessions if not one.core.closed] + [session]
         return session
@@ -516,7 +546,7 @@ class Client(Closing):
         loop = self._loop
         with self._opening:
             if self._of_embeddings is None:
-                self._of_embeddings = self.session("embeddings")
+                self._of_embeddings = self._keep(loop.run(self.core._open_implicit("embeddings")))
             elif self._of_embeddings.core._expired:
                 loop.run(self._of_embeddings.core._renew("embeddings"))
             return self._of_embeddings
@@ -552,3 +582,10 @@ class Client(Closing):
         if codec is not None:
             worker.encode_gradients(codec)
         return worker
+
+
+def _unpickled(*arguments: Any) -> Client:
+    """A client that connects at its first call. Saved modules name this function: keep it."""
+    client = Client.__new__(Client)
+    client._begin(Settings(*arguments))
+    return client

@@ -25,6 +25,7 @@ from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
 from tensorhold._steps import REFUSED_FOR_ALL, StepCore, StepRecord
 from tensorhold._two_phase import is_two_phase
+from tensorhold._unwinding import unwinding
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
     DamagedError,
@@ -89,7 +90,7 @@ class WorkerCore:
         self.before_leaving: Callable[[], Awaitable[None]] | None = None
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
         self._on_close: Callable[[], None] = lambda: None
-        self._has_finished = False
+        self._has_finished = self._unwinds = False
         self._closes_with: dict[WorkerCore, asyncio.Task[None]] = {}
         """Workers that are being closed, whose last steps may wait until this one has left."""
         self._fate: Fate | None = None
@@ -593,6 +594,7 @@ class WorkerCore:
         """
         if self.closed:
             return
+        self._note_unwinding()
         self.closed = True
         LoopThread.to_close.pop(self, None)
         self._on_close()
@@ -602,6 +604,10 @@ class WorkerCore:
             await self._end_deferred(wait=self._has_finished and isinstance(failure, Exception))
             raise
         await self._end_deferred(wait=self._has_finished)  # else the others may go on waiting
+
+    def _note_unwinding(self) -> None:
+        """Has it leave as a missing rank if the caller closes it in the `finally` of a crash."""
+        self._unwinds = self._unwinds or unwinding()
 
     async def _end_deferred(self, wait: bool) -> None:
         try:
@@ -649,6 +655,16 @@ class WorkerCore:
             await self._aside.aclose()
         if leave:
             lost = self.cluster.unsaved.refusals[self.model.id] != self._refusals
-            done = finished and not self._has_failed() and not lost
+            done = finished and not (self._has_failed() or lost or self._unwinds)
+            if finished and not done and self.model.consistency in ("bsp", "ssp"):
+                self._log_missing()
             await _rank.leave(self.cluster, self.model, self.joined, self.last_step, done, patient)
             self._has_finished = done
+
+    def _log_missing(self) -> None:
+        if self.model.spec.workers > 1:
+            why = "while an exception is raised" if self._unwinds else "with a step not made"
+            logger.warning(
+                'rank %d of "%s" is closed %s: it has not finished, and is missing for the others',
+                self.joined.rank, self.model.name, why,
+            )  # fmt: skip

@@ -156,9 +156,9 @@ class Worker(Closing):
         Args:
             rows: keys and gradients of rows by the name of their table, as `push_rows` takes them.
             hyper: hyper-parameters of the server's optimizer for this step, by the name of a tensor
-                or table, such as `{"": {"lr": 0.01}, "bias": {"weight_decay": 0}}`; "" stands for
-                all that are not named. What is not given is as the model has it. All ranks of a
-                bsp model give the same.
+                or table, such as `{"": {"lr": 0.01}, "bias": {"lr": 0.02}}`; "" stands for all
+                that are not named. What an entry does not give is as the model has it, not as in
+                "". All ranks of a bsp model give the same.
 
         Raises:
             StepError: the step was made without this rank (STEP_CLOSED; it goes on with the next),
@@ -317,9 +317,10 @@ class Worker(Closing):
     def close(self) -> None:
         """Leaves the model: the other ranks make their next steps without this one.
 
-        After a failed step, or when a `with` block ends by an exception, it leaves as a rank that
-        is missing: the model's straggler policy decides.
+        After a failed step, or when an exception passes through its `with` block or the `finally`
+        that closes it, it leaves as a rank that is missing: the model's straggler policy decides.
         """
+        self.core._note_unwinding()
         if not self._loop.loop.is_closed():  # else the process exits, and has closed it
             self._loop.run(close_in_turn(self.core, Fate.here()))
 

@@ -1,0 +1,44 @@
+"""Whether a call is made while an exception is on its way up, as in a `finally`.
+
+`sys.exc_info()` is the same there as in an `except` that goes on afterwards, such as one that
+closes a worker at StopIteration. Only the code of the handler tells them apart.
+"""
+
+from __future__ import annotations
+
+import dis
+import sys
+from types import FrameType
+
+from tensorhold._loop import is_crash
+
+_JUMPS = frozenset(dis.hasjrel + dis.hasjabs)
+_RAISING = ("RERAISE", "RAISE_VARARGS")
+_HANDLED = ("POP_EXCEPT", "RETURN_VALUE", "RETURN_CONST")
+
+
+def unwinding() -> bool:
+    """Whether the caller runs in a handler of a crash that can only end by raising."""
+    raised = sys.exc_info()[1]
+    trace = None if raised is None else raised.__traceback__
+    return trace is not None and is_crash(raised) and _raises(trace.tb_frame)
+
+
+def _raises(handler: FrameType) -> bool:
+    code = list(dis.get_instructions(handler.f_code))
+    places = {one.offset: place for place, one in enumerate(code)}
+    now = max(place for offset, place in places.items() if offset <= handler.f_lasti)
+    if any(one.opname == "WITH_EXCEPT_START" for one in code[max(0, now - 4) : now + 1]):
+        return True  # as in contextlib.closing; an `async with` awaits some instructions later
+    ahead, seen = [now], set[int]()
+    while ahead:
+        if (place := ahead.pop()) in seen or (one := code[place]).opname in _RAISING:
+            continue
+        if one.opname in _HANDLED or place + 1 == len(code):
+            return False
+        seen.add(place)
+        if one.opcode in _JUMPS and not one.opname.startswith("SETUP_"):  # those of other handlers
+            ahead.append(places[one.argval])
+        if not one.opname.startswith("JUMP") or "_IF_" in one.opname:
+            ahead.append(place + 1)
+    return True
