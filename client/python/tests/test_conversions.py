@@ -104,6 +104,19 @@ def test_an_array_of_out_that_is_passed_over_is_told(client, name):
         client.push_pull(name, {"w": values}, out={key: values.copy()})
 
 
+@pytest.mark.parametrize("key", ["typo", "tied"])
+def test_an_index_that_is_passed_over_is_told(client, name, key):
+    values = torch.ones(2).numpy()
+    client.create_model(name, {"w": values}, aliases={"tied": "w"})
+    with pytest.warns(UserWarning, match=f"{key} of index is not used"):
+        client.push(name, {"w": values}, index={key: slice(0, 2)})
+
+
+def test_a_session_takes_no_name_for_a_model(client, name):
+    with client.session() as session, pytest.raises(tensorhold.InvalidError, match="a Model"):
+        session.push(name, {})
+
+
 @pytest.mark.long
 def test_a_follower_gets_all_values_into_new_memory_at_the_former_address(client, name):
     push_state_dict(client, name, {"w": torch.ones(2, 2)})

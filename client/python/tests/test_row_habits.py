@@ -70,6 +70,8 @@ def test_a_padding_that_is_set_later_counts_and_offsets_must_rise(client, name):
     assert bags([0], [0]).item() == 0
     with pytest.raises(tensorhold.InvalidError, match=r"offsets\[2\]: value=1 allowed=from 3"):
         bags([0, 1, 2, 3], [0, 3, 1])
+    with pytest.raises(tensorhold.InvalidError, match="the 3 ids are in no bag"):
+        bags([1, 2, 3], [])
     with pytest.raises(tensorhold.InvalidError, match=r"offsets: value=1\.5 allowed=integers"):
         bags([0, 1, 2, 3], [0, 1.5])
 

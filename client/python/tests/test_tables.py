@@ -239,6 +239,7 @@ def test_unsigned_keys_have_rows_of_their_own(client, name):
     ("keys", "values", "reason"),
     [
         ([1.5], np.ones((1, 8), np.float32), "KEYS_INVALID"),
+        (["\udc80"], np.ones((1, 8), np.float32), "KEYS_INVALID"),
         (["king", 1], np.ones((2, 8), np.float32), "KEYS_INVALID"),
         ([["king", "queen"], ["knave"]], np.ones((2, 8), np.float32), "KEYS_INVALID"),
         ([1], np.ones((1, 8), np.float64), "DTYPE_INVALID"),
@@ -246,7 +247,7 @@ def test_unsigned_keys_have_rows_of_their_own(client, name):
         ([1, 2], np.ones((1, 8), np.float32), "SHAPE_INVALID"),
         ([1], np.full((1, 8), np.nan, np.float32), "NONFINITE"),
     ],
-    ids=["fractions", "texts-and-numbers", "ragged", "f64", "dim", "count", "nan"],
+    ids=["fractions", "surrogate", "texts-and-numbers", "ragged", "f64", "dim", "count", "nan"],
 )
 def test_bad_rows_change_nothing(client, name, keys, values, reason):
     rows = table(client, name, TableSpec(8))

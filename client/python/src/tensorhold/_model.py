@@ -149,7 +149,12 @@ class Table:
 
         Among a billion texts some two share a key with a probability of 3 %.
         """
-        return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big", signed=True)
+        try:
+            return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big", signed=True)
+        except UnicodeEncodeError:
+            raise error(
+                "KEYS_INVALID", f"key: value={text!a} allowed=text without lone surrogates"
+            ) from None
 
     @classmethod
     def keys(cls, texts: Iterable[str]) -> NDArray[np.int64]:

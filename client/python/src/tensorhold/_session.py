@@ -7,6 +7,7 @@ import contextlib
 import os
 import secrets
 import socket
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -134,6 +135,11 @@ class SessionCore:
                 "REQUEST_INVALID",
                 f"values: value={type(values).__name__} allowed=arrays by name, as {example}",
             )
+        if not isinstance(model, Model):
+            raise error(
+                "REQUEST_INVALID", f"model: value={model!r} allowed=a Model, as client.model gives"
+            )
+        _warn_of_unused(model, values, index)
         parts: list[BlockPart] = []
         for name, array in values.items():
             parameter = model[name]
@@ -478,6 +484,17 @@ class SessionCore:
             for leader, of_leader in shards.items()
         )
         await asyncio.gather(*calls, return_exceptions=True)
+
+
+def _warn_of_unused(model: Model, values: Mapping[str, Any], index: Mapping[str, Any]) -> None:
+    """Warns if a tensor is pushed whole while `index` has an unknown name, or its other one."""
+    whole = {model[name].id for name in values.keys() - index.keys()} if index else ()
+    for name in index.keys() - values.keys() if whole else ():
+        if name not in model or model[name].id in whole:
+            warnings.warn(
+                f"{name} of index is not used: no values are pushed under that name", stacklevel=1
+            )
+            return
 
 
 def _shaped(array: Any, shape: Sequence[int]) -> Any:

@@ -138,7 +138,12 @@ class RemoteEmbeddingBag(_Rows):
 
     def _check_offsets(self, offsets: torch.Tensor, count: int) -> None:
         """PyTorch checks less, and reads freed memory for ids that are in no bag."""
-        first, last = (int(offsets[i]) for i in (0, -1)) if len(offsets) else (0, count)
+        if count and not len(offsets):
+            raise error(
+                "REQUEST_INVALID",
+                f"offsets: value=none allowed=at least one, or the {count} ids are in no bag",
+            )
+        first, last = (int(offsets[i]) for i in (0, -1)) if len(offsets) else (0, 0)
         if first != 0 or last > count or (self.include_last_offset and last != count):
             allowed = f"{count}, the number of ids" if self.include_last_offset else f"0..{count}"
             raise error(
