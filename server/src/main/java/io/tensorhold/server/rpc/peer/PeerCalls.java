@@ -128,7 +128,7 @@ public final class PeerCalls implements ClientInterceptor, ServerInterceptor {
             ? new Refusal(
                 Reason.SERVERS_ONLY,
                 ("%s is for the servers of this cluster, and the caller has not proved to be one; if it"
-                        + " is one, it runs an earlier release: upgrade it")
+                        + " is one, it is still starting, or runs an earlier release and must be upgraded")
                     .formatted(method))
             : new Refusal(
                 Reason.UNAVAILABLE, "this server has no catalog yet: try again in a moment"));

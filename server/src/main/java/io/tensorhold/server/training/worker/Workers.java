@@ -96,6 +96,11 @@ public final class Workers implements Roster {
   /** By model that has workers. */
   private final Map<Long, Gone> goneSince = new ConcurrentHashMap<>();
 
+  private record GivenUp(long firstSession, BitSet ranks) {}
+
+  /** By model that has workers, what was logged last. */
+  private final Map<Long, GivenUp> givenUp = new ConcurrentHashMap<>();
+
   public Workers(CatalogLog catalog, LongSupplier nanos) {
     this.catalog = catalog;
     this.nanos = nanos;
@@ -121,6 +126,7 @@ public final class Workers implements Roster {
     }
     long now = nanos.getAsLong();
     BitSet settled = new BitSet();
+    BitSet overdue = new BitSet();
     if (lost) {
       settled = known.others.atLeast(patience, now);
       settled.and(known.unseen);
@@ -133,9 +139,26 @@ public final class Workers implements Roster {
         BitSet ranks = timed.atLeast(mostAbsence(why, lost, patience), now);
         ranks.and(marked(gone, why::equals));
         settled.or(ranks);
+        if (!lost && why != GoneRank.FINISHED) {
+          overdue.or(ranks);
+        }
       }
     }
+    logGivenUp(modelId, known, overdue);
     return new RankSet(settled);
+  }
+
+  /** Logs once that steps go on without ranks which may be late, and not done. */
+  private void logGivenUp(long modelId, Gone known, BitSet ranks) {
+    if (!ranks.isEmpty()) {
+      GivenUp now = new GivenUp(known.firstSession, ranks);
+      if (!now.equals(givenUp.put(modelId, now))) {
+        logger.warn(
+            "model {} goes on without ranks {}: they had finished, and have not joined again in time",
+            nameOf(modelId),
+            ranks);
+      }
+    }
   }
 
   private static BitSet marked(Map<Integer, GoneRank> gone, Predicate<GoneRank> kind) {
@@ -196,6 +219,7 @@ public final class Workers implements Roster {
     Map<Long, Map<Integer, GoneRank>> left = state.goneRanks();
     long now = nanos.getAsLong();
     goneSince.keySet().retainAll(live.keySet());
+    givenUp.keySet().retainAll(live.keySet());
     live.forEach(
         (id, ranks) -> {
           StoredModel model = state.byId(id);
