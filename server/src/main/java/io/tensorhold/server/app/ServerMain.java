@@ -1,10 +1,6 @@
 package io.tensorhold.server.app;
 
 import io.tensorhold.wire.VisibleText;
-import java.lang.foreign.FunctionDescriptor;
-import java.lang.foreign.Linker;
-import java.lang.foreign.ValueLayout;
-import java.lang.invoke.MethodHandle;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
@@ -43,7 +39,8 @@ public final class ServerMain {
       return 0;
     }
     JdkLogging.forward();
-    restrictNewFiles();
+    NativeSettings.restrictNewFiles();
+    NativeSettings.useEnglishMessages();
     TensorholdServer server;
     try {
       server = start(ConfigSource.read(args, System.getenv()));
@@ -163,21 +160,6 @@ public final class ServerMain {
     return ProcessHandle.of(owner)
         .<CompletableFuture<?>>map(ProcessHandle::onExit)
         .orElseGet(() -> CompletableFuture.completedFuture(null));
-  }
-
-  /** What the process creates is for its own user, in RocksDB and Ratis too. */
-  @SuppressWarnings("restricted") // it calls a function of the C library
-  private static void restrictNewFiles() {
-    Linker linker = Linker.nativeLinker();
-    MethodHandle umask =
-        linker.downcallHandle(
-            linker.defaultLookup().findOrThrow("umask"),
-            FunctionDescriptor.of(ValueLayout.JAVA_INT, ValueLayout.JAVA_INT));
-    try {
-      var _ = (int) umask.invokeExact(0077);
-    } catch (Throwable e) { // as method handles declare
-      throw new IllegalStateException(e);
-    }
   }
 
   /**

@@ -7,6 +7,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
+import java.util.Locale;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.rocksdb.RocksDB;
@@ -81,7 +82,7 @@ final class StagedFiles {
     List<Path> links = new ArrayList<>();
     try {
       for (int i = 0; i < files.size(); i++) {
-        Path link = directory.resolve("%06d.sst".formatted(first + i));
+        Path link = directory.resolve(String.format(Locale.ROOT, "%06d.sst", first + i));
         if (Files.notExists(link)) {
           links.add(Files.createLink(link, files.get(i)));
         }
