@@ -65,6 +65,23 @@ def test_follower_whose_disk_has_filled_comes_back_after_a_deletion(start: Start
     first.command("status", "--wait")
 
 
+def test_replica_that_has_filled_its_disk_is_deleted_when_it_moves(start: Start) -> None:
+    timeouts = ("--raft.election-timeout-min=1500", "--raft.election-timeout-max=3000")
+    first = start("--shards=1", *timeouts)
+    start("--join", first.address, *timeouts)
+    small = start("--join", first.address, *timeouts, mebibytes=150)
+    first.command("status", "--wait")
+    with tensorhold.connect(first.address, deadline=120) as client:
+        for number in range(2):  # a copy of random values is no smaller
+            values = np.random.default_rng(number).random(20 * MIB, np.float32)
+            client.create_model(f"m{number}", {"w": values})
+        until(lambda: "can't be written" in (small.folder / "log").read_text())
+        (full,) = [one.id for one in client.cluster_map().servers if one.address == small.address]
+    start("--join", first.address, *timeouts)
+    first.command("drain-server", full)
+    until(lambda: free(small) > 130)
+
+
 def test_full_disk_keeps_no_entries_for_followers(start: Start) -> None:
     server = start("--shards=1", "--raft.keep-entries=1000", mebibytes=250)
     with tensorhold.connect(server.address) as client:

@@ -124,7 +124,7 @@ public final class Controller implements AutoCloseable {
             node.align(survey::responds, id -> survey.withSpace().contains(id))
                 .forEach((group, failure) -> problems.add(group + ": " + failure)),
         problems);
-    attempt(this::leaveShards, problems);
+    attempt(() -> leaveShards(problems), problems);
     attempt(this::dropUnsealedVersions, problems);
     attempt(() -> cleanUp(problems), problems);
     survey.setProblems(
@@ -203,19 +203,23 @@ public final class Controller implements AutoCloseable {
     }
   }
 
-  /** Drops replicas that the catalog places elsewhere, once they are served there. */
-  private void leaveShards() throws IOException {
+  /**
+   * Drops replicas that the catalog places elsewhere, once they are served there. Stopped ones go
+   * too: they may wait for the very space that they take.
+   */
+  private void leaveShards(List<String> problems) {
     Map<Integer, Long> before = leaving;
     leaving = new HashMap<>();
-    for (ShardStatus held : node.held()) {
-      if (!held.leads() && !node.isPlacedHere(held.shard())) {
-        node.catalog().fence().join(); // the catalog may have placed it here since
-        long applied = node.applied(held.shard());
-        if (!node.isPlacedHere(held.shard()) && survey.removedHere(held.shard())) {
-          leaving.put(held.shard(), applied);
-          if (Objects.equals(before.get(held.shard()), applied)) {
-            node.leave(held.shard(), applied);
-          }
+    List<Integer> away = node.notLed().stream().filter(one -> !node.isPlacedHere(one)).toList();
+    if (!away.isEmpty()) {
+      node.catalog().fence().join(); // the catalog may have placed them here since
+    }
+    for (int shard : away) {
+      long applied = node.applied(shard);
+      if (!node.isPlacedHere(shard) && survey.removedHere(shard)) {
+        leaving.put(shard, applied);
+        if (Objects.equals(before.get(shard), applied)) {
+          attempt(() -> node.leave(shard, applied), problems);
         }
       }
     }

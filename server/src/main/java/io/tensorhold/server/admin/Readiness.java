@@ -147,6 +147,14 @@ public final class Readiness implements AutoCloseable {
     if (diskFull.getAsBoolean()) {
       own.add("the disk is full: less than disk.reserve is free");
     }
+    List<Integer> unflushed =
+        node.held().stream()
+            .map(ShardStatus::shard)
+            .filter(shard -> node.shard(shard).flushKeepsFailing())
+            .toList();
+    if (!unflushed.isEmpty()) {
+      own.add("shards %s can't be flushed: its log says why".formatted(unflushed));
+    }
     return new State(own, catalog, shards, System.nanoTime());
   }
 

@@ -452,6 +452,14 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
         .toList();
   }
 
+  /** The shards that have files here and that this server does not lead, running or not. */
+  public List<Integer> notLed() {
+    return shards.stream()
+        .filter(one -> raft.holds(one.group()) ? !one.leadership().leads() : repair.keepsOut(one))
+        .map(ShardReplica::shard)
+        .toList();
+  }
+
   /**
    * Ends this server's part in a shard that goes on without it, and deletes its files.
    *
@@ -465,7 +473,8 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
       throw new IOException("shard %d is being repaired, and leaves after that".formatted(shard));
     }
     try {
-      if (!raft.holds(replica.group())) { // its log may be hidden, and the repair goes on
+      boolean runs = !repair.keepsOut(replica);
+      if (runs && !raft.holds(replica.group())) {
         throw new IOException("shard %d is stopped, and leaves once it runs".formatted(shard));
       }
       var _ = raft.division(replica.group()); // a start that is under way ends first
@@ -474,12 +483,17 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
           replica.group(),
           closing.files().directory(),
           () -> {
-            raft.groups().stop(replica.group());
+            if (runs) {
+              raft.groups().stop(replica.group());
+            } else if (raft.holds(replica.group())) {
+              throw new IOException("shard %d is being given to this server".formatted(shard));
+            }
             if (applied(shard) != applied) {
               repair.restartSoon(replica);
               throw new IOException(
                   "shard %d still gets entries, and leaves after that".formatted(shard));
             }
+            repair.forget(replica);
             replica.replace(replica.newStateMachine());
             closing.close();
           });

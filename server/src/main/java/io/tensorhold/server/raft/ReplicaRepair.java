@@ -264,6 +264,21 @@ final class ReplicaRepair implements AutoCloseable {
     stopped.add(shard);
   }
 
+  /** Whether a replica is out of its group until it is repaired, or its disk has space. */
+  boolean keepsOut(ShardReplica shard) {
+    return (stopped.contains(shard) || isDamaged(shard)) && !raft.holds(shard.group());
+  }
+
+  /**
+   * Ends the care for a replica that leaves this server. Its state machine is replaced only after
+   * this, so that no check takes the new one for the replica that was stopped.
+   */
+  void forget(ShardReplica shard) {
+    stopped.remove(shard);
+    messages.remove(shard);
+    fetcher.forget(shard.shard());
+  }
+
   /** Begins the repairs that are due; returns whether any is under way. */
   boolean begin() {
     check();
@@ -279,19 +294,18 @@ final class ReplicaRepair implements AutoCloseable {
     for (ShardReplica shard : shards) {
       if (!busy.contains(shard)) {
         try {
-          shard.stateMachine().snapshots().expire();
+          ShardStateMachine machine = shard.stateMachine(); // first: see forget
+          machine.snapshots().expire();
           if (!isDamaged(shard) && fetcher.mustReplace(shard.shard())) {
-            shard
-                .stateMachine()
-                .markDamaged(
-                    "it has fallen behind, and the disk has no space for a copy beside it");
+            machine.markDamaged(
+                "it has fallen behind, and the disk has no space for a copy beside it");
           }
           if (isDamaged(shard) || (isStopped(shard) && !awaitsSpace(shard))) {
             busy.add(shard);
             workers.execute(() -> work(shard));
-          } else if (asks && stopped.contains(shard)) {
+          } else if (asks && (stopped.contains(shard) || isFullBesideOthers(shard))) {
             busy.add(shard);
-            workers.execute(() -> replaceIfSmaller(shard));
+            workers.execute(() -> giveWay(shard, machine));
           } else if (asks && followsLog(shard)) {
             shard.stateMachine().discardCopies(UNUSED);
           }
@@ -309,24 +323,35 @@ final class ReplicaRepair implements AutoCloseable {
     return now != null && before != null && before < now.getIndex();
   }
 
-  /** Has a replica that waits for space repaired, if its leader's copy is much smaller. */
-  private void replaceIfSmaller(ShardReplica shard) {
-    ShardStateMachine machine = shard.stateMachine();
+  /** Lets others lead a replica that takes no more entries. Deletions don't reach it either. */
+  private void giveWay(ShardReplica shard, ShardStateMachine machine) {
     try {
-      for (String peer : catalog.peersOf(shard.shard())) {
-        try {
-          if (fetcher.freesSpace(shard.shard(), machine.files(), logs.bytes(shard.group()), peer)) {
-            leaders.put(shard, peer);
-            machine.markDamaged("its disk is full, and a copy of its leader's takes less space");
-            return;
-          }
-        } catch (IOException silent) {
-          log.debug("shard {}: server {}: {}", shard.shard(), peer, silent.getMessage());
-        }
+      handOver(shard);
+      if (diskFull.getAsBoolean()) {
+        replaceIfSmaller(shard, machine);
       }
     } finally {
       busy.remove(shard);
     }
+  }
+
+  /** Has a replica that waits for space repaired, if its leader's copy is much smaller. */
+  private void replaceIfSmaller(ShardReplica shard, ShardStateMachine machine) {
+    for (String peer : catalog.peersOf(shard.shard())) {
+      try {
+        if (fetcher.freesSpace(shard.shard(), machine.files(), logs.bytes(shard.group()), peer)) {
+          leaders.put(shard, peer);
+          machine.markDamaged("its disk is full, and a copy of its leader's takes less space");
+          return;
+        }
+      } catch (IOException silent) {
+        log.debug("shard {}: server {}: {}", shard.shard(), peer, silent.getMessage());
+      }
+    }
+  }
+
+  private static boolean isFullBesideOthers(ShardReplica shard) {
+    return shard.stateMachine().isLogFull() && shard.members().size() > 1;
   }
 
   private static boolean isDamaged(ShardReplica shard) {

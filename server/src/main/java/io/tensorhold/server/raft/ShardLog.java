@@ -29,6 +29,18 @@ public interface ShardLog {
   default void requireWritable() {}
 
   /**
+   * Refuses a push if the log has as many entries as the heap allows, and can't be purged.
+   *
+   * @throws io.tensorhold.server.base.Refusal UNAVAILABLE
+   */
+  default void requireSpaceForEntries() {}
+
+  /** Whether this replica's flushes have failed for some seconds. */
+  default boolean flushKeepsFailing() {
+    return false;
+  }
+
+  /**
    * Completes once this replica has applied all that was acknowledged before, as a leader confirms
    * that is sure to lead.
    */

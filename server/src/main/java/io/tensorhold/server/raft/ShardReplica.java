@@ -208,6 +208,21 @@ final class ShardReplica implements ShardLog {
   }
 
   @Override
+  public void requireSpaceForEntries() {
+    if (stateMachine.isLogFull()) {
+      throw new Refusal(
+          Reason.UNAVAILABLE,
+          "shard %d can't be flushed, and its log has as many entries as the heap allows: see the server's log for the fault of its disk"
+              .formatted(shard));
+    }
+  }
+
+  @Override
+  public boolean flushKeepsFailing() {
+    return stateMachine.flushKeepsFailing();
+  }
+
+  @Override
   public CompletableFuture<Void> fence() {
     return raft.fence(group, this::leadership);
   }

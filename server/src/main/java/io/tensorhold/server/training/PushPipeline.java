@@ -114,6 +114,8 @@ final class PushPipeline {
     boolean checkpointed = push.spec().getDurability() == Durability.CHECKPOINTED;
     if (checkpointed) {
       overlay.requireTerm(push.model().model(), term, push.expectTerm(), worker);
+    } else {
+      log.requireSpaceForEntries();
     }
     if (push.push() instanceof RowPush rows && rows.operation() == Operation.GRADIENT) {
       log.state().reserveSketch(push.model().record(rows.table()));

@@ -195,6 +195,35 @@ class ClusterNodeTest {
     }
   }
 
+  /** Its disk may have no space for a copy. */
+  @Test
+  void replicaThatWaitsForItsRepairLeaves() throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      nodes.stop("a");
+      nodes.stop("b");
+      ClusterNode node = nodes.node("c");
+      ((ShardReplica) node.shard(0)).stateMachine().markDamaged("by a test");
+      SingleServerNode.until("quarantine", () -> Files.notExists(nodes.shardLog("c").directory()));
+      assertThat(node.notLed()).containsExactly(0);
+
+      SingleServerNode.until("it leaves between two attempts of the repair", () -> leaves(node));
+
+      DataFiles files = new DataFiles(directory.resolve("c"));
+      assertThat(files.shard(0).directory()).doesNotExist();
+      assertThat(files.logs()).isDirectoryNotContaining("regex:.*[.][a-z]+");
+      assertThat(node.notLed()).isEmpty();
+    }
+  }
+
+  private static boolean leaves(ClusterNode node) {
+    try {
+      node.leave(0, node.applied(0));
+      return true;
+    } catch (IOException beingRepaired) {
+      return false;
+    }
+  }
+
   /** A failing disk may keep the log of one that has left. */
   @Test
   void replicaThatHasLeftIsCreatedAgainThoughItsLogIsStillThere() throws IOException {

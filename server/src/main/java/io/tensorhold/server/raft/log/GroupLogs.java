@@ -214,10 +214,9 @@ public record GroupLogs(DataFiles files) {
    * part of it, which a kill would leave, looks like a damaged log, and the server would not start.
    */
   public void discard(RaftGroupId group) throws IOException {
-    if (exists(group)) {
+    if (exists(group) || isQuarantined(group)) {
       deleteDiscarded(group);
-      FileUtil.move(
-          files.log(group.getUuid()).directory(), files.leftLog(group.getUuid()).directory());
+      FileUtil.move(of(group).directory(), files.leftLog(group.getUuid()).directory());
     }
   }
 

@@ -54,6 +54,9 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>A follower whose database ends with entries that the others have lost refuses what follows
  * without end. So its database is compared with what the leader sends.
+ *
+ * <p>Ratis takes entries however many its log has. Those that a replica has no heap for, since its
+ * flushes fail, are rejected.
  */
 public final class RecipientInterceptor implements GrpcServices.Customizer, ServerInterceptor {
   private final RaftPeerId self;
@@ -110,6 +113,9 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
         String fault = request == null ? null : fault(request, call);
         if (fault == null && request != null && isRestarted(request)) {
           fault = "server " + self + " has restarted its replica of this group";
+        }
+        if (fault == null && message instanceof AppendEntriesRequestProto some && isFull(some)) {
+          fault = "server " + self + " can't flush its replica of this group, and its log is full";
         }
         if (fault == null) {
           if (message instanceof RequestVoteRequestProto) {
@@ -228,6 +234,16 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
       }
     }
     return message;
+  }
+
+  /** Whether a message has entries, and the replica takes none. */
+  private boolean isFull(AppendEntriesRequestProto append) {
+    RaftServer.Division member =
+        started.get(ProtoUtils.toRaftGroupId(append.getServerRequest().getRaftGroupId()));
+    return append.getEntriesCount() > 0
+        && member != null
+        && member.getStateMachine() instanceof ShardStateMachine machine
+        && machine.refusesEntries(member);
   }
 
   /** Compares a database with the entry before those that its leader sends. */

@@ -168,6 +168,11 @@ final class CopySpace {
     copies.remove(shard);
   }
 
+  /** Forgets that a copy was refused. */
+  synchronized void forget(int shard) {
+    refused.remove(shard);
+  }
+
   private long unreserved() {
     return available.getAsLong() - copies.values().stream().mapToLong(Copy::left).sum();
   }

@@ -128,6 +128,11 @@ public final class SnapshotFetcher implements AutoCloseable {
     return space.refuses(shard);
   }
 
+  /** Notes that a replica has left this server, and needs no copy any more. */
+  public void forget(int shard) {
+    space.forget(shard);
+  }
+
   /** Whether a replica needs a copy that the disk can hold only in the place of its database. */
   public boolean mustReplace(int shard) {
     return space.hasPlace(shard);

@@ -45,6 +45,9 @@ final class FlushScheduler {
   /** Each failure prolongs the wait before the next retry, up to so many times. */
   private static final int MAX_BACKOFF = 10;
 
+  /** Failures in a row that take about ten seconds. */
+  private static final int LASTING_FAILURES = 7;
+
   /** Held while the database is written, copied, replaced or closed. */
   final ReentrantLock lock = new ReentrantLock();
 
@@ -331,6 +334,11 @@ final class FlushScheduler {
 
   boolean isFailing() {
     return failures.get() > 0;
+  }
+
+  /** Whether flushes have failed for some seconds. */
+  boolean keepsFailing() {
+    return failures.get() >= LASTING_FAILURES;
   }
 
   /** Whether an entry has waited for so long for memory, which failing flushes don't free. */

@@ -578,6 +578,30 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     return flushes.isFailing();
   }
 
+  /** Whether flushes have failed for some seconds. */
+  public boolean flushKeepsFailing() {
+    return flushes.keepsFailing();
+  }
+
+  /** Whether failing flushes keep so many entries in the log that a leader takes no pushes. */
+  public boolean isLogFull() {
+    return flushes.isFailing() && hasUnflushed(getLastAppliedTermIndex(), 3 * heap.entries() / 2);
+  }
+
+  /**
+   * Whether a follower takes no further entries for that reason. Its limit is above the leader's,
+   * so that deletions and elections go on if all replicas have the fault.
+   */
+  public boolean refusesEntries(RaftServer.Division member) {
+    return flushes.isFailing()
+        && hasUnflushed(member.getRaftLog().getLastEntryTermIndex(), 3 * heap.entries());
+  }
+
+  private boolean hasUnflushed(@Nullable TermIndex last, long moreThan) {
+    ShardState own = state;
+    return own != null && last != null && last.getIndex() - own.flushedIndex() > moreThan;
+  }
+
   @Override
   public void close() {
     held.close();
