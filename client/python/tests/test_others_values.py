@@ -95,6 +95,21 @@ def test_an_orderly_exit_stores_edits_and_a_crash_stores_buffers(client, name, e
     assert_stored(client, name, net)
 
 
+def test_a_sigterm_of_lightning_stores_no_average(client, name):
+    from lightning.pytorch.utilities.exceptions import SIGTERMException
+
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    worker = client.join(name, 0, 1)
+    train(net, RemoteOptimizer(net, worker))
+    trained = copy.deepcopy(net)
+    for one in net.parameters():
+        one.data.mul_(0.5)
+    with pytest.warns(UserWarning, match="not stored"), pytest.raises(SIGTERMException), worker:
+        raise SIGTERMException
+    assert client.pull(name)["0.weight"].tolist() == trained[0].weight.tolist()
+
+
 def test_a_tensor_that_is_added_before_the_optimizer_is_warned_of(client, name):
     net = network()
     create_from_module(client, name, net, optimizer=PLAIN, **BSP)

@@ -407,3 +407,9 @@ def test_rows_that_are_all_missing_travel_through_grpcio(server, name):
         client.core.cluster.through_grpcio = True  # as with TLS
         table = client.create_model(name, {"rows": tensorhold.TableSpec(2)}).table("rows")
         assert client.pull_written_rows(table, [1, 2])[1].tolist() == [False, False]
+
+
+def test_green_sockets_are_refused_at_once(server, monkeypatch):
+    monkeypatch.setattr(socket.socket, "__module__", "gevent._socket3")
+    with pytest.raises(tensorhold.TensorholdError, match="gevent has replaced"):
+        tensorhold.connect(server.address)

@@ -9,13 +9,26 @@ from typing import Any, NamedTuple, Protocol
 from tensorhold._catalog import Catalog
 from tensorhold._cluster import Cluster
 from tensorhold._copy import CopiedRows, read_changed_rows, read_rows
+from tensorhold._loop import LoopThread
 from tensorhold._model import Model, Table
+from tensorhold._waits import logger
 from tensorhold.errors import ClosedError, TensorholdError, error
 
 RETRY_SECONDS = 0.5
 """Between attempts to follow."""
 ABSENT_SECONDS = 2.0
 """Between looks for a model that has taken the name of a deleted one."""
+
+
+def report_stop(cluster: Cluster, model: Model) -> TensorholdError:
+    """Logs that the task of a copy was cancelled; returns the copy's `failure`."""
+    why = (
+        f'a copy of "{model.name}" follows no more, since its asyncio.run has ended or its task '
+        f"was cancelled: open it anew, or use the blocking client"
+    )
+    if not cluster.transport.closed and not LoopThread.runs_here():  # there the process exits
+        logger.warning("%s", why)
+    return error("CANCELLED", why)
 
 
 class Source(Protocol):
@@ -65,10 +78,17 @@ class Followers:
     @classmethod
     def of(cls, versions: Source, tag: str) -> Followers:
         """Those of a client that follow the same."""
-        known = versions._cluster.followers
-        followers = known.setdefault((versions.model.id, tag), cls(versions, tag))
-        assert isinstance(followers, cls)
+        known, key = versions._cluster.followers, (versions.model.id, tag)
+        followers = known.get(key)
+        if not isinstance(followers, cls) or followers._has_stopped():
+            followers = known[key] = cls(versions, tag)
         return followers
+
+    def _has_stopped(self) -> bool:
+        task = self._task
+        return task is not None and (
+            task.done() or task.get_loop() is not asyncio.get_running_loop()
+        )
 
     async def begin(self, table: Table) -> tuple[Any, CopiedRows]:
         """The version that the others have, with its rows of a table."""
@@ -94,13 +114,20 @@ class Followers:
         self.states = {**self.states, served: state}
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._follow())
+            self._task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if task is self._task and task.cancelled():
+            self._tell(report_stop(self._versions._cluster, self._versions.model))
 
     def remove(self, served: Served) -> None:
         self.states = {one: state for one, state in self.states.items() if one is not served}
         if not self.states and self._task is not None:
             self._task.cancel()
             self._task = None
-            self._versions._cluster.followers.pop((self._versions.model.id, self._tag), None)
+            known, key = self._versions._cluster.followers, (self._versions.model.id, self._tag)
+            if known.get(key) is self:
+                del known[key]
 
     async def _follow(self) -> None:
         while True:

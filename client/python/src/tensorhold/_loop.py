@@ -376,7 +376,8 @@ def _uncaught() -> BaseException | None:
 def is_crash(raised: object = None) -> bool:
     """Whether an exception is another end than `sys.exit(0)`, or that of a generator."""
     if isinstance(raised, SystemExit):
-        return bool(raised.code)
+        # Lightning raises a subclass without a status at SIGTERM, also in a validation.
+        return bool(raised.code) or (raised.code is None and type(raised) is not SystemExit)
     return raised is not None and not isinstance(raised, GeneratorExit)
 
 

@@ -222,7 +222,18 @@ class PushStream:
         self._call: Call[Any] | None = None
         self._attempts = Attempts(cluster)
         self._why = "no answer came"
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._failed = self._closed = False
+        self._task: asyncio.Task[None] | None = None
+        """Runs while it has pushes or a call. In a program's own loop, anybody may cancel it."""
+
+    def _start(self) -> None:
+        if self._task is None and self._unacked and not self._closed:
+            self._task = asyncio.get_running_loop().create_task(self._run())
+            self._task.add_done_callback(self._ended)
+
+    def _ended(self, _: object) -> None:
+        self._task = None
+        self._start()
 
     def push(self, push: Push) -> None:
         seq = push.header.seq
@@ -232,6 +243,7 @@ class PushStream:
             self._cluster.deadline, self._expire, push
         )
         self._wake.set()
+        self._start()
 
     def wake(self) -> None:
         """Checks again whether the next push may be sent."""
@@ -244,15 +256,11 @@ class PushStream:
             self._call.cancel()
 
     async def _run(self) -> None:
-        failed = False
-        while True:
-            while not self._unacked:
-                self._wake.clear()
-                await self._wake.wait()
+        while self._unacked:
             try:
-                if failed:
+                if self._failed:
                     await self._attempts.next()
-                failed = True
+                self._failed = True
                 leader = self._cluster.map.leader(self._shard)
                 if leader is None:
                     raise error("UNAVAILABLE", f"shard {self._shard} has no leader now")
@@ -415,5 +423,7 @@ class PushStream:
         """Gives up pending pushes; afterwards no thread uses their memory."""
         for push in list(self._unacked.values()):
             self.drop(push, error("CANCELLED", "the session was closed"))
-        self._task.cancel()
-        await uninterrupted(asyncio.wait([self._task]))
+        self._closed = True
+        if (task := self._task) is not None:
+            task.cancel()
+            await uninterrupted(asyncio.wait([task]))

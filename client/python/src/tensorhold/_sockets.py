@@ -36,6 +36,17 @@ def lost(why: object) -> TensorholdError:
     return error("UNAVAILABLE", f"the connection was lost: {why}")
 
 
+def require_real_sockets() -> None:
+    """Refuses green ones: they wait in a read that is to return at once, beyond any deadline."""
+    library = socket.socket.__module__.partition(".")[0]
+    if library in ("gevent", "eventlet"):
+        raise error(
+            "FAILED_PRECONDITION",
+            f"{library} has replaced Python's sockets, and the client needs real ones and threads: "
+            f"use it in a process that is not monkey-patched, such as gunicorn's gthread worker",
+        )
+
+
 def connect(address: str, path: str | None = None) -> socket.socket:
     """Connects to a server.
 

@@ -17,6 +17,7 @@ from tensorhold._loop import LoopThread, in_thread
 from tensorhold._loop_call import LoopCall
 from tensorhold._pool import Pool
 from tensorhold._shared import SharedSlots
+from tensorhold._sockets import require_real_sockets
 from tensorhold._token import Token
 from tensorhold.errors import TlsError, error, of_rpc
 from tensorhold.tls import Credentials, Tls, TlsFiles
@@ -61,6 +62,7 @@ class Transport:
     that does not have it, would wait for ever once it collects the garbage of its parent."""
 
     def __init__(self, files: TlsFiles, token: Token, grace: float, tls: Tls | None = None) -> None:
+        require_real_sockets()
         if files.authority and self._grpcio_process not in (None, os.getpid()):
             raise error(
                 "FAILED_PRECONDITION",

@@ -80,7 +80,7 @@ class AsyncClient:
     """A connection to a cluster. Follows its leaders, and retries what is safe to retry.
 
     All methods raise TensorholdError. It can be used in one `asyncio.run` after another; sessions
-    and workers end with theirs.
+    and workers end with theirs, and copies for serving stop following.
     """
 
     def __init__(self, cluster: Cluster, room: int) -> None:
@@ -490,9 +490,10 @@ class AsyncClient:
         if self._own is not None and self._own.get_loop() is not loop:  # of an earlier asyncio.run
             self._own = None
             self._sessions = [one for one in self._sessions if one.loop is loop]
-        if self._own is None or (self._own.done() and self._own.exception() is not None):
-            self._own = loop.create_task(self._open_implicit())
-        session = await asyncio.shield(self._own)
+        own = self._own
+        if own is None or (own.done() and (own.cancelled() or own.exception() is not None)):
+            own = self._own = loop.create_task(self._open_implicit())
+        session = await asyncio.shield(own)
         await session._renew(this_process())
         return session
 

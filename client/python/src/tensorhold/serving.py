@@ -7,12 +7,14 @@ import contextlib
 import logging
 import os
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any
 
 from tensorhold._arrays import Array
 from tensorhold._catalog import Catalog
 from tensorhold._cluster import Cluster
 from tensorhold._copy import CopiedRows, read_changed_rows, read_rows
+from tensorhold._following import report_stop
 from tensorhold._tensors import pull_tensors
 from tensorhold.errors import ClosedError, TensorholdError, error
 from tensorhold.model import Model
@@ -170,6 +172,11 @@ class ServingCopy:
         """Why its last attempt to follow failed; it tries again until its client is closed."""
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._follow(name))
+        self._task.add_done_callback(partial(self._ended, name))
+
+    def _ended(self, name: _Name, task: asyncio.Task[None]) -> None:
+        if task.cancelled() and self._process is not None:
+            self.failure = report_stop(name._cluster, name._versions.model)
 
     @classmethod
     async def _open(cls, cluster: Cluster, model: Model, tag: str) -> ServingCopy:

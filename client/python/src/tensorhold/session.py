@@ -108,10 +108,13 @@ class WorkerCore:
     def _hold(self, joined: training_pb2.JoinModelResponse) -> None:
         """Switches to the session that holds the rank now, and begins its heartbeats."""
         self.joined = joined
-        beats = keep_alive(self.cluster, joined, self.reports)
-        self._beat = asyncio.get_running_loop().create_task(beats)
         self.session = SessionCore(self.cluster, joined.session, self._window)
         self.session.of_worker = True
+        self._begin_heartbeats()
+
+    def _begin_heartbeats(self) -> None:
+        beats = keep_alive(self.cluster, self.joined, self.reports)
+        self._beat = asyncio.get_running_loop().create_task(beats)
         self._beat.add_done_callback(self._rest)
 
     def _rest(self, beat: asyncio.Task[None]) -> None:
@@ -331,6 +334,8 @@ class WorkerCore:
         """
         self.failed, self._only_begun = True, False
         self._postponed = None
+        if self._beat.cancelled() and not self.closed and self.session.loop.is_running():
+            self._begin_heartbeats()  # the program has cancelled all tasks of its loop
         begun = self._begun
         if begun is not None:
             await begun.stop()

@@ -7,7 +7,7 @@ import os
 import threading
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from tensorhold._arrays import Array, new_array
 from tensorhold._closing import close_in_turn
@@ -105,7 +105,13 @@ class Worker(Closing):
         """What each of its latest steps took, at most 4096."""
         return self.core.records
 
-    def report(self, step: int | None = None, **values: float) -> None:
+    @overload
+    def report(self, **values: float) -> None: ...
+
+    @overload
+    def report(self, step: int | None, **values: float) -> None: ...
+
+    def report(self, step: Any = None, **values: float) -> None:
         """Tells people about a step: `worker.report(loss=0.3)`.
 
         It is sent with the next heartbeat, costs the step nothing, and is seen in the console as

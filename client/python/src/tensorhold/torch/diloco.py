@@ -77,6 +77,7 @@ class DiLoCo:
         self,
         named_parameters: torch.nn.Module
         | Iterable[tuple[str, torch.Tensor]]
+        | Iterable[dict[str, Any]]
         | Iterable[torch.Tensor],
         optimizer: torch.optim.Optimizer,
         worker: Worker,
