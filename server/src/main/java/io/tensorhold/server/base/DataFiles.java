@@ -24,6 +24,7 @@ import java.util.stream.Stream;
  * raft/UUID/           the log of a Raft group: see {@link GroupLog}
  * raft/UUID.damaged/   the same, hidden from Ratis while the group's database is repaired
  * raft/UUID.left/      the log of a replica that has left, until all its files are deleted
+ * raft/UUID.former     empty; there once a replica of the group has left
  * raft/removed/        logs of groups that Ratis has removed
  * </pre>
  */
@@ -278,6 +279,11 @@ public record DataFiles(Path directory) {
     /** There if the server or its operator has deleted all segments on purpose. */
     public Path emptied() {
       return directory.resolve("EMPTIED");
+    }
+
+    /** Beside the log, and there for good once an earlier replica has left this server. */
+    public Path former() {
+      return directory.resolveSibling(directory.getFileName() + ".former");
     }
 
     /** The members that go with a copy of the database, from its download until it is opened. */

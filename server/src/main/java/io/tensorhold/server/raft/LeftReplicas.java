@@ -48,6 +48,7 @@ final class LeftReplicas {
   private void delete(RaftGroupId group, Path database) throws IOException {
     logs.discard(group);
     FileUtil.delete(database);
+    logs.markFormerMember(group);
     logs.deleteDiscarded(group);
   }
 

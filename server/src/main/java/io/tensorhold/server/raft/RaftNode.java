@@ -15,6 +15,7 @@ import io.tensorhold.server.raft.ratis.RecipientInterceptor;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor.Misaddressed;
 import io.tensorhold.server.raft.ratis.SegmentMarking;
 import io.tensorhold.server.raft.ratis.TermRecovery;
+import io.tensorhold.server.raft.ratis.UnknownCandidates;
 import io.tensorhold.server.raft.ratis.VoteSync;
 import io.tensorhold.wire.channel.TlsIdentity;
 import java.io.IOException;
@@ -110,6 +111,7 @@ final class RaftNode implements AutoCloseable {
     LogFormatting.correct();
     SegmentMarking.correct();
     ReadConfirmation.correct();
+    UnknownCandidates.correct();
     recipients = new RecipientInterceptor(self, () -> server, ofCluster);
     detector = new LeaderFailureDetector(self, () -> server);
     List<GrpcServices.Customizer> parts =

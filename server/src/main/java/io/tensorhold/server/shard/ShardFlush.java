@@ -1,5 +1,6 @@
 package io.tensorhold.server.shard;
 
+import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.shard.block.ShardBlocks;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
@@ -66,6 +67,7 @@ public record ShardFlush(
     }
     // Only now: after a kill, entries before this state may be applied again that copy from them.
     store.free(entries.dropped());
+    store.freeIfPossible(new IdRanges()); // what a start could not
   }
 
   /** Ends the flush; under the shard's lock. */

@@ -59,6 +59,9 @@ public final class ShardStore implements AutoCloseable {
   /** Locked during a flush, from its first file on; closing waits for it. */
   private final ReentrantLock flushing = new ReentrantLock();
 
+  /** What {@link #freeIfPossible} has failed to free; guarded by {@link #flushing}. */
+  private IdRanges unfreed = new IdRanges();
+
   /**
    * Opens the database in a directory, which is created if it does not exist.
    *
@@ -363,12 +366,17 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
-  /** As {@link #free}, but only logs a failure: a later flush or start tries again. */
+  /** As {@link #free}, but only logs a failure: the next call, or start, tries again. */
   public void freeIfPossible(IdRanges parameters) {
+    flushing.lock();
     try {
-      free(parameters);
+      unfreed.addAll(parameters);
+      free(unfreed);
+      unfreed = new IdRanges();
     } catch (StoreException e) {
       log.warn("{}", e.getMessage());
+    } finally {
+      flushing.unlock();
     }
   }
 

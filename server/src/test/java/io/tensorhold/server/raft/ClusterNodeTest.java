@@ -210,7 +210,8 @@ class ClusterNodeTest {
 
       DataFiles files = new DataFiles(directory.resolve("c"));
       assertThat(files.shard(0).directory()).doesNotExist();
-      assertThat(files.logs()).isDirectoryNotContaining("regex:.*[.][a-z]+");
+      assertThat(files.logs()).isDirectoryNotContaining("regex:.*[.](damaged|left)");
+      assertThat(nodes.shardLog("c").former()).exists();
       assertThat(node.notLed()).isEmpty();
     }
   }

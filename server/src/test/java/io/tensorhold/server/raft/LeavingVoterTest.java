@@ -45,6 +45,34 @@ class LeavingVoterTest {
     }
   }
 
+  @Test
+  void voterThatHasMissedAMoveVotesForTheNewMember(@TempDir Path directory) throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode a = nodes.node("a");
+      nodes.join("d");
+      until("a listener", () -> aligns(a, "a", "b", "c") && nodes.node("d").isCatalogMember());
+      nodes.stop("c");
+      List<String> moved = List.of("a", "c", "d");
+      CatalogCommand.Builder place = CatalogCommand.newBuilder();
+      place
+          .getPlaceBuilder()
+          .addAllReplicas(a.catalog().members())
+          .addShardsBuilder()
+          .addAllServers(moved);
+      a.catalog().append(place.build()).join();
+      until(
+          "the move",
+          () -> a.align(any -> true, any -> true).isEmpty() && a.shard(0).members().equals(moved));
+      nodes.stop("b");
+      nodes.stop("a");
+
+      nodes.start("c");
+
+      ClusterNode d = nodes.node("d");
+      until("a leader", () -> d.shard(0).leadership().leads());
+    }
+  }
+
   /**
    * A server ends when it has left the catalog, and a shard of two voters can't go on without it.
    */

@@ -283,6 +283,24 @@ class RecipientInterceptorTest {
     assertThat(node.leadership(GROUP).role()).isEqualTo("follower");
   }
 
+  @Test
+  void formerMemberDoesNotVoteWithAnEmptyLog() throws Exception {
+    opens.countDown();
+    node.groups().prepare(GROUP, self);
+    Files.createFile(new DataFiles(directory).log(GROUP.getUuid()).former());
+    assertThatThrownBy(() -> votesFor("stale")).hasMessageContaining("has no copy");
+
+    node.server()
+        .appendEntries(
+            AppendEntriesRequestProto.newBuilder()
+                .setServerRequest(fromLeader())
+                .setLeaderTerm(1)
+                .setInitializing(true)
+                .addEntries(members(0, List.of("leader"), List.of()))
+                .build());
+    assertThat(votesFor("other")).isTrue();
+  }
+
   private static AppendEntriesRequestProto heartbeat(long term) {
     return AppendEntriesRequestProto.newBuilder()
         .setServerRequest(fromLeader())

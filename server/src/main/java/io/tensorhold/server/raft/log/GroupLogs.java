@@ -220,6 +220,14 @@ public record GroupLogs(DataFiles files) {
     }
   }
 
+  /** Records that a discarded log has been here; see {@code RecipientInterceptor}. */
+  public void markFormerMember(RaftGroupId group) throws IOException {
+    if (isDiscarded(group)) {
+      Files.write(files.log(group.getUuid()).former(), new byte[0]);
+      FileUtil.force(files.logs());
+    }
+  }
+
   public boolean isDiscarded(RaftGroupId group) {
     return Files.exists(files.leftLog(group.getUuid()).directory());
   }

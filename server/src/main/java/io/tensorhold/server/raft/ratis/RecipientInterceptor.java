@@ -1,8 +1,10 @@
 package io.tensorhold.server.raft.ratis;
 
+import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.nio.file.Files;
 import java.util.Collection;
 import java.util.EnumSet;
 import java.util.Map;
@@ -51,6 +53,10 @@ import org.jspecify.annotations.Nullable;
  * gets one. One that comes a moment later fails the start, and the group keeps its files locked.
  *
  * <p>A new member of a group is prepared to vote when it is asked to ({@link NewMemberVotes}).
+ *
+ * <p>A server that gets a replica again which it has deleted does not vote until it has its copy
+ * ({@link FirstCopy}). A member that has missed both moves still counts it, and with its vote would
+ * lead without what was committed since.
  *
  * <p>A follower whose database ends with entries that the others have lost refuses what follows
  * without end. So its database is compared with what the leader sends.
@@ -116,6 +122,9 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
         }
         if (fault == null && message instanceof AppendEntriesRequestProto some && isFull(some)) {
           fault = "server " + self + " can't flush its replica of this group, and its log is full";
+        }
+        if (fault == null && message instanceof RequestVoteRequestProto vote && isBlank(vote)) {
+          fault = "server " + self + " has left this group, and has no copy of it again yet";
         }
         if (fault == null) {
           if (message instanceof RequestVoteRequestProto) {
@@ -234,6 +243,17 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
       }
     }
     return message;
+  }
+
+  /** Whether a vote is asked of a replica that has nothing in the place of a former one. */
+  private boolean isBlank(RequestVoteRequestProto vote) {
+    RaftServer.Division member =
+        started.get(ProtoUtils.toRaftGroupId(vote.getServerRequest().getRaftGroupId()));
+    return member != null
+        && member.getRaftLog().getLastEntryTermIndex() == null
+        && member.getStateMachine().getLatestSnapshot() == null
+        && !Files.notExists(
+            new GroupLog(member.getRaftStorage().getStorageDir().getRoot().toPath()).former());
   }
 
   /** Whether a message has entries, and the replica takes none. */
