@@ -75,6 +75,24 @@ def test_a_rank_killed_after_its_last_step_waits_for_others_between_later_epochs
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("empty", [1, 3])
+def test_a_late_rank_does_not_get_ahead_by_the_same_empty_epochs(client, name, empty):
+    create(client, name)
+    for _ in range(empty):
+        client.join(name, 0).close()
+    with ThreadPoolExecutor() as pool, client.join(name, 0) as early:
+        for _ in range(empty):
+            client.join(name, 1).close()
+        first = pool.submit(step, early)
+        assert not wait([first], 2).done  # a rank that has finished is given one second
+        with client.join(name, 1) as late:
+            step(late)
+        first.result(60)
+        pool.submit(step, early).result(20)  # and not ten timeouts, as between epochs
+    assert client.pull(name)["w"].tolist() == [1.5, 0.5]
+
+
+@pytest.mark.long
 def test_a_rank_that_comes_back_is_told_which_steps_it_has_missed(client, name, caplog):
     create(client, name)
     with ThreadPoolExecutor() as pool, client.join(name, 0) as longer:

@@ -72,12 +72,14 @@ async def leave(
     last_step: int,
     finished: bool,
     patient: bool,
+    joined_after: int,
 ) -> None:
     """Ends the session. If no server answers, its lease does, and the rank is missing."""
     request = training_pb2.LeaveRequest(
         session=joined.session,
         finished=finished,
         last_step=last_step if finished else 0,
+        without_steps=finished and last_step == joined_after,
     )
     waiting = model.consistency in ("bsp", "ssp")
     awaited = finished and waiting and joined.workers > 1

@@ -63,6 +63,7 @@ class WorkerCore:
         room: int,
     ) -> None:
         self.cluster, self.model, self.last_step = cluster, model, last_step
+        self._joined_after = last_step
         self.encoder = Encoder()
         self.records: list[StepRecord] = []
         self.unfinished: StepCore | None = None
@@ -161,6 +162,7 @@ class WorkerCore:
         except BaseException:
             await worker.close(finished=False)  # frees the rank for the next attempt
             raise
+        worker._joined_after = worker.last_step
         _rank.log_missed(cluster, model, joined, worker.last_step, terms)
         warn_of_clipped_weights(model)
         if model.checkpointed:
@@ -663,7 +665,15 @@ class WorkerCore:
             done = finished and not (self._has_failed() or lost or self._unwinds)
             if finished and not done and self.model.consistency in ("bsp", "ssp"):
                 self._log_missing()
-            await _rank.leave(self.cluster, self.model, self.joined, self.last_step, done, patient)
+            await _rank.leave(
+                self.cluster,
+                self.model,
+                self.joined,
+                self.last_step,
+                done,
+                patient,
+                self._joined_after,
+            )
             self._has_finished = done
 
     def _log_missing(self) -> None:

@@ -309,8 +309,7 @@ final class TwoPhaseStep {
     }
     throw new TensorholdException(
         "STEP_CLOSED",
-        "the step is long past on some shards and not made on others: join again, and go on after"
-            + " the last step");
+        "the step is long past on some shards and not made on others: pull, and go on with the next");
   }
 
   /**

@@ -562,6 +562,7 @@ public final class Worker implements AutoCloseable {
             .setSession(joined.getSession())
             .setFinished(true)
             .setLastStep(Math.max(lastStep, progress.highest()))
+            .setWithoutSteps(progress.highest() <= lastStep)
             .build();
     if (!model.synchronous() || model.hasRounds() || workers() < 2) { // nobody waits past its lease
       long now = System.nanoTime();

@@ -254,6 +254,7 @@ public final class TensorholdServer implements AutoCloseable {
                   far::map));
       watch = add(new ServingWatch(node, far, secret, data, tls));
       server.start();
+      writePath.start();
       if (http != null) {
         TlsFiles own = config.tls().files();
         add(

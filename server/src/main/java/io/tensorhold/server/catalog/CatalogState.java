@@ -184,6 +184,12 @@ public final class CatalogState {
     return workers.lost(session);
   }
 
+  /** The live workers that train the model of one, with that; empty if it is not live. */
+  public synchronized List<CatalogWorker> workersBeside(long session) {
+    WorkerSession worker = workers.live(session);
+    return worker == null ? List.of() : workers.workers(worker.getModelId());
+  }
+
   /** Whether a request of a new process would get another's rank, beside live workers. */
   public synchronized boolean wouldTakeFinishedRank(JoinModelRequest request) {
     return workers.wouldTakeFinishedRank(request);

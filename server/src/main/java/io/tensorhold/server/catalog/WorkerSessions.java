@@ -300,7 +300,7 @@ final class WorkerSessions {
   }
 
   /** The live workers that train a model. */
-  private List<CatalogWorker> workers(long model) {
+  List<CatalogWorker> workers(long model) {
     return ranks.getOrDefault(model, new TreeMap<>()).values().stream()
         .filter(one -> !one.getAlone())
         .map(one -> Objects.requireNonNull(live.get(one.getSession())))

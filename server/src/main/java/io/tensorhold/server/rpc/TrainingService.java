@@ -122,17 +122,18 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
         reply,
         () -> {
           WorkerSession worker = server.node().catalog().state().worker(request.getSession());
-          return server
-              .writePath()
-              .workers()
-              .end(request.getSession(), request.getFinished(), request.getLastStep())
-              .thenApply(
-                  done -> {
-                    if (worker != null) {
-                      log(worker.getLabel(), worker.getRank(), "leaves", worker.getModelId());
-                    }
-                    return LeaveResponse.getDefaultInstance();
-                  });
+          var workers = server.writePath().workers();
+          var ended =
+              request.getFinished() && request.getWithoutSteps()
+                  ? workers.finishWithoutSteps(request.getSession(), request.getLastStep())
+                  : workers.end(request.getSession(), request.getFinished(), request.getLastStep());
+          return ended.thenApply(
+              done -> {
+                if (worker != null) {
+                  log(worker.getLabel(), worker.getRank(), "leaves", worker.getModelId());
+                }
+                return LeaveResponse.getDefaultInstance();
+              });
         });
   }
 

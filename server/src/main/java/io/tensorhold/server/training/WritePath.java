@@ -95,6 +95,10 @@ public final class WritePath implements AutoCloseable {
       shards.add(
           new PushPipeline(node.shard(shard), buffer, workers, nanos, numbered, checkpointAll));
     }
+  }
+
+  /** Begins to keep time, once workers can reach this server: their leases would end unheard. */
+  public void start() {
     var _ =
         sweeper.scheduleWithFixedDelay(
             this::sweep, SWEEP_MILLIS, SWEEP_MILLIS, TimeUnit.MILLISECONDS);

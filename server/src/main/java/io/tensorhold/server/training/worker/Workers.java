@@ -74,6 +74,8 @@ public final class Workers implements Roster {
   /** By process, since when its join waits for heartbeats. Guarded by {@link #heartbeats}. */
   private final LinkedHashMap<Long, Long> firstAsked = new LinkedHashMap<>();
 
+  private final EmptyEpochs emptyEpochs = new EmptyEpochs();
+
   private long leaseTerm = -1;
 
   /** Sessions whose ends are on their way through the log. */
@@ -364,6 +366,18 @@ public final class Workers implements Roster {
     EndSession.Builder end = EndSession.newBuilder().setFinished(finished).setLastStep(lastStep);
     CompletableFuture<?> ended = endLive(session, end);
     return finished ? ended.thenCompose(_ -> finishLost(session, end)) : ended;
+  }
+
+  /** Ends the session of a worker that has finished without making a step. */
+  public CompletableFuture<?> finishWithoutSteps(long session, long lastStep) {
+    EndSession.Builder end = EndSession.newBuilder().setFinished(true).setLastStep(lastStep);
+    List<CatalogWorker> live = catalog.state().workersBeside(session);
+    for (CatalogWorker worker : live) {
+      if (worker.getSession().getSession() == session) {
+        emptyEpochs.passedBy(worker, lastStep, live).ifPresent(ended -> end.setRounds(ended - 1));
+      }
+    }
+    return endLive(session, end).thenCompose(_ -> finishLost(session, end));
   }
 
   /** Marks the rank of a lost worker as finished, by a session that joins and leaves for it. */
