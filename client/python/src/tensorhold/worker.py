@@ -111,7 +111,7 @@ class Worker(Closing):
     @overload
     def report(self, step: int | None, **values: float) -> None: ...
 
-    def report(self, step: Any = None, **values: float) -> None:
+    def report(self, step: int | None = None, **values: float) -> None:  # type: ignore[misc]
         """Tells people about a step: `worker.report(loss=0.3)`.
 
         It is sent with the next heartbeat, costs the step nothing, and is seen in the console as
