@@ -6,6 +6,7 @@ import contextlib
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
+from typing import BinaryIO
 
 import numpy as np
 import pytest
@@ -80,6 +81,39 @@ def test_replica_that_has_filled_its_disk_is_deleted_when_it_moves(start: Start)
     start("--join", first.address, *timeouts)
     first.command("drain-server", full)
     until(lambda: free(small) > 130)
+
+
+def test_follower_whose_flush_does_not_fit_comes_back_after_a_deletion(start: Start) -> None:
+    timeouts = ("--raft.election-timeout-min=1500", "--raft.election-timeout-max=3000")
+    flags = (*timeouts, "--raft.keep-log-bytes=0B", "--raft.flush-log-bytes=8MiB")
+    first = start("--shards=1", *flags)
+    start("--join", first.address, *flags)
+    small = start("--join", first.address, *flags, mebibytes=400)
+    first.command("status", "--wait")
+    data = small.folder / "data"
+
+    def stored() -> int:
+        return sum(one.stat().st_size for one in list(data.glob("shards/*/db/*.sst"))) // MIB
+
+    def fills(file: BinaryIO) -> bool:
+        return file.write(bytes(max(0, free(small) - 20) * MIB)) == 0
+
+    def has_purged() -> bool:
+        logs = [one.name for one in list(data.glob("raft/*/payloads/*-*"))]
+        return len(logs) <= 2 and not any(one.startswith("spare") for one in logs)
+
+    with tensorhold.connect(first.address, deadline=120) as client:
+        client.create_model("old", {"w": np.ones(24 * MIB, np.float32)})
+        client.create_model("new", {"w": [4 * MIB]}, optimizer="adam")
+        until(lambda: stored() >= 88)
+        with (data / "of-another-program").open("ab", 0) as other:
+            until(lambda: fills(other) and has_purged())
+            fills(other)
+        client.push("new", {"w": np.ones(4 * MIB, np.float32)}, "gradient")
+        until(lambda: "flush of shard 0 failed" in (small.folder / "log").read_text())
+        client.delete_model("old")
+    until(lambda: "shard 0 is repaired" in (small.folder / "log").read_text())
+    assert 40 < stored() < 64
 
 
 def test_full_disk_keeps_no_entries_for_followers(start: Start) -> None:

@@ -22,6 +22,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.function.BooleanSupplier;
+import java.util.function.Predicate;
 import java.util.stream.Stream;
 
 /** The shards that each server of the cluster holds, as the servers report them. */
@@ -279,6 +280,7 @@ public final class ClusterSurvey {
                     .formatted(serverId, loss.get()))
             .with("value", serverId);
       }
+      requireRunningReplicas(serverId, map, reports);
       return;
     }
     List<List<String>> groups = new ArrayList<>(List.of(map.getCatalogReplicasList()));
@@ -307,6 +309,50 @@ public final class ClusterSurvey {
                   .formatted(serverId, needed.get()))
           .with("value", serverId);
     }
+    requireRunningReplicas(serverId, map, reports);
+  }
+
+  /**
+   * A server that answers may have lost its replica, or wait for a repair from the very server that
+   * is to be removed.
+   */
+  private static void requireRunningReplicas(
+      String serverId, ClusterMap map, Map<String, PeerStatus> reports) {
+    List<ShardStatus> held =
+        reports.values().stream().flatMap(report -> report.shards().stream()).toList();
+    for (Shard shard : map.getShardsList()) {
+      List<List<String>> known = voters(shard, held);
+      for (List<String> members : known.isEmpty() ? List.of(shard.getReplicasList()) : known) {
+        List<String> lacking =
+            members.stream()
+                .filter(id -> !id.equals(serverId) && reports.containsKey(id))
+                .filter(id -> reports.get(id).shards().stream().noneMatch(isOf(shard)))
+                .toList();
+        boolean needed = 2 * (members.size() - 1 - lacking.size()) <= members.size();
+        if (members.contains(serverId) && !lacking.isEmpty() && needed) {
+          throw new Refusal(
+                  Reason.REQUEST_INVALID,
+                  "server %s can't be removed yet: shard %d needs it while the servers %s have no replica of it that runs; wait for their repair, or remove those first"
+                      .formatted(serverId, shard.getShard(), lacking))
+              .with("value", serverId);
+        }
+      }
+    }
+  }
+
+  private static Predicate<ShardStatus> isOf(Shard shard) {
+    return one -> one.shard() == shard.getShard();
+  }
+
+  /** A shard's voters as its leader reports them, or else as each follower does. */
+  private static List<List<String>> voters(Shard shard, List<ShardStatus> held) {
+    List<ShardStatus> replicas = held.stream().filter(isOf(shard)).toList();
+    boolean led = replicas.stream().anyMatch(one -> one.leads() && !one.members().isEmpty());
+    return replicas.stream()
+        .filter(one -> one.leads() || !led) // followers may be behind
+        .map(ShardStatus::members)
+        .filter(one -> !one.isEmpty())
+        .toList();
   }
 
   /**
@@ -368,15 +414,7 @@ public final class ClusterSurvey {
     map.getServersList().forEach(server -> staying.add(server.getId()));
     staying.remove(serverId);
     for (Shard shard : map.getShardsList()) {
-      List<ShardStatus> replicas =
-          held.stream().filter(one -> one.shard() == shard.getShard()).toList();
-      boolean led = replicas.stream().anyMatch(one -> one.leads() && !one.members().isEmpty());
-      List<List<String>> groups =
-          replicas.stream()
-              .filter(one -> one.leads() || !led) // followers may be behind
-              .map(ShardStatus::members)
-              .filter(one -> !one.isEmpty())
-              .toList();
+      List<List<String>> groups = voters(shard, held);
       int least = 0;
       if (groups.isEmpty() && shard.getReplicasCount() > 1) {
         // No replica reports its voters, and the catalog lacks those that were removed.

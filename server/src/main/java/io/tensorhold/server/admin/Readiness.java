@@ -137,6 +137,7 @@ public final class Readiness implements AutoCloseable {
     }
     List<String> shards = new ArrayList<>();
     asked.forEach((name, answer) -> await(name, answer, deadline, shards));
+    node.stopped().forEach(one -> shards.add("shard %d: its replica is stopped".formatted(one)));
     List<String> own = new ArrayList<>(lasting);
     if (!hasVoted && catalog.isEmpty()) {
       List<String> missing =

@@ -39,6 +39,11 @@ public interface ClusterLogs {
     return IntStream.range(0, shardCount()).mapToLong(i -> shard(i).unwrittenBytes()).sum();
   }
 
+  /** The shards whose replicas here wait for a repair or for disk space, outside their groups. */
+  default List<Integer> stopped() {
+    return List.of();
+  }
+
   /** What this server's disk has for replicas. */
   ReplicaSpace space();
 

@@ -452,6 +452,11 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
         .toList();
   }
 
+  @Override
+  public List<Integer> stopped() {
+    return shards.stream().filter(repair::keepsOut).map(ShardReplica::shard).toList();
+  }
+
   /** The shards that have files here and that this server does not lead, running or not. */
   public List<Integer> notLed() {
     return shards.stream()

@@ -323,11 +323,11 @@ final class ReplicaRepair implements AutoCloseable {
     return now != null && before != null && before < now.getIndex();
   }
 
-  /** Lets others lead a replica that takes no more entries. Deletions don't reach it either. */
+  /** Lets others lead a replica that applies no more entries. Deletions don't reach it either. */
   private void giveWay(ShardReplica shard, ShardStateMachine machine) {
     try {
       handOver(shard);
-      if (diskFull.getAsBoolean()) {
+      if (diskFull.getAsBoolean() || machine.flushLacksSpace()) {
         replaceIfSmaller(shard, machine);
       }
     } finally {
@@ -351,7 +351,8 @@ final class ReplicaRepair implements AutoCloseable {
   }
 
   private static boolean isFullBesideOthers(ShardReplica shard) {
-    return shard.stateMachine().isLogFull() && shard.members().size() > 1;
+    ShardStateMachine machine = shard.stateMachine();
+    return (machine.isLogFull() || machine.isStalledFor(STALL)) && shard.members().size() > 1;
   }
 
   private static boolean isDamaged(ShardReplica shard) {

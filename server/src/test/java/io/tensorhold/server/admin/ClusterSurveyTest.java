@@ -26,6 +26,7 @@ class ClusterSurveyTest {
   /** What s2 reports. */
   private List<ShardStatus> held = List.of();
 
+  private final Set<String> stopped = new HashSet<>();
   private ClusterSurvey survey;
 
   private static Server server(String id) {
@@ -38,10 +39,20 @@ class ClusterSurveyTest {
     }
     return new PeerStatus(
         server,
-        server.getId().equals("s2") ? held : List.of(),
+        reportOf(server.getId()),
         FormatLevel.LATEST,
         full.contains(server.getId()),
         new ReplicaSpace(0, 0));
+  }
+
+  /** Servers other than s2 have a replica that knows no voters yet, unless it is stopped. */
+  private List<ShardStatus> reportOf(String id) {
+    if (stopped.contains(id)) {
+      return List.of();
+    }
+    return id.equals("s2") && !held.isEmpty()
+        ? held
+        : List.of(new ShardStatus(0, false, List.of(), List.of(), 0, true));
   }
 
   private static List<ShardStatus> shardOn(String... members) {
@@ -63,7 +74,7 @@ class ClusterSurveyTest {
     catalog.append(place.build()).join();
     survey =
         new ClusterSurvey(
-            catalog.server(server("s1")), this::poll, new ClusterSecret(false), () -> false);
+            catalog.server(server("asking")), this::poll, new ClusterSecret(false), () -> false);
   }
 
   @Test
@@ -75,6 +86,18 @@ class ClusterSurveyTest {
       down.clear();
       survey.requireMajorityWithout("s2");
     }
+  }
+
+  @Test
+  void serverThatAnswersWithoutItsReplicaIsNoVoter() {
+    held = shardOn("s1", "s2", "s4");
+    stopped.add("s4");
+    assertThatThrownBy(() -> survey.requireMajorityWithout("s2"))
+        .hasMessageContaining("the servers [s4] have no replica of it that runs");
+    survey.requireMajorityWithout("s3");
+    survey.requireMajorityWithout("s4");
+    down.add("s1");
+    assertThatThrownBy(() -> survey.requireMajorityWithout("s1")).hasMessageContaining("[s4]");
   }
 
   @Test

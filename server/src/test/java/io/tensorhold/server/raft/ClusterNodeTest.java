@@ -6,7 +6,9 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import ch.qos.logback.classic.Logger;
 import ch.qos.logback.classic.spi.ILoggingEvent;
 import ch.qos.logback.core.read.ListAppender;
+import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Server;
+import io.tensorhold.server.admin.Readiness;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.FileUtil;
@@ -205,6 +207,10 @@ class ClusterNodeTest {
       ((ShardReplica) node.shard(0)).stateMachine().markDamaged("by a test");
       SingleServerNode.until("quarantine", () -> Files.notExists(nodes.shardLog("c").directory()));
       assertThat(node.notLed()).containsExactly(0);
+      try (Readiness readiness = new Readiness(node, ClusterMap::getDefaultInstance, () -> false)) {
+        readiness.start(_ -> {});
+        assertThat(readiness.problems()).contains("shard 0: its replica is stopped");
+      }
 
       SingleServerNode.until("it leaves between two attempts of the repair", () -> leaves(node));
 

@@ -140,13 +140,15 @@ public final class SnapshotFetcher implements AutoCloseable {
 
   /**
    * Whether a server leads a shard, and has a copy that needs no space but that of the database
-   * here, and less than half of what that and its log take.
+   * here, and is a tenth smaller, or less than half of what that and its log take. A copy that
+   * frees less would soon be followed by the next.
    */
   public boolean freesSpace(int shard, DataFiles.Replica files, long logBytes, String serverId)
       throws IOException {
     long copy = peers.copyBytes(address(serverId, ""), shard).orElse(Long.MAX_VALUE);
     long former = ownBytes(files.database());
-    return CopySpace.fitsInPlace(copy, former) && copy < (former + logBytes) / 2;
+    return CopySpace.fitsInPlace(copy, former)
+        && copy < Math.max(former - former / 10, (former + logBytes) / 2);
   }
 
   /**

@@ -87,6 +87,7 @@ final class FlushScheduler {
   private final AtomicInteger failures = new AtomicInteger();
 
   private String lastFailure = "";
+  private volatile boolean lackedSpace;
 
   /**
    * The flushes of a replica.
@@ -336,6 +337,11 @@ final class FlushScheduler {
     return failures.get() > 0;
   }
 
+  /** Whether the last flush has failed on a full disk. */
+  boolean lacksSpace() {
+    return isFailing() && lackedSpace;
+  }
+
   /** Whether flushes have failed for some seconds. */
   boolean keepsFailing() {
     return failures.get() >= LASTING_FAILURES;
@@ -354,6 +360,7 @@ final class FlushScheduler {
       log.error("flush of shard {} failed; its blocks stay in memory", shard, e);
     }
     lastFailure = reason;
+    lackedSpace = e instanceof StoreException store && store.lacksSpace();
     failures.incrementAndGet();
     deleteSpares.run(); // the disk may be full
     retryLater();

@@ -66,15 +66,7 @@ public final class ReplicaChecksums {
    * @param state opens a scan, which is closed at the end; it may have to flush much
    */
   void begin(long index, Supplier<StoreScan> state) {
-    StoreScan former;
-    synchronized (this) {
-      computing = index;
-      former = current;
-      current = null;
-    }
-    if (former != null) {
-      former.close();
-    }
+    replace(index);
     try {
       StoreScan scan = state.get();
       synchronized (this) {
@@ -86,6 +78,23 @@ public final class ReplicaChecksums {
     } catch (RuntimeException e) {
       end(index);
       throw e;
+    }
+  }
+
+  /** Ends the scan that is under way, without a checksum. */
+  void giveUp() {
+    replace(-1);
+  }
+
+  private void replace(long index) {
+    StoreScan former;
+    synchronized (this) {
+      computing = index;
+      former = current;
+      current = null;
+    }
+    if (former != null) {
+      former.close();
     }
   }
 

@@ -538,6 +538,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   public void deleteSpares() {
     retention.release();
     payloads.deleteSpares();
+    checksums.giveUp(); // its scan keeps deleted files, for hours
     ShardStore open = store;
     if (open != null && open.wantSpace()) {
       var _ = merges.schedule(open);
@@ -576,6 +577,11 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   /** Whether the last flush failed; it is retried. */
   public boolean isFlushFailing() {
     return flushes.isFailing();
+  }
+
+  /** Whether the last flush has not fitted the disk. */
+  public boolean flushLacksSpace() {
+    return flushes.lacksSpace();
   }
 
   /** Whether flushes have failed for some seconds. */

@@ -1,6 +1,7 @@
 package io.tensorhold.server.raft.statemachine;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.server.shard.ShardFlush;
@@ -61,6 +62,18 @@ class ReplicaChecksumsTest {
     runAll();
     assertThat(checksums.at(5)).hasValue(then);
     assertThat(state.checksum()).isNotEqualTo(then);
+  }
+
+  @Test
+  void scanThatIsGivenUpIsClosedAtOnce() {
+    flushAt(5);
+    var scan = store.scan();
+    checksums.begin(5, () -> scan);
+    checksums.giveUp();
+    assertThatThrownBy(() -> ReplicaChecksums.of(scan)).hasMessageContaining("closed");
+    runAll();
+    assertThat(checksums.at(5)).isEmpty();
+    assertThat(checksums.isComputing(5)).isFalse();
   }
 
   @Test
