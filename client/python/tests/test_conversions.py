@@ -112,6 +112,15 @@ def test_an_index_that_is_passed_over_is_told(client, name, key):
         client.push(name, {"w": values}, index={key: slice(0, 2)})
 
 
+def test_habits_of_numpy_and_torch_optim_are_taken_or_named(client, name):
+    model = client.create_model(name, {"w": [2], "t": TableSpec(1, optimizer="adagrad")})
+    assert model.table("t").optimizer == "adagrad"
+    with pytest.warns(UserWarning, match="masked values of w"):
+        client.push(model, {"w": np.ma.array(np.ones(2, np.float32), mask=[0, 1])})
+    with pytest.raises(InvalidError, match="beta1 and beta2"):
+        tensorhold.Optimizer("adam", {"betas": (0.9, 0.99)}).to_proto()
+
+
 def test_a_session_takes_no_name_for_a_model(client, name):
     with client.session() as session, pytest.raises(tensorhold.InvalidError, match="a Model"):
         session.push(name, {})

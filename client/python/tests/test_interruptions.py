@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
+import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import torch
+from conftest import until
 from test_habits import BSP, assert_stored, momentum, network, train
 
 import tensorhold
+from tensorhold import _push
+from tensorhold._catalog import Catalog
 from tensorhold._loop import LoopThread
+from tensorhold.errors import error
 from tensorhold.torch import (
     DiLoCo,
+    RemoteEmbedding,
     RemoteOptimizer,
     _buffers,
     _edits,
@@ -160,3 +167,78 @@ def test_a_call_that_is_interrupted_on_its_way_to_the_loop_has_ended(monkeypatch
         getattr(thread, call)(work)
     assert inspect.getcoroutinestate(work) == inspect.CORO_CLOSED
     thread._exit()
+
+
+@contextlib.contextmanager
+def ctrl_c_when(condition):
+    """Expects the block to be interrupted, once another thread has seen the condition."""
+
+    def press():
+        until(condition)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+    with ThreadPoolExecutor() as pool, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        pool.submit(press)
+        yield
+
+
+def hold_blocks(patch) -> list[object]:
+    """Keeps pushes of blocks from being sent; the list gets their streams."""
+    held, take = [], _push.PushStream._next
+    patch.setattr(
+        _push.PushStream,
+        "_next",
+        lambda one: take(one) if one._method == _push.PUSH_ROWS else held.append(one) or [],
+    )
+    return held
+
+
+def test_a_repeated_outer_step_leaves_later_rows_to_the_next(client, name, monkeypatch):
+    net = torch.nn.ParameterList([torch.zeros(1)])
+    sgd, tables = tensorhold.Optimizer("sgd", {"lr": 1}), {"t": tensorhold.TableSpec(1)}
+    table = create_from_module(client, name, net, optimizer=sgd, tables=tables, **BSP).table("t")
+    with client.join(name, 0, 1) as worker:
+        words = RemoteEmbedding(client, table, worker=worker)
+        outer = DiLoCo(net, torch.optim.SGD(net.parameters(), 1), worker, 1)
+
+        def step():
+            outer.zero_grad()
+            (net[0] + words([7])).sum().backward()
+            outer.step()
+
+        with monkeypatch.context() as patch:
+            hold_blocks(patch)
+            with ctrl_c_when(lambda: client.pull_rows(table, [7]).any()):
+                step()
+        step()
+    assert client.pull(name)["0"] == client.pull_rows(table, [7]) == -2
+
+
+def test_an_interrupted_close_says_what_may_be_lost(client, name, monkeypatch, caplog):
+    net = network()
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    worker = client.join(name, 0, 1)
+    train(net, RemoteOptimizer(net, worker))
+    net.load_state_dict(network().state_dict())
+    held = hold_blocks(monkeypatch)
+    with ctrl_c_when(lambda: held):
+        worker.close()
+    assert "closing a worker was interrupted" in caplog.text
+
+
+@pytest.mark.parametrize("of_module", [False, True])
+def test_a_creation_that_fails_to_publish_frees_the_name(client, name, monkeypatch, of_module):
+    def create():
+        if of_module:
+            return create_from_module(client, name, network(), exist_ok=True)
+        return client.create_model(name, {"w": torch.ones(1).numpy()}, exist_ok=True)
+
+    async def unanswered(*_):
+        raise error("DEADLINE_EXCEEDED", "no answer")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Catalog, "publish", unanswered)
+        with pytest.raises(tensorhold.DeadlineError):
+            create()
+    until(lambda: client.model(name, loading=True).id not in client.core.cluster.leases)
+    assert create().id == client.model(name).id

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -170,6 +171,8 @@ def whole_targets(
 
 def as_array(parameter: Parameter, values: Any) -> Array:
     """An array as it is; numbers, lists and tensors in a dtype that the parameter takes."""
+    if hasattr(values, "recordmask") and np.any(values.mask):
+        warnings.warn(f"masked values of {parameter.name} are sent, too", stacklevel=1)
     if not isinstance(values, np.ndarray):
         given = values
         dtype = np.float32 if parameter.computable else parameter.numpy_dtype

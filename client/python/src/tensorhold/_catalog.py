@@ -46,11 +46,19 @@ class Catalog:
         except (asyncio.CancelledError, ConnectionError):
             self._interrupted = request
             raise
-        if loading:
-            lease = asyncio.create_task(self._keep_loading(created.id, request.loader))
-            self._cluster.leases.add(lease)
-            lease.add_done_callback(self._cluster.leases.discard)
+        leases, model_id = self._cluster.leases, created.id
+        if loading and model_id not in leases:
+            leases[model_id] = asyncio.create_task(self._keep_loading(model_id, request.loader))
+            leases[model_id].add_done_callback(lambda _: leases.pop(model_id))
         return self._model(created)
+
+    def end_lease(self, model: Model) -> None:
+        """Lets others take the name of a model that is not published; from any thread.
+
+        It is not deleted: a call that has failed may have published it.
+        """
+        if (lease := self._cluster.leases.get(model.id)) is not None:
+            lease.get_loop().call_soon_threadsafe(lease.cancel)
 
     async def _keep_loading(self, model_id: int, loader: int) -> None:
         """Renews the lease on the name of a model until it is published or deleted."""
@@ -77,6 +85,7 @@ class Catalog:
         Raises:
             ExistsError: MODEL_EXISTS, it has failed because another client has replaced the model.
         """
+        self.end_lease(model)  # also if no server answers now
         request = catalog_pb2.DeleteModelRequest(
             name=model.name, loading=True, nonce=nonce(), model_id=model.id
         )

@@ -121,8 +121,8 @@ class Cluster:
         """By worker: the id of its model, and what sends the state that only its process has."""
         self.changed_models: dict[int, Model] = {}
         """By id, those that this client has given other hyper-parameters, as they were then."""
-        self.leases: set[asyncio.Task[None]] = set()
-        """What renews those on the names of models that this client is loading."""
+        self.leases: dict[int, asyncio.Task[None]] = {}
+        """By id of a model that this client is loading: what renews the lease on its name."""
         self.followers: dict[tuple[int, str], object] = {}
         """By the id of a model and a tag: its copies for serving."""
         self.logs_silence = True
@@ -294,6 +294,6 @@ class Cluster:
                     await attempts.after(failure)
 
     async def close(self) -> None:
-        for lease in self.leases:
+        for lease in self.leases.values():
             lease.cancel()
         await self.transport.close()

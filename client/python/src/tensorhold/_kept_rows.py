@@ -30,6 +30,8 @@ class KeptRows:
         """Number of the step that has tried them. Any other step finds them gone."""
         self.accepted_only = False
         """Set during an outer step, which leaves the new ones to the next inner step."""
+        self.repeating = False
+        """Set while one is sent again: a shard that has it would drop any rows that are added."""
 
     def add(self, table: Table, rows: Rows) -> None:
         self._tried.clear()
@@ -67,6 +69,8 @@ class KeptRows:
 
     def give_to(self, step: int, *, again: bool = False, but: Container[str] = ()) -> None:
         """Has a step try all of them; with `again`, also those of a step with another number."""
+        if self.repeating and step == self._step:
+            return
         if step != self._step:
             self._tried_accepted.clear()
             if not again:

@@ -117,6 +117,10 @@ class Optimizer:
     stochastic_rounding: bool | None = None
 
     def to_proto(self) -> types_pb2.OptimizerSpec:
+        for name, value in self.hyper.items():
+            if isinstance(value, (tuple, list, str)):
+                allowed = "beta1 and beta2, each a number" if name == "betas" else "a number"
+                raise error("OPTIMIZER_INVALID", f"{name}: value={value!r} allowed={allowed}")
         spec = types_pb2.OptimizerSpec(
             kind=self.kind,
             hyper=dict(self.hyper),
@@ -205,6 +209,7 @@ class Tensor:
             block_elements=self.block_elements,
         )
         if (own := self.optimizer) is not None:
+            own = Optimizer(own) if isinstance(own, str) else own
             spec.optimizer.CopyFrom(own.to_proto())
             if not own.schedule and not own.schedule_hyper and own.kind != "ftrl":
                 spec.optimizer.ClearField("schedule")  # an empty one would replace the model's

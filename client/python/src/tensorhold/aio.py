@@ -207,15 +207,18 @@ class AsyncClient:
         self, spec: types_pb2.ModelSpec, arrays: Mapping[str, Array], loading: bool
     ) -> Model:
         model = await self._catalog.create(spec, loading=loading or bool(arrays))
-        if arrays:
-            try:
-                await self.push(model, arrays)
-            except BaseException as failure:
-                await self._catalog.abandon(model, failure)
-                raise
-            if not loading:
-                return await self.publish(model)
-        return model
+        if not arrays:
+            return model
+        try:
+            await self.push(model, arrays)
+        except BaseException as failure:
+            await self._catalog.abandon(model, failure)
+            raise
+        try:
+            return model if loading else await self.publish(model)
+        except BaseException:
+            self._catalog.end_lease(model)
+            raise
 
     async def publish(self, model: Model) -> Model:
         """Makes a model visible that was being loaded; a CHECKPOINTED one is logged first."""

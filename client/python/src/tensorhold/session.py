@@ -637,6 +637,13 @@ class WorkerCore:
         except ConnectionError:
             leave = False  # nobody would hear it
             raise
+        except asyncio.CancelledError:
+            logger.warning(
+                'closing a worker was interrupted: "%s" may lack what the module has had since its '
+                "last step, or have a part of it; push_state_dict stores the module's values",
+                self.model.name,
+            )
+            raise
         finally:
             await self._end(leave, finished, patient)
         if leave and finished:

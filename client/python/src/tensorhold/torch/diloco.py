@@ -454,7 +454,7 @@ class DiLoCo:
             if again and worker.unfinished is not None:
                 worker.retry()
             else:
-                with self._weighted():
+                with self._weighted(again):
                     worker.step_and_pull(*self._outer.arrays(self._received))
         except InvalidError:
             self._pending = None  # the next one has this work too
@@ -558,17 +558,17 @@ class DiLoCo:
             )
 
     @contextmanager
-    def _weighted(self) -> Iterator[None]:
+    def _weighted(self, again: bool = False) -> Iterator[None]:
         """Gives the pending step its work and rows; other steps of the worker keep theirs."""
         core = self._worker.core
         former = core._work
         core.set_work(*(max(1, count) for count in self._outer.work))
         # A program that never calls `step` may train by means that accept none.
-        core._kept.accepted_only = self.inner_steps > 0
+        core._kept.accepted_only, core._kept.repeating = self.inner_steps > 0, again
         try:
             yield
         finally:
-            core._work, core._kept.accepted_only = former, False
+            core._work, core._kept.accepted_only, core._kept.repeating = former, False, False
 
     @torch.no_grad()
     def _take_over(self) -> None:

@@ -11,7 +11,9 @@ import torch
 from tensorhold.errors import error
 
 
-def launch(work: Callable[..., None], workers: int, *arguments: Any) -> None:
+def launch(
+    work: Callable[..., None] | Callable[..., object], workers: int, *arguments: Any
+) -> None:
     """Runs `work(rank, workers, *arguments)` on so many processes of this machine.
 
     In a process that torchrun has started it is run here, with that process's rank, and workers are

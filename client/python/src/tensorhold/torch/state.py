@@ -214,7 +214,10 @@ def _create(
     except BaseException as failure:
         client._loop.run(client.core._catalog.abandon(model, failure))
         raise
-    return client.publish(model)
+    try:
+        return client.publish(model)
+    finally:
+        client.core._catalog.end_lease(model)
 
 
 def push_state_dict(
