@@ -141,6 +141,11 @@ class Server:
         if self._synced.exists():
             power.lose(self._data, self._synced)
 
+    @property
+    def killed(self) -> bool:
+        """Whether `kill` was its last end; a server that ends by itself stays down."""
+        return self._process is not None and self._process.returncode == -signal.SIGKILL
+
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
         """It stands still inside, as on a host that hangs: connections stay open."""
@@ -179,8 +184,17 @@ def server() -> Iterator[Server]:
 
 @pytest.fixture(scope="session")
 def spare_server() -> Iterator[Server]:
-    """A server that tests may pause, kill and start, if it runs again when they end."""
+    """A server that tests may pause, kill and start."""
     yield from _running(Server(powered=True))
+
+
+@pytest.fixture(autouse=True)
+def _spare_server_runs_again(request: pytest.FixtureRequest) -> Iterator[None]:
+    """A test that leaves it killed, or fails before it has started it, fails no later one."""
+    spare = "spare_server" in request.fixturenames and request.getfixturevalue("spare_server")
+    yield
+    if spare and spare.killed:
+        spare.start()
 
 
 def _running(one: Server) -> Iterator[Server]:

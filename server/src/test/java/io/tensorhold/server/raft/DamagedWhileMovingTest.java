@@ -18,8 +18,8 @@ import org.junit.jupiter.api.io.TempDir;
 class DamagedWhileMovingTest {
   @Test
   void replicaThatIsLeftAloneWithItsDamageServesAgain(@TempDir Path directory) throws IOException {
-    try (LocalNodes nodes = new LocalNodes(directory)) {
-      ShardReplica alone = (ShardReplica) nodes.node("a").shard(0);
+    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
+      ShardReplica alone = (ShardReplica) server.node().shard(0);
       alone.append(Tensors.register()).join();
       alone.stateMachine().markDamaged("found while it had another member");
       until("it leads", () -> alone.stateMachine().damage() == null && alone.leadership().leads());
