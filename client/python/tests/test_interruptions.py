@@ -19,6 +19,7 @@ import tensorhold
 from tensorhold import _push
 from tensorhold._catalog import Catalog
 from tensorhold._loop import LoopThread
+from tensorhold._waits import training_status
 from tensorhold.errors import error
 from tensorhold.torch import (
     DiLoCo,
@@ -242,3 +243,27 @@ def test_a_creation_that_fails_to_publish_frees_the_name(client, name, monkeypat
             create()
     until(lambda: client.model(name, loading=True).id not in client.core.cluster.leases)
     assert create().id == client.model(name).id
+
+
+def test_a_retry_of_a_step_that_had_not_begun_can_be_interrupted(client, name, monkeypatch):
+    sgd, ones = tensorhold.Optimizer("sgd", {"lr": 1}), {"w": torch.ones(1).numpy()}
+    client.create_model(name, {"w": [1]}, optimizer=sgd, consistency="bsp", workers=2)
+
+    async def unanswered(*_):
+        raise error("DEADLINE_EXCEEDED", "no answer")
+
+    def waits():
+        status = client._loop.run(training_status(client.core.cluster, first.model.id))
+        return any(shard.waits for shard in status.shards)
+
+    with client.join(name, 0) as first, client.join(name, 1) as second:
+        with monkeypatch.context() as patch:
+            patch.setattr(first.core, "_keep_texts", unanswered)
+            with pytest.raises(tensorhold.DeadlineError):
+                first.step(ones)
+        with ctrl_c_when(waits):
+            first.retry()
+        second.step(ones)
+        first.retry()
+        assert first.last_step == 1
+    assert client.pull(name)["w"] == -1

@@ -547,7 +547,7 @@ class WorkerCore:
         async with self._turn:
             step = self.unfinished
             if self._postponed is not None:
-                await self._postponed()
+                await self._make_postponed(self._postponed)
             elif step is not None:
                 step.again()
                 await self.finish(step)
@@ -557,6 +557,20 @@ class WorkerCore:
                     f"was refused, withdrawn or not begun; give the gradients to a new step",
                     stacklevel=1,
                 )
+
+    async def _make_postponed(self, make: Callable[[], Awaitable[None]]) -> None:
+        """If that is interrupted, the next `retry` goes on with the same step."""
+        former = self._begun
+        try:
+            await make()
+        except asyncio.CancelledError:
+            step = self._begun
+            if step is not None and step is not former and step.complete:
+                step.keep()
+                self.unfinished = step
+            elif self.failed:
+                self._postponed = make
+            raise
 
     async def explain(self, step: int, failure: DeadlineError) -> TensorholdError:
         """The error of a step without an answer, naming the ranks that it waits for."""
