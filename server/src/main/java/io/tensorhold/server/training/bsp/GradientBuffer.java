@@ -9,6 +9,7 @@ import io.tensorhold.server.training.sink.ClientPush;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.IdentityHashMap;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableSet;
@@ -474,10 +475,19 @@ public final class GradientBuffer {
 
   /** Has dropped gradients sent again that get memory now. */
   public void sendAgain() {
-    List<ClientPush> wanted = new ArrayList<>();
+    while (askForDropped()) {}
+  }
+
+  /**
+   * Asks for those that get memory now; true if one of them had its answer. It was dropped while
+   * its norms were on their way: nobody sends it, and later ones must not wait behind it.
+   */
+  private boolean askForDropped() {
+    List<ClientPush> doubted;
+    Map<SendPosition, ClientPush> wanted = new LinkedHashMap<>();
     synchronized (this) {
       progressed.keySet().removeIf(model -> next(model) != model);
-      wanted.addAll(dropped.stopExpecting()); // a client that still waits for them sends them
+      doubted = dropped.stopExpecting(); // a client that still waits for them sends them
       long free = limit - taken + measuredBytes;
       long freeHeap = heapLimit - heap.taken() + measuredHeap;
       for (SendPosition place : dropped.expected()) {
@@ -494,11 +504,20 @@ public final class GradientBuffer {
         }
         if ((free >= 0 && freeHeap >= 0) || getsSpace(place)) {
           dropped.expect(place);
-          wanted.add(dropped.get(place).push());
+          wanted.put(place, dropped.get(place).push());
         }
       }
     }
-    wanted.forEach(GradientBuffer::askFor);
+    doubted.forEach(GradientBuffer::askFor);
+    wanted.values().forEach(GradientBuffer::askFor);
+    wanted.values().removeIf(push -> push.done().isCompletedExceptionally());
+    if (wanted.isEmpty()) {
+      return false;
+    }
+    synchronized (this) {
+      wanted.keySet().forEach(dropped::remove);
+    }
+    return true;
   }
 
   static void askFor(ClientPush push) {

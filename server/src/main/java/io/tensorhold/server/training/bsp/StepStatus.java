@@ -46,7 +46,11 @@ final class StepStatus {
     BitSet ofStep = RankSet.bits(step.missing(excluded));
     ofStep.or(earlier);
     step.late.forEach(push -> status.add(push, ofStep));
-    step.leftOut.forEach(push -> status.add(push, ofStep));
+    BitSet awaited = (BitSet) ofStep.clone();
+    if (awaited.isEmpty() && !step.leftOut.isEmpty()) { // the others have yet to bring the factors
+      step.arrivals.forEach(arrival -> awaited.set(arrival.push.rank()));
+    }
+    step.leftOut.forEach(push -> status.add(push, awaited));
     return status.byPart.entrySet().stream()
         .map(
             part ->
