@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -60,3 +61,16 @@ def test_the_first_pushes_of_a_session_learn_of_a_loss(spare_server, name):
         spare_server.kill()
         spare_server.start()
         assert "OVERLAY_LOST" in {getattr(one.exception(), "reason", "") for one in pushes}
+
+
+def test_a_server_without_others_keeps_its_steps_through_a_long_pause(spare_server, name):
+    ones = {"w": np.ones(4, "f4")}
+    with tensorhold.connect(spare_server.address, deadline=120) as client:
+        model = client.create_model(name, {"w": (4,)}, durability="checkpointed")
+        client.push(model, ones, "add")
+        with spare_server.paused():
+            time.sleep(11.5)  # Ratis takes ten seconds for a reason to step down
+        for _ in range(200):  # which it would do between any two of these
+            client.push(model, ones, "add")
+            client.pull(model)
+        assert client.pull(model)["w"].tolist() == [201] * 4

@@ -10,6 +10,7 @@ import io.tensorhold.server.raft.ratis.LeaderFailureDetector;
 import io.tensorhold.server.raft.ratis.LogFormatting;
 import io.tensorhold.server.raft.ratis.LogPurger;
 import io.tensorhold.server.raft.ratis.LogTruncation;
+import io.tensorhold.server.raft.ratis.PauseMonitor;
 import io.tensorhold.server.raft.ratis.ReadConfirmation;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor.Misaddressed;
@@ -161,6 +162,7 @@ final class RaftNode implements AutoCloseable {
             .build();
     server = starting;
     starting.start();
+    PauseMonitor.stop(starting);
     purger.start();
     terms.start();
   }

@@ -100,7 +100,7 @@ public record RaftSettings(
 
   /**
    * Ratis closes itself for good after a pause of the process that is longer than this, by default
-   * a minute. A machine that slept is to go on. Leaders step down after a pause of ten seconds.
+   * a minute. A machine that slept is to go on, also before {@code PauseMonitor} is stopped.
    */
   private static final TimeDuration CLOSING_PAUSE = TimeDuration.valueOf(36_500, TimeUnit.DAYS);
 

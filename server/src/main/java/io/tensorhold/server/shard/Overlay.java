@@ -34,6 +34,7 @@ import java.util.NavigableMap;
 import java.util.Objects;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.function.LongConsumer;
 import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
@@ -58,12 +59,18 @@ public final class Overlay {
   private final StepTable steps = new StepTable();
   private volatile long term;
   private long pushes;
+  private volatile LongConsumer lost = _ -> {};
 
   Overlay(ShardState state, ShardMetadata logged, BlockOverlay blocks, RowOverlay rows) {
     this.state = state;
     this.logged = logged;
     this.blocks = blocks;
     this.rows = rows;
+  }
+
+  /** Has the bytes told, under the shard's lock, that a change of term drops. */
+  public void onLoss(LongConsumer listener) {
+    lost = listener;
   }
 
   private <T extends @Nullable Object> T read(Supplier<T> reading) {
@@ -93,10 +100,14 @@ public final class Overlay {
               .formatted(newTerm, term));
     }
     if (newTerm != term) {
+      long bytes = blocks.bytes() + rows.bytes();
       clear();
       sessions.clear();
       steps.clear();
       term = newTerm;
+      if (bytes > 0) {
+        lost.accept(bytes);
+      }
     }
   }
 

@@ -22,6 +22,7 @@ import java.lang.foreign.ValueLayout;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Path;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.stream.LongStream;
@@ -187,6 +188,17 @@ class RowOverlayTest {
     assertThat(read(leader, 1)).containsExactly(1);
     leader.dropOverlay(-1);
     assertThat(read(leader, 1)).containsExactly(0);
+  }
+
+  @Test
+  void changeOfTermTellsOfALossOnlyIfThereIsOne() {
+    List<Long> lost = new ArrayList<>();
+    leader.overlay().onLoss(lost::add);
+    push(TERM, 1);
+    assertThat(lost).isEmpty();
+    leader.dropOverlay(TERM + 1);
+    leader.dropOverlay(TERM + 2);
+    assertThat(lost).hasSize(1);
   }
 
   @Test

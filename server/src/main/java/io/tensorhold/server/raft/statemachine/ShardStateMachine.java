@@ -140,6 +140,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
               memory::mostBlocks,
               Kernels.best(),
               this::isOnlyReplica);
+      state.overlay().onLoss(this::logLostOverlay);
       store = opened;
     } finally {
       if (store == null && opened != null) {
@@ -378,6 +379,13 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     if (target != null && !leader.equals(group.getPeerId())) {
       target.dropOverlay(-1);
     }
+  }
+
+  private void logLostOverlay(long bytes) {
+    log.warn(
+        "shard {} has a new leader or term: CHECKPOINTED models lose what was pushed to it since their last checkpoints, {} bytes of blocks and rows",
+        shard(),
+        bytes);
   }
 
   private void beginChecksum(long index) {

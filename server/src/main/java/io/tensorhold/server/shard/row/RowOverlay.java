@@ -231,7 +231,7 @@ public final class RowOverlay {
     }
   }
 
-  long bytes() {
+  public long bytes() {
     return total.bytes;
   }
 
