@@ -124,11 +124,11 @@ public final class Workers implements Roster {
     if (known == null
         || (gone.isEmpty() && (!lost || known.unseen.isEmpty()))
         || known.firstSession != catalog.state().firstSession(modelId)) {
+      givenUp.remove(modelId);
       return Set.of();
     }
     long now = nanos.getAsLong();
     BitSet settled = new BitSet();
-    BitSet overdue = new BitSet();
     if (lost) {
       settled = known.others.atLeast(patience, now);
       settled.and(known.unseen);
@@ -141,25 +141,25 @@ public final class Workers implements Roster {
         BitSet ranks = timed.atLeast(mostAbsence(why, lost, patience), now);
         ranks.and(marked(gone, why::equals));
         settled.or(ranks);
-        if (!lost && why != GoneRank.FINISHED) {
-          overdue.or(ranks);
-        }
       }
     }
-    logGivenUp(modelId, known, overdue);
+    BitSet overdue = (BitSet) settled.clone();
+    overdue.andNot(marked(gone, GoneRank.FINISHED::equals));
+    logGivenUp(modelId, known, overdue, lost);
     return new RankSet(settled);
   }
 
   /** Logs once that steps go on without ranks which may be late, and not done. */
-  private void logGivenUp(long modelId, Gone known, BitSet ranks) {
-    if (!ranks.isEmpty()) {
-      GivenUp now = new GivenUp(known.firstSession, ranks);
-      if (!now.equals(givenUp.put(modelId, now))) {
-        logger.warn(
-            "model {} goes on without ranks {}: they had finished, and have not joined again in time",
-            nameOf(modelId),
-            ranks);
-      }
+  private void logGivenUp(long modelId, Gone known, BitSet ranks, boolean lost) {
+    GivenUp now = new GivenUp(known.firstSession, ranks);
+    if (!now.equals(givenUp.put(modelId, now)) && !ranks.isEmpty()) {
+      logger.warn(
+          "model {} goes on without ranks {}: {}",
+          nameOf(modelId),
+          ranks,
+          lost
+              ? "they have no worker, and its on_straggler is proceed"
+              : "they had finished, and have not joined again in time");
     }
   }
 

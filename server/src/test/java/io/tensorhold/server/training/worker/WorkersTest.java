@@ -3,6 +3,9 @@ package io.tensorhold.server.training.worker;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import ch.qos.logback.classic.Logger;
+import ch.qos.logback.classic.spi.ILoggingEvent;
+import ch.qos.logback.core.read.ListAppender;
 import com.sun.management.ThreadMXBean;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.JoinModelRequest;
@@ -27,6 +30,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.slf4j.LoggerFactory;
 
 /** Which ranks of a job the others go on without, and from when on. */
 class WorkersTest {
@@ -115,6 +119,34 @@ class WorkersTest {
     }
     pass(1);
     assertThat(finished()).containsExactly(1);
+  }
+
+  @Test
+  void eachAbsenceOfAMissingRankIsLoggedOnceWhenStepsGoOnWithoutIt() {
+    ListAppender<ILoggingEvent> lines = new ListAppender<>();
+    lines.start();
+    Logger logger = (Logger) LoggerFactory.getLogger(Workers.class);
+    logger.addAppender(lines);
+    try {
+      join(0);
+      end(join(2), true);
+      for (int absence = 0; absence < 2; absence++) {
+        long failing = join(1);
+        pass(2);
+        assertThat(gone()).containsExactly(2);
+        end(failing, false);
+        pass(2);
+        assertThat(gone()).containsExactly(1, 2);
+        assertThat(gone()).containsExactly(1, 2);
+      }
+    } finally {
+      logger.detachAppender(lines);
+    }
+    assertThat(lines.list)
+        .map(ILoggingEvent::getFormattedMessage)
+        .filteredOn(line -> line.contains("goes on without"))
+        .hasSize(2)
+        .allMatch(line -> line.contains("ranks {1}"));
   }
 
   @Test
