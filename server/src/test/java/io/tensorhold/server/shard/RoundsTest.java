@@ -1,6 +1,7 @@
 package io.tensorhold.server.shard;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.offset;
 
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
@@ -25,6 +26,7 @@ import java.lang.foreign.ValueLayout;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
@@ -32,6 +34,8 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Rounds as a shard applies them from its log. */
 class RoundsTest {
@@ -154,6 +158,25 @@ class RoundsTest {
 
     assertThat(BlockLayout.step(block())).isOne();
     assertThat(BlockLayout.weights(block()).get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0)).isZero();
+  }
+
+  @ParameterizedTest
+  @ValueSource(floats = {1, 1e30f, 2e38f, -3e38f})
+  void directionOfOneGradientIsThatGradient(float value) {
+    UpdateRule sgd = UpdateRule.of(Optimizer.of("sgd", Map.of("lr", 1.0)));
+    ParameterRecord record = new ParameterRecord(1, DType.F32, Codec.F32, 256, 256, sgd);
+    log(EntryFormat.register(record.withRounds(new RoundRule(false, true))));
+    float[] values = new float[256];
+    Arrays.fill(values, value);
+    List<Part> parts = List.of(new Part(1, 0, Codec.F32, 4 * values.length, new int[0]));
+    BlockPush push =
+        new BlockPush(List.of(), Operation.GRADIENT, parts, MemorySegment.ofArray(values));
+    log(EntryFormat.push(push.with(new Contribution(0, 1))));
+
+    close(0);
+
+    assertThat(BlockLayout.weights(block()).get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0) / value)
+        .isCloseTo(-1, offset(1e-6f));
   }
 
   @Test

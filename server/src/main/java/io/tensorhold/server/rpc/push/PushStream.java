@@ -309,21 +309,26 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   }
 
   private static void await(PushMemory.Claim memory, Frame<?> frame) {
-    if (!memory.isGranted()) {
-      CallHeap heap = Call.current().heap();
-      long bytes = CallHeap.ofWaiting(frame);
-      heap.keep(bytes);
-      try {
-        memory.await();
-      } finally {
-        heap.release(bytes);
-      }
+    CallHeap heap = Call.current().heap();
+    long bytes = CallHeap.ofWaiting(frame);
+    heap.keep(bytes);
+    try {
+      memory.await();
+    } finally {
+      heap.release(bytes);
     }
   }
 
-  private ClientPush check(PushHeader push, Frame<H> frame, PushMemory.Claim memory) {
+  private void requireOrder(PushHeader push) {
     order.require(push.getSession(), push.getShard(), push.getSeq(), push.getAckedBelow());
-    await(memory, frame);
+  }
+
+  private ClientPush check(PushHeader push, Frame<H> frame, PushMemory.Claim memory) {
+    requireOrder(push);
+    if (!memory.isGranted()) {
+      await(memory, frame);
+      requireOrder(push); // an earlier push may have been refused meanwhile
+    }
     server.requireDiskSpace(push);
     try (Frame<H> received =
         server.memory().received(frame, push.hasRoom() ? push.getRoom() : null)) {

@@ -49,7 +49,7 @@ final class RoundMerge {
     MemorySegment.copy(round, RoundLayout.MEAN, merged, 0, 4L * elements);
     if (rule.byDirection()) {
       boolean cancelled = normalize(kernels, merged, elements) < LEAST_DIRECTION;
-      kernels.scale(merged, 0, cancelled ? 0 : (float) RoundLayout.norm(round), elements);
+      scale(kernels, merged, cancelled ? 0 : RoundLayout.norm(round), elements);
     }
     round.fill((byte) 0);
   }
@@ -57,8 +57,18 @@ final class RoundMerge {
   /** Scales values to norm 1, or to 0 if they are too small for that; returns the former norm. */
   private static double normalize(Kernels kernels, MemorySegment values, int elements) {
     double norm = Math.sqrt(SquaredNorms.sumOfSquares(kernels, values, 0, elements));
-    float factor = (float) (1 / norm);
-    kernels.scale(values, 0, Float.isInfinite(factor) ? 0 : factor, elements);
+    scale(kernels, values, Float.isInfinite((float) (1 / norm)) ? 0 : 1 / norm, elements);
     return norm;
+  }
+
+  /** In two halves if need be: the norm of finite values, or its inverse, may be beyond f32. */
+  private static void scale(Kernels kernels, MemorySegment values, double factor, int elements) {
+    if (factor == 0 || (factor >= Float.MIN_NORMAL && factor <= Float.MAX_VALUE)) {
+      kernels.scale(values, 0, (float) factor, elements);
+    } else {
+      double power = factor > 1 ? 0x1p64 : 0x1p-64;
+      kernels.scale(values, 0, (float) (factor / power), elements);
+      kernels.scale(values, 0, (float) power, elements);
+    }
   }
 }
