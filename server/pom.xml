@@ -39,6 +39,12 @@
         <artifactId>protobuf-maven-plugin</artifactId>
         <executions><execution><goals><goal>compile</goal><goal>compile-custom</goal></goals></execution></executions>
       </plugin>
+      <plugin>
+        <groupId>org.apache.maven.plugins</groupId>
+        <artifactId>maven-surefire-plugin</artifactId>
+        <!-- Tests that wait for elections and timers leave a processor to others. -->
+        <configuration><forkCount>2</forkCount></configuration>
+      </plugin>
     </plugins>
   </build>
 </project>

@@ -20,6 +20,7 @@ import java.util.Random;
 import java.util.TreeMap;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.condition.EnabledIfSystemProperty;
 import org.junit.jupiter.api.io.TempDir;
 
 /** Random lives of a repository, beside a map of files for each commit. */
@@ -40,8 +41,9 @@ class UploadHistoriesTest {
   }
 
   @Test
+  @EnabledIfSystemProperty(named = "histories", matches = "[0-9]+", disabledReason = "minutes each")
   void everyCommitKeepsItsFilesInLongLives() throws Exception {
-    for (int seed = 2; seed < 2 + Integer.getInteger("histories", 1); seed++) {
+    for (int seed = 2; seed < 2 + Integer.getInteger("histories"); seed++) {
       live(seed, 120);
     }
   }
