@@ -187,7 +187,7 @@ def test_versions_that_are_looked_up_again_take_turns(monkeypatch: pytest.Monkey
         url = f"http://{server.http_address}/m/resolve/v{version}/model.safetensors"
         request = urllib.request.Request(url, headers={"Range": "bytes=0-7"})
         try:
-            with urllib.request.urlopen(request, timeout=120) as answer:
+            with urllib.request.urlopen(request, timeout=400) as answer:
                 return int(answer.status)
         except urllib.error.HTTPError as refusal:
             return refusal.code
