@@ -507,9 +507,19 @@ public final class Worker implements AutoCloseable {
         if (progress.finished() && cluster.unsaved().refusals(model.id()) == refusals) {
           finish(deadline);
         } else {
+          logMissing();
           drop(cluster, joined.getSession(), deadline);
         }
       }
+    }
+  }
+
+  private void logMissing() {
+    if (model.model().getSpec().getWorkers() > 1) {
+      logger.warn(
+          "rank {} of \"{}\" is closed with a step not made: it has not finished, and is missing for the others",
+          rank(),
+          model.name());
     }
   }
 
