@@ -184,10 +184,10 @@ public final class CatalogState {
     return workers.lost(session);
   }
 
-  /** The live workers that train the model of one, with that; empty if it is not live. */
-  public synchronized List<CatalogWorker> workersBeside(long session) {
+  /** The known ranks of the model that a worker trains, with its own; empty if it is not live. */
+  public synchronized List<RankRounds> ranksBeside(long session) {
     WorkerSession worker = workers.live(session);
-    return worker == null ? List.of() : workers.workers(worker.getModelId());
+    return worker == null ? List.of() : workers.rounds(worker.getModelId());
   }
 
   /** Whether a request of a new process would get another's rank, beside live workers. */

@@ -206,6 +206,15 @@ final class GoneRanks {
     return marks.getOrDefault(model, new TreeMap<>()).values().stream().map(Mark::rounds);
   }
 
+  List<RankRounds> ranks(long model) {
+    List<RankRounds> all = new ArrayList<>();
+    marks
+        .getOrDefault(model, new TreeMap<>())
+        .forEach(
+            (rank, mark) -> all.add(new RankRounds(model, rank, mark.process, 0, mark.count())));
+    return all;
+  }
+
   void correct(long model, UnaryOperator<EndedRounds> correction) {
     marks
         .getOrDefault(model, new TreeMap<>())
@@ -363,7 +372,8 @@ final class GoneRanks {
   void restore(CatalogSnapshot snapshot) {
     models().forEach(this::forget);
     for (CatalogGoneRank one : snapshot.getGoneRanksList()) {
-      int rounds = Math.max(one.getRounds(), one.getFinished() ? 1 : 0); // of earlier releases
+      boolean uncounted = one.getFinished() && one.getProcess() == 0; // by an earlier release
+      int rounds = Math.max(one.getRounds(), uncounted ? 1 : 0);
       marks
           .computeIfAbsent(one.getModelId(), id -> new TreeMap<>())
           .put(

@@ -12,6 +12,7 @@ import io.tensorhold.server.catalog.log.CatalogCommand.EndSession;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.catalog.log.CatalogWorker;
 import io.tensorhold.wire.LoadTags;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.HashMap;
@@ -299,8 +300,20 @@ final class WorkerSessions {
     return counts == null ? OptionalInt.empty() : OptionalInt.of(counts.firstKey());
   }
 
+  /** The ranks of a model that have a worker, or have had one in its job. */
+  List<RankRounds> rounds(long model) {
+    List<RankRounds> all = new ArrayList<>(gone.ranks(model));
+    for (CatalogWorker one : workers(model)) {
+      WorkerSession worker = one.getSession();
+      all.add(
+          new RankRounds(
+              model, worker.getRank(), one.getProcess(), worker.getSession(), one.getRounds()));
+    }
+    return all;
+  }
+
   /** The live workers that train a model. */
-  List<CatalogWorker> workers(long model) {
+  private List<CatalogWorker> workers(long model) {
     return ranks.getOrDefault(model, new TreeMap<>()).values().stream()
         .filter(one -> !one.getAlone())
         .map(one -> Objects.requireNonNull(live.get(one.getSession())))

@@ -10,6 +10,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.GoneRank;
+import io.tensorhold.server.catalog.RankRounds;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogCommand.EndSession;
@@ -371,10 +372,10 @@ public final class Workers implements Roster {
   /** Ends the session of a worker that has finished without making a step. */
   public CompletableFuture<?> finishWithoutSteps(long session, long lastStep) {
     EndSession.Builder end = EndSession.newBuilder().setFinished(true).setLastStep(lastStep);
-    List<CatalogWorker> live = catalog.state().workersBeside(session);
-    for (CatalogWorker worker : live) {
-      if (worker.getSession().getSession() == session) {
-        emptyEpochs.passedBy(worker, lastStep, live).ifPresent(ended -> end.setRounds(ended - 1));
+    List<RankRounds> job = catalog.state().ranksBeside(session);
+    for (RankRounds rank : job) {
+      if (rank.session() == session && rank.process() != 0) {
+        end.setRounds(emptyEpochs.close(rank, lastStep, job) - 1);
       }
     }
     return endLive(session, end).thenCompose(_ -> finishLost(session, end));

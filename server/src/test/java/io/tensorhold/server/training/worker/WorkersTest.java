@@ -21,7 +21,9 @@ import io.tensorhold.server.training.AwakeClock;
 import java.lang.management.ManagementFactory;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
+import java.util.Arrays;
 import java.util.List;
+import java.util.Random;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
@@ -51,14 +53,18 @@ class WorkersTest {
     CatalogCommand.Builder upgrade = CatalogCommand.newBuilder();
     upgrade.getUpgradeBuilder().setSecret(ClusterSecret.draw());
     apply(upgrade);
+    model = create("m");
+  }
+
+  private long create(String name) {
     CatalogCommand.Builder create = CatalogCommand.newBuilder();
     create
         .getCreateBuilder()
         .getSpecBuilder()
-        .setName("m")
+        .setName(name)
         .setConsistency(Consistency.BSP)
         .setWorkers(RANKS);
-    model = apply(create).getModel().getId();
+    return apply(create).getModel().getId();
   }
 
   private long join(int rank) {
@@ -147,6 +153,62 @@ class WorkersTest {
         .filteredOn(line -> line.contains("goes on without"))
         .hasSize(2)
         .allMatch(line -> line.contains("ranks {1}"));
+  }
+
+  private long joinOwnProcess(int rank) {
+    CatalogCommand.Builder command = CatalogCommand.newBuilder();
+    long process = 1 + model * RANKS + rank;
+    command.getJoinModelBuilder().setModelId(model).setRank(rank).setLeaseMs(3_600_000);
+    command.getJoinModelBuilder().setProcess(process).setLabel("process " + process);
+    command.setNewSession(catalog.state().newSession(1));
+    return apply(command).getJoined().getSession();
+  }
+
+  /** As in a job that is resumed, or whose ranks first read the last step. */
+  @Test
+  void ranksThatPassTheSameEmptyEpochsAreLevelInAnyOrder() {
+    for (int seed = 0; seed < 500; seed++) {
+      Random random = new Random(seed);
+      model = create("m" + seed);
+      long[] sessions = new long[RANKS];
+      int[] movesLeft = new int[RANKS];
+      Arrays.fill(movesLeft, 2 * random.nextInt(1, 5) + 1);
+      while (Arrays.stream(movesLeft).sum() > 0) {
+        int rank = random.nextInt(RANKS);
+        for (int run = random.nextInt(1, 5); run > 0 && movesLeft[rank] > 0; run--) {
+          if (movesLeft[rank]-- % 2 == 1) {
+            sessions[rank] = joinOwnProcess(rank);
+          } else {
+            workers.finishWithoutSteps(sessions[rank], 7).join();
+          }
+          if (random.nextInt(8) == 0) {
+            catalog.state().restore(catalog.state().snapshot());
+          }
+          if (Arrays.stream(movesLeft).noneMatch(left -> left > 0 && left % 2 == 0)) {
+            pass(2); // the live workers want to step
+            assertThat(finished()).as("seed %d", seed).isEmpty();
+          }
+        }
+      }
+      end(sessions[0], true);
+      end(sessions[1], true);
+      pass(2);
+      assertThat(finished()).as("seed %d", seed).containsExactly(0, 1);
+      end(sessions[2], true);
+      long first = joinOwnProcess(random.nextInt(RANKS));
+      pass(2);
+      assertThat(finished()).as("seed %d, between epochs", seed).isEmpty();
+      end(first, true);
+    }
+  }
+
+  @Test
+  void ranksWithoutBatchesFinishAlike() {
+    joinOwnProcess(0);
+    workers.finishWithoutSteps(joinOwnProcess(1), 0).join();
+    workers.finishWithoutSteps(joinOwnProcess(2), 0).join();
+    pass(2);
+    assertThat(finished()).containsExactly(1, 2);
   }
 
   @Test
