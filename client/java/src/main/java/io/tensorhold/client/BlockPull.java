@@ -29,6 +29,7 @@ import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
+import java.util.function.IntSupplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -370,12 +371,12 @@ final class BlockPull {
           "block %d of %s came with %d bytes instead of %d"
               .formatted(header.getBlock(), parameter.name(), bytes.byteSize(), expected));
     }
-    requireUndamaged(parameter, header, bytes);
+    requireUndamaged(parameter, header, () -> Crc32c.of(bytes));
   }
 
   /** Checks the bytes of a block against its checksum, if it has one. */
-  static void requireUndamaged(Parameter parameter, BlockHeader header, MemorySegment bytes) {
-    if (header.getHasCrc() && Crc32c.of(bytes) != header.getCrc32C()) {
+  static void requireUndamaged(Parameter parameter, BlockHeader header, IntSupplier computed) {
+    if (header.getHasCrc() && computed.getAsInt() != header.getCrc32C()) {
       throw new TensorholdException(
           "CHECKSUM",
           "block %d of %s arrived damaged".formatted(header.getBlock(), parameter.name()));

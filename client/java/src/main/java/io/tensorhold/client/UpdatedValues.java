@@ -70,17 +70,22 @@ final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
   @Override
   public void accept(Frame<PushPullHeader> frame) {
     pulled.add(frame.payloadBytes());
-    long offset = 0;
     for (BlockHeader header : frame.header().getBlocksList()) {
-      for (MemorySegment target : targets.getOrDefault(header.getParameterId(), List.of())) {
-        Parameter parameter = model.parameter(header.getParameterId());
-        MemorySegment values = frame.payload().asSlice(offset, header.getPayloadBytes());
-        BlockPull.requireUndamaged(parameter, header, values);
-        model.pulled(header);
-        long at = parameter.offset(header.getBlock(), Codec.F32);
-        MemorySegment.copy(values, 0, target, at, values.byteSize());
+      List<MemorySegment> all = targets.get(header.getParameterId());
+      int bytes = header.getPayloadBytes();
+      if (all == null) {
+        frame.skip(bytes);
+        continue;
       }
-      offset += header.getPayloadBytes();
+      Parameter parameter = model.parameter(header.getParameterId());
+      // Before the copy: the caller's weights must not be replaced by damaged ones.
+      BlockPull.requireUndamaged(parameter, header, () -> frame.checksumOfNext(bytes));
+      model.pulled(header);
+      long at = parameter.offset(header.getBlock(), Codec.F32);
+      frame.read(all.getFirst().asSlice(at, bytes));
+      for (MemorySegment other : all.subList(1, all.size())) {
+        MemorySegment.copy(all.getFirst(), at, other, at, bytes);
+      }
     }
   }
 }

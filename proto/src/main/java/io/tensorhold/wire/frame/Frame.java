@@ -99,15 +99,30 @@ public final class Frame<H extends Message> implements AutoCloseable {
    * @throws IllegalStateException if fewer bytes are left
    */
   public void read(MemorySegment target) {
-    if (target.byteSize() == 0) {
-      return;
+    if (target.byteSize() > 0) {
+      unread(target.byteSize()).read(target);
     }
-    if (source == null || source.left() < target.byteSize()) {
+  }
+
+  /** As {@link #read}, but drops the bytes. */
+  public void skip(int count) {
+    if (count > 0) {
+      unread(count).skip(count);
+    }
+  }
+
+  /** CRC-32C of the bytes that {@link #read} would give next, which are not copied for that. */
+  public int checksumOfNext(int count) {
+    return count > 0 ? unread(count).checksum(count) : 0;
+  }
+
+  private PayloadSource unread(long count) {
+    if (source == null || source.left() < count) {
       throw new IllegalStateException(
           "a frame has fewer bytes of payload left than asked for: value=%d allowed=%d"
-              .formatted(target.byteSize(), source == null ? 0 : source.left()));
+              .formatted(count, source == null ? 0 : source.left()));
     }
-    source.read(target);
+    return source;
   }
 
   /**

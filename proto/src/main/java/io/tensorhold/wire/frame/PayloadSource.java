@@ -2,13 +2,16 @@ package io.tensorhold.wire.frame;
 
 import io.grpc.Detachable;
 import io.grpc.HasByteBuffer;
+import io.tensorhold.wire.Crc32c;
+import java.io.BufferedInputStream;
+import java.io.ByteArrayInputStream;
 import java.io.EOFException;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.UncheckedIOException;
 import java.lang.foreign.MemorySegment;
-import java.lang.foreign.ValueLayout;
 import java.nio.ByteBuffer;
+import java.util.function.ObjLongConsumer;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -31,14 +34,15 @@ final class PayloadSource {
 
   /** The next {@code bytes} bytes of a stream, detached from gRPC if it allows that. */
   PayloadSource(InputStream in, long bytes) {
-    this.in = in instanceof Detachable detachable ? detachable.detach() : in;
+    InputStream own = in instanceof Detachable detachable ? detachable.detach() : in;
+    this.in = own.markSupported() ? own : new BufferedInputStream(own);
     this.lying = null;
     this.left = bytes;
   }
 
   /** A payload in memory. */
   PayloadSource(MemorySegment lying) {
-    this.in = InputStream.nullInputStream();
+    this.in = new ByteArrayInputStream(new byte[0]);
     this.lying = lying;
     this.left = lying.byteSize();
   }
@@ -54,38 +58,66 @@ final class PayloadSource {
 
   /** Fills the memory; as many bytes are left. */
   void read(MemorySegment target) {
+    visit(
+        target.byteSize(), (next, at) -> MemorySegment.copy(next, 0, target, at, next.byteSize()));
+    left -= target.byteSize();
+  }
+
+  /** Drops the next bytes; as many are left. */
+  void skip(int bytes) {
+    visit(bytes, (_, _) -> {});
+    left -= bytes;
+  }
+
+  /** CRC-32C of the next bytes, which stay unread; as many are left. */
+  int checksum(int bytes) {
+    Crc32c sum = new Crc32c();
+    MemorySegment first = piece;
+    long takenOfFirst = taken;
+    in.mark(bytes);
+    visit(bytes, (next, _) -> sum.update(next));
+    try {
+      in.reset();
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
+    }
+    piece = first;
+    taken = takenOfFirst;
+    return sum.value();
+  }
+
+  /** Passes on the next bytes in pieces, each with its offset and valid during that call. */
+  private void visit(long bytes, ObjLongConsumer<MemorySegment> visitor) {
     if (lying != null) {
-      MemorySegment.copy(lying, lying.byteSize() - left, target, 0, target.byteSize());
-      left -= target.byteSize();
+      visitor.accept(lying.asSlice(lying.byteSize() - left, bytes), 0);
       return;
     }
     try {
-      long at = buffers(target);
-      while (at < target.byteSize()) {
+      long at = visitBuffers(bytes, visitor);
+      while (at < bytes) {
         byte[] scratch = SCRATCH.get();
-        int count = in.read(scratch, 0, (int) Math.min(scratch.length, target.byteSize() - at));
+        int count = in.read(scratch, 0, (int) Math.min(scratch.length, bytes - at));
         if (count < 0) {
           throw new EOFException("the message is cut short");
         }
-        MemorySegment.copy(scratch, 0, target, ValueLayout.JAVA_BYTE, at, count);
+        visitor.accept(MemorySegment.ofArray(scratch).asSlice(0, count), at);
         at += count;
       }
-      left -= target.byteSize();
     } catch (IOException e) {
       throw new UncheckedIOException(e); // gRPC's streams over buffers never throw it
     }
   }
 
-  /** Copies from the transport's buffers, where it exposes them; returns the bytes copied. */
-  private long buffers(MemorySegment target) throws IOException {
+  /** Visits the transport's buffers, where it exposes them; returns the bytes visited. */
+  private long visitBuffers(long bytes, ObjLongConsumer<MemorySegment> visitor) throws IOException {
     long at = 0;
-    while (at < target.byteSize()) {
+    while (at < bytes) {
       MemorySegment shown = shown();
       if (shown == null) {
         break;
       }
-      long count = Math.min(shown.byteSize() - taken, target.byteSize() - at);
-      MemorySegment.copy(shown, taken, target, at, count);
+      long count = Math.min(shown.byteSize() - taken, bytes - at);
+      visitor.accept(shown.asSlice(taken, count), at);
       taken += count;
       at += count;
       if (taken == shown.byteSize()) {

@@ -11,6 +11,7 @@ import io.grpc.StatusRuntimeException;
 import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushRequest;
+import io.tensorhold.wire.Crc32c;
 import io.tensorhold.wire.ShardHash;
 import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
@@ -182,4 +183,24 @@ class FrameMarshallerTest {
 
   /** Computed with arbitrary-precision integers from the formula in docs/formats.md. */
   private static final int[] GOLDEN = {4, 4, 2, 235};
+
+  @Property(tries = 50)
+  void skippedBytesAreInNoChecksumAndNoRead(@ForAll long seed, @ForAll boolean shared) {
+    Random random = new Random(seed);
+    byte[] payload = bytes(random, 50_000);
+    MemorySegment whole = MemorySegment.ofArray(payload);
+    Frame<PushHeader> frame =
+        shared
+            ? Frame.lying(header(random), whole, () -> {})
+            : MARSHALLER.parse(MARSHALLER.stream(frame(header(random), payload, random)));
+    int skipped = random.nextInt(payload.length);
+    MemorySegment rest = MemorySegment.ofArray(new byte[payload.length - skipped]);
+
+    frame.skip(skipped);
+    int checksum = frame.checksumOfNext(payload.length - skipped);
+    frame.read(rest);
+
+    assertThat(rest.mismatch(whole.asSlice(skipped))).isEqualTo(-1);
+    assertThat(checksum).isEqualTo(Crc32c.of(rest));
+  }
 }

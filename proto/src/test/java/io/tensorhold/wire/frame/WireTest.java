@@ -18,6 +18,7 @@ import io.tensorhold.proto.v1.BlocksGrpc;
 import io.tensorhold.proto.v1.PushHeader;
 import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.proto.v1.PushResponse;
+import io.tensorhold.wire.Crc32c;
 import io.tensorhold.wire.channel.ChannelSettings;
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
@@ -85,7 +86,7 @@ class WireTest {
           Arena arena = Arena.ofShared();
           MemorySegment copy = arena.allocate(Math.max(1, frame.payloadBytes()));
           copy = copy.asSlice(0, frame.payloadBytes());
-          frame.read(copy);
+          readInPieces(frame, copy);
           PushResponse ack = PushResponse.newBuilder().setSeq(frame.header().getSeq()).build();
           try (Frame<PushPullHeader> answer =
               Frame.of(
@@ -103,6 +104,22 @@ class WireTest {
         out.onCompleted();
       }
     };
+  }
+
+  /** Reads a payload, most pieces after their checksums. One whose checksum is wrong is erased. */
+  private static void readInPieces(Frame<PushHeader> frame, MemorySegment target) {
+    Random random = new Random(frame.header().getSeq());
+    for (int at = 0; at < target.byteSize(); ) {
+      int count = random.nextInt(1 + (int) target.byteSize() - at);
+      boolean checked = random.nextInt(4) > 0;
+      int checksum = checked ? frame.checksumOfNext(count) : 0;
+      MemorySegment piece = target.asSlice(at, count);
+      frame.read(piece);
+      if (checked && checksum != Crc32c.of(piece)) {
+        piece.fill((byte) 0);
+      }
+      at += count;
+    }
   }
 
   /** Receives copies of the payloads of an echo. */
