@@ -122,12 +122,13 @@ class QuorumSkipsTest {
     assertThat(made).succeedsWithin(Duration.ofSeconds(30));
   }
 
-  @Test
-  void workerThatIsLateForSomeBlocksGetsBackInStep() {
-    List<Worker> all = afterTornPull("torn-pull");
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void workerThatIsLateForSomeBlocksGetsBackInStep(boolean inPlace) {
+    List<Worker> all = afterTornPull("torn-pull-" + inPlace);
     Worker torn = all.getFirst();
-    Map<Parameter, MemorySegment> updated = ofAll(torn, 0);
-    CompletableFuture<?> made = torn.stepAndPull(2, ofAll(torn, 1), updated);
+    Map<Parameter, MemorySegment> updated = ofAll(torn, 1);
+    CompletableFuture<?> made = torn.stepAndPull(2, inPlace ? updated : ofAll(torn, 1), updated);
     Replicas.until(
         "its gradients are in the rounds",
         () -> client.training(torn.model()).lastStep(torn.model().id(), 0) == 2);

@@ -261,7 +261,8 @@ public final class Session implements AutoCloseable {
                         ? null
                         : new UpdatedValues(worker.model(), gradients.keySet(), updated, pulled);
                 Step step = worker.describe(number, attempt, values);
-                return make(worker, step, gradients, rows, memory);
+                var kept = values == null ? gradients : values.apartFromTargets(gradients);
+                return make(worker, step, kept, rows, memory);
               };
           AtomicReference<Future<?>> told = new AtomicReference<>(new CompletableFuture<>());
           CompletableFuture<PushResult> made =

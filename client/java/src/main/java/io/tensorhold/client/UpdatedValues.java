@@ -4,6 +4,7 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.BlockHeader;
 import io.tensorhold.proto.v1.PushPullHeader;
 import io.tensorhold.wire.frame.Frame;
+import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -13,6 +14,7 @@ import java.util.Set;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.Consumer;
 import java.util.stream.Collectors;
+import org.jspecify.annotations.Nullable;
 
 /** Writes the f32 values that a step brings back to the caller's memory. */
 final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
@@ -65,6 +67,34 @@ final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
                 .formatted(parameter.name(), model.name()));
       }
     }
+  }
+
+  /**
+   * The gradients of a step, with copies of those that their values replace, if the model may need
+   * an answered message again: see {@link StepMessages}.
+   */
+  Map<Parameter, @Nullable MemorySegment> apartFromTargets(
+      Map<Parameter, @Nullable MemorySegment> gradients) {
+    if (!model.hasRounds() && !(model.checkpointed() && model.synchronous())) {
+      return gradients;
+    }
+    Map<MemorySegment, MemorySegment> copies = new HashMap<>(); // two handles may name one
+    Map<Parameter, @Nullable MemorySegment> apart = new HashMap<>(gradients);
+    apart.replaceAll(
+        (parameter, gradient) ->
+            gradient != null && isTarget(parameter, gradient)
+                ? copies.computeIfAbsent(gradient, UpdatedValues::copy)
+                : gradient);
+    return apart;
+  }
+
+  private boolean isTarget(Parameter parameter, MemorySegment memory) {
+    return targets.getOrDefault(parameter.id(), List.of()).stream()
+        .anyMatch(target -> target.asOverlappingSlice(memory).isPresent());
+  }
+
+  private static MemorySegment copy(MemorySegment memory) {
+    return Arena.ofAuto().allocate(memory.byteSize()).copyFrom(memory);
   }
 
   @Override
