@@ -17,6 +17,7 @@ import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BooleanSupplier;
@@ -68,8 +69,8 @@ final class FlushScheduler {
   /** Log written since the last flush. */
   private final AtomicLong logBytes = new AtomicLong();
 
-  /** Whether a flush is scheduled, now or after a failure. */
-  private final AtomicBoolean scheduled = new AtomicBoolean();
+  /** When a flush was scheduled that has not begun, at once or after a failure; null: none is. */
+  private final AtomicReference<@Nullable Long> scheduledAt = new AtomicReference<>();
 
   /** Whether a flush that {@link #flushSoon} has asked for is to come. */
   private final AtomicBoolean freeing = new AtomicBoolean();
@@ -171,9 +172,13 @@ final class FlushScheduler {
   /** Counts an applied entry, and schedules a flush if one is due. */
   void afterEntry(ShardState target, long bytes) {
     addLog(bytes);
-    if (!scheduled.get() && due(target) && scheduled.compareAndSet(false, true)) {
+    if (scheduledAt.get() == null && due(target) && markScheduled()) {
       flusher.execute(this::flushInBackground);
     }
+  }
+
+  private boolean markScheduled() {
+    return scheduledAt.compareAndSet(null, System.nanoTime());
   }
 
   /** Schedules a flush up to an entry, though none may follow it. */
@@ -219,7 +224,7 @@ final class FlushScheduler {
   }
 
   private void flushInBackground() {
-    scheduled.set(false);
+    scheduledAt.set(null);
     try {
       ShardState target = state.get();
       if (isFailing() || (target != null && due(target))) { // not so if the one before was enough
@@ -232,7 +237,7 @@ final class FlushScheduler {
 
   /** Schedules another flush after a while, even if no entry comes: the disk may recover. */
   private void retryLater() {
-    if (scheduled.compareAndSet(false, true)) {
+    if (markScheduled()) {
       Thread.ofVirtual().name("flush-retry").start(this::retry);
     }
   }
@@ -246,7 +251,7 @@ final class FlushScheduler {
     try {
       flusher.execute(this::flushInBackground);
     } catch (RejectedExecutionException stopping) {
-      scheduled.set(false);
+      scheduledAt.set(null);
     }
   }
 
@@ -335,6 +340,12 @@ final class FlushScheduler {
 
   boolean isFailing() {
     return failures.get() > 0;
+  }
+
+  /** Whether flushes fail, or one has waited for so long behind another, of any shard. */
+  boolean isBehind(Duration patience) {
+    Long since = scheduledAt.get();
+    return isFailing() || (since != null && System.nanoTime() - since >= patience.toNanos());
   }
 
   /** Whether the last flush has failed on a full disk. */

@@ -55,6 +55,9 @@ import org.slf4j.LoggerFactory;
 public final class ShardStateMachine extends ReplicaStateMachine {
   private static final Logger log = LoggerFactory.getLogger(ShardStateMachine.class);
 
+  /** How long a flush may wait for its turn before the log is bounded as if it had failed. */
+  private static final Duration HANGING = Duration.ofSeconds(30);
+
   private final RocksDbResources rocks;
   private final MemoryBudget memory;
   private final LogHeap heap;
@@ -597,9 +600,10 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     return flushes.keepsFailing();
   }
 
-  /** Whether failing flushes keep so many entries in the log that a leader takes no pushes. */
+  /** Whether failing or hanging flushes keep so many entries that a leader takes no pushes. */
   public boolean isLogFull() {
-    return flushes.isFailing() && hasUnflushed(getLastAppliedTermIndex(), 3 * heap.entries() / 2);
+    return flushes.isBehind(HANGING)
+        && hasUnflushed(getLastAppliedTermIndex(), 3 * heap.entries() / 2);
   }
 
   /**
@@ -607,7 +611,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
    * so that deletions and elections go on if all replicas have the fault.
    */
   public boolean refusesEntries(RaftServer.Division member) {
-    return flushes.isFailing()
+    return flushes.isBehind(HANGING)
         && hasUnflushed(member.getRaftLog().getLastEntryTermIndex(), 3 * heap.entries());
   }
 

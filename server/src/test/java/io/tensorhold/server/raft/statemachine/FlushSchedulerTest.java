@@ -308,4 +308,26 @@ class FlushSchedulerTest {
       assertThat(state.flushedIndex()).isEqualTo(5);
     }
   }
+
+  /** All shards share a thread, on which the flush of any may hang. */
+  @Test
+  void replicaIsBehindWhileItsFlushWaitsForItsTurn(@TempDir Path directory) {
+    Queue<Runnable> flusher = new ArrayDeque<>();
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ShardStore store =
+            new ShardStore(directory.resolve("db"), directory.resolve("staging"), rocks);
+        ShardState state = new ShardState(0, store, () -> 1 << 20, Kernels.best());
+        SnapshotFetcher fetches =
+            new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
+      FlushScheduler flushes = scheduler(rocks, fetches, state, flusher::add, () -> {});
+      var _ = flushes.apply(state, 1, 2 * heap.entries(), entry(EntryFormat.compare()));
+      flushes.afterEntry(state, 25);
+      assertThat(flushes.isBehind(Duration.ZERO)).isTrue();
+      assertThat(flushes.isBehind(Duration.ofDays(1))).isFalse();
+
+      flusher.remove().run();
+
+      assertThat(flushes.isBehind(Duration.ZERO)).isFalse();
+    }
+  }
 }
