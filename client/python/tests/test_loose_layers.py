@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import weakref
 
@@ -10,7 +11,7 @@ import torch
 from torch import nn
 
 from tensorhold import Optimizer
-from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module
+from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module, pull_state_dict
 
 pytestmark = pytest.mark.long
 
@@ -106,3 +107,59 @@ def test_a_tensor_that_is_listed_twice_is_told(client, name):
         optimizer.param_groups[0]["params"].append(net.bias)
         with pytest.warns(UserWarning, match="more than once"):
             step(net, optimizer)
+
+
+def masters(net):
+    return [(key, one.detach().clone().requires_grad_()) for key, one in net.named_parameters()]
+
+
+def test_buffers_that_master_weights_leave_out_are_told(client, name):
+    net = nn.Sequential(nn.BatchNorm1d(2))
+    create_from_module(client, name, net, **ALONE)
+    with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match="neither loaded"):
+        RemoteOptimizer(masters(net), worker)
+
+
+@pytest.mark.filterwarnings("error")
+def test_master_weights_are_stored_with_their_module_until_the_two_differ(client, name):
+    net = nn.Sequential(nn.BatchNorm1d(2))
+    create_from_module(client, name, net, **ALONE)
+    own = dict(masters(net))
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(list(own.items()), worker, module=net)
+        net(torch.ones(2, 2)).sum().backward()
+        own["0.bias"].grad = net[0].bias.grad
+        optimizer.step()
+        net.load_state_dict(own, strict=False)
+        client.versions(name).seal("same")
+        torch.testing.assert_close(pull_state_dict(client, name), net.state_dict())
+        nn.init.zeros_(net[0].bias)
+        with pytest.warns(UserWarning, match="0.bias .* is not stored"):
+            worker.close()
+
+
+@pytest.mark.parametrize("change", ["none", "in place", "replaced"])
+def test_weights_written_between_two_workers_are_told(client, name, caplog, change):
+    net = nn.Sequential(nn.Linear(2, 2))
+    create_from_module(client, name, net, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        step(net, RemoteOptimizer(net, worker))
+    client.push(name, {"0.bias": [1.0, 1.0]}, "add")
+    if change == "in place":
+        net[0].reset_parameters()
+    elif change == "replaced":
+        net[0] = nn.Linear(2, 2)
+    with client.join(name, 0, 1) as worker:
+        RemoteOptimizer(net, worker)
+    assert ("since its last worker was closed" in caplog.text) == (change != "none")
+
+
+def test_inner_steps_that_a_crash_drops_are_told(client, name, caplog):
+    net = nn.Linear(2, 2)
+    create_from_module(client, name, net, **ALONE)
+    with contextlib.suppress(KeyboardInterrupt), client.join(name, 0, 1) as worker:
+        outer = DiLoCo(net, torch.optim.SGD(net.parameters()), worker, 50)
+        step(net, outer)
+        step(net, outer)
+        raise KeyboardInterrupt
+    assert "its last 2 inner steps are not sent" in caplog.text

@@ -207,6 +207,31 @@ def test_a_failed_process_of_multiprocessing_is_a_missing_rank(
                 worker.step(ONES)
 
 
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_child_does_not_inherit_the_exception_that_its_parent_handles(client, name, closes):
+    client.create_model(
+        name, ONES, optimizer=SGD, consistency="bsp", workers=2,
+        on_straggler="fail", straggler_timeout=20,
+    )  # fmt: skip
+
+    def child() -> None:
+        worker = client.join(name, 1)
+        if closes:
+            worker.close()
+
+    def parent() -> None:
+        try:
+            client.model(f"{name}-missing")
+        finally:
+            forked(child)
+
+    with client.join(name, 0) as worker:
+        with pytest.raises(KeyError):
+            parent()
+        worker.step(ONES)
+    assert not client.pull(name)["w"].any()
+
+
 def test_a_worker_keeps_the_records_of_its_latest_steps(client, model, name, monkeypatch):
     monkeypatch.setattr("tensorhold.session.RECORDS", 3)
     with client.join(name, 0) as worker:

@@ -353,8 +353,8 @@ def _failed(child: FrameType | None) -> bool:
         child: see `_bootstrap_frame`. multiprocessing catches the exception there, and may run exit
             handlers only afterwards: nothing but a variable of that frame tells of it then.
     """
-    if child is not None and child.f_locals.get("exitcode"):
-        return True
+    if child is not None and "exitcode" in child.f_locals:  # a fork has its parent's exc_info
+        return bool(child.f_locals["exitcode"])
     return is_crash(sys.exc_info()[1] or _uncaught())
 
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import dis
 import sys
+import traceback
 from types import FrameType
 
-from tensorhold._loop import is_crash
+from tensorhold._loop import _bootstrap_frame, is_crash
 
 _JUMPS = frozenset(dis.hasjrel + dis.hasjabs)
 _RAISING = ("RERAISE", "RAISE_VARARGS")
@@ -21,7 +22,15 @@ def unwinding() -> bool:
     """Whether the caller runs in a handler of a crash that can only end by raising."""
     raised = sys.exc_info()[1]
     trace = None if raised is None else raised.__traceback__
-    return trace is not None and is_crash(raised) and _raises(trace.tb_frame)
+    if trace is None or not is_crash(raised):
+        return False
+    return not _is_of_parent(trace.tb_frame) and _raises(trace.tb_frame)
+
+
+def _is_of_parent(frame: FrameType) -> bool:
+    """Whether multiprocessing has forked this process below a frame, to which it never returns."""
+    child = _bootstrap_frame()
+    return child is not None and any(one is frame for one, _ in traceback.walk_stack(child))
 
 
 def _raises(handler: FrameType) -> bool:

@@ -645,6 +645,7 @@ class WorkerCore:
             if leave and finished and not crashed and self.before_leaving is not None:
                 await self.before_leaving()
             elif self.edits is not None and self.edits.diloco is not None:
+                self.edits.diloco.log_dropped()
                 crashed = crashed or self.edits.diloco.have_unsent()  # buffers go with those steps
             if leave and send_local_state and (not crashed or await self.edits.survive_crash()):
                 await send_local_state()
@@ -660,6 +661,8 @@ class WorkerCore:
             raise
         finally:
             await self._end(leave, finished, patient)
+        if self.edits is not None:
+            self.edits.closed()
         if leave and finished:
             self._warn_of_unsent_rows()
 

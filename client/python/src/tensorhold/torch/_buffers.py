@@ -48,6 +48,7 @@ from tensorhold.torch._loading import has_post_hooks, held_by, load_copies, warn
 from tensorhold.torch._marks import Mark
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._refresh import refresh
+from tensorhold.torch._released import log_undone, take_written
 from tensorhold.torch._sources import note_filled, source_of, warning_of_undone_writes
 from tensorhold.torch._structure import (
     Structure,
@@ -132,9 +133,11 @@ class Buffers:
             if has_elements(one) and by_hand.get(key) == one.data_ptr()
         }
         taken = {key: one for key, one in known.items() if key in worker.model and key not in kept}
+        written = take_written(worker.model, module, taken)
         with warning_of_undone_writes(worker.model):
             self.overwritten = refresh(self._core, self._loop, taken)
             """Names of the tensors that had other values than the model."""
+        log_undone(worker.model, written.intersection(self.overwritten))
         if any(module is one for one, _ in edits.modules):
             warn_of_overwritten(
                 {key: known[key] for key in self.overwritten if key in known}, edits

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import torch
 
+from tensorhold._waits import logger
 from tensorhold.model import Model
 from tensorhold.torch._holders import Filled
 
@@ -48,6 +49,16 @@ class DiLoCos:
     def have_unsent(self) -> bool:
         """Whether any of their tensors has changed since its last outer step."""
         return any(one._has_changed() for one in self.all)
+
+    def log_dropped(self) -> None:
+        """Tells of the inner steps that a worker leaves behind which has not finished."""
+        steps = max((one._unsent_steps for one in self.all), default=0)
+        if steps:
+            logger.warning(
+                'a worker of "%s" ends without having finished: its last %d inner steps are not '
+                "sent; call sync() before to keep them",
+                self.all[0]._worker.model.name, steps,
+            )  # fmt: skip
 
     def end(self, names: Set[str]) -> None:
         """Ends those that train any of these tensors."""

@@ -28,6 +28,7 @@ from tensorhold.torch._holders import (
     tell_pushed,
 )
 from tensorhold.torch._pushed import Pushed
+from tensorhold.torch._released import note_released
 from tensorhold.worker import Worker
 
 if TYPE_CHECKING:
@@ -94,6 +95,8 @@ class Outer(Protocol):
     def tensors(self) -> dict[str, torch.Tensor]: ...
 
     def have_unsent(self) -> bool: ...
+
+    def log_dropped(self) -> None: ...
 
     def end(self, names: Set[str]) -> None: ...
 
@@ -423,6 +426,12 @@ class Edits:
                 stacklevel=1,
             )
         return not dropped
+
+    def closed(self) -> None:
+        """Notes how the worker leaves its modules: nobody sends later changes."""
+        trained = self.tensors | (self.diloco.tensors() if self.diloco else {})
+        for module, _ in self.modules:
+            note_released(self._core.model, module, trained)
 
     def _is_of_last_step(self, name: str, values: torch.Tensor) -> bool:
         made = self._of_last_step.get(name)

@@ -25,8 +25,9 @@ from tensorhold.model import Model
 from tensorhold.torch._conversion import require_values
 from tensorhold.torch._creation import parameters_of, params_of
 from tensorhold.torch._loading import held_by, state_of
+from tensorhold.torch._marks import is_copy
 from tensorhold.torch._parts import require_place
-from tensorhold.torch._sources import has_views_of_source, reassembled, source_of, warn_of_stranger
+from tensorhold.torch._sources import reassembled, source_of, warn_of_stranger
 
 Group = dict[str, Any]
 
@@ -177,7 +178,9 @@ def whole_module(
     made_of = source_of(model)
     ids, has_buffers = {id(one) for one in wanted}, False
     for module, known in _live_modules(given, made_of):
-        has_buffers |= not ids.isdisjoint(known) and bool([*torch.nn.Module.buffers(module)])
+        if (has_some := not ids.isdisjoint(known)) or any(key in model for key in known.values()):
+            buffers = torch.nn.Module.named_buffers(module)  # the tensors may be views or copies
+            has_buffers |= any(has_some or key in model for key, _ in buffers)
         if all(id(one) in known for one in wanted):
             own = [names.get(known[id(one)], known[id(one)]) for one in wanted]
             found = [_Holder(module, *one) for one in _places(own, wanted, model)]
@@ -227,8 +230,6 @@ def whole_module(
                 "make the optimizer first, or give the module, as in RemoteOptimizer(parameters, "
                 "worker, module=net)",
             )
-        if made_of is not None and [*torch.nn.Module.buffers(made_of)]:
-            has_buffers |= has_views_of_source(model, wanted)
         if has_buffers and not parts and not isinstance(given, torch.nn.Module):
             _warn_of_buffers(model)
         return None, names
@@ -267,7 +268,7 @@ def _warn_of_buffers(model: Model) -> None:
         warnings.warn(
             f'no module has all these tensors under the names of model "{model.name}", so the '
             f"buffers of their layers are neither loaded nor stored: give a module around them, "
-            f"such as an nn.ModuleDict",
+            f"such as an nn.ModuleDict; for master weights, module=net",
             stacklevel=6,
         )
 
@@ -323,6 +324,14 @@ def _places(
 def keys_by_id(module: torch.nn.Module | None) -> dict[int, str]:
     """The names of a module's parameters, by their ids."""
     return {} if module is None else {id(one): key for key, one in parameters_of(module)}
+
+
+def masters_of(
+    module: torch.nn.Module | None, names: Mapping[str, str], tensors: Mapping[str, torch.Tensor]
+) -> set[torch.Tensor]:
+    """Those tensors that are copies of a module's parameters, perhaps with more digits."""
+    own = {} if module is None else {names.get(k, k): one for k, one in parameters_of(module)}
+    return {one for name, one in tensors.items() if is_copy(own.get(name, one), one)}
 
 
 def named(

@@ -111,3 +111,10 @@ def sample(tensor: torch.Tensor) -> Any:
     some = flat[:: next(one for one in strides if math.gcd(one, len(flat)) == 1)]  # of many columns
     counter = None if tensor.is_inference() else tensor._version
     return counter, _bytes(some).tobytes()
+
+
+def is_copy(tensor: torch.Tensor, of: torch.Tensor) -> bool:
+    """Whether a tensor is another object with the same values, as far as it has their digits."""
+    if tensor is of or any(one.is_meta or one.layout != torch.strided for one in (tensor, of)):
+        return False
+    return tensor.equal(of.detach().to(tensor))

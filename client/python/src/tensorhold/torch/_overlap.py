@@ -126,7 +126,11 @@ class Overlap:
             return
         of = next((some for some in self._missing if name in some), None)
         if of is None:
-            raise error("REQUEST_INVALID", f"a second backward pass adds to a gradient {_LEFT}")
+            raise error(
+                "REQUEST_INVALID",
+                f"a second backward pass adds to a gradient {_LEFT}. After a pass that has "
+                f"failed, call the optimizer's zero_grad(), not the module's",
+            )
         of.remove(name)
         # In the order of the buckets, which is the same on all ranks.
         try:

@@ -15,7 +15,6 @@ from collections.abc import Iterable, Iterator
 import torch
 
 from tensorhold.model import Model
-from tensorhold.torch._holders import place_of
 from tensorhold.torch._loading import state_of
 from tensorhold.torch._marks import checksum
 
@@ -115,14 +114,6 @@ def warning_of_undone_writes(model: Model) -> Iterator[None]:
             f"initialize them before that, or after the optimizer is made",
             stacklevel=1,
         )
-
-
-def has_views_of_source(model: Model, tensors: Iterable[torch.Tensor]) -> bool:
-    """Whether any is in the memory of the module that a model was created of, as by `detach()`."""
-    if (module := source_of(model)) is None:
-        return False
-    own = {place_of(one) for one in _plain_tensors(module, model).values()}
-    return any(one.layout == torch.strided and place_of(one) in own for one in tensors)
 
 
 def source_of(model: Model) -> torch.nn.Module | None:

@@ -14,7 +14,7 @@ from tensorhold._threads import IN_STATE_DICT
 from tensorhold.model import Model
 from tensorhold.torch._edits import Edits, Named, has_elements
 from tensorhold.torch._loading import held_by
-from tensorhold.torch._marks import checksum
+from tensorhold.torch._marks import checksum, is_copy
 from tensorhold.worker import Worker
 
 
@@ -183,6 +183,7 @@ class Structure:
                 replaced
                 and tensors.get(name, tensor) is not tensor
                 and (id(tensors[name]) not in present or id(tensor) in present | trained)
+                and not is_copy(tensor, tensors[name])
             ):
                 reasons[name] = f'{name} has replaced the tensor that "{model.name}" trains'
         if reasons:

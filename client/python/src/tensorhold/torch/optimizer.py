@@ -30,6 +30,7 @@ from tensorhold.torch._identity import (
     FROZEN,
     groups_of,
     keys_by_id,
+    masters_of,
     module_of,
     named,
     trained,
@@ -170,6 +171,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """For the constructor's groups, of which there may be thousands."""
         super().__init__(given.groups, {**self._first_defaults})
         self._options.origins.complete = True
+        self._masters = masters_of(self._module, self._names, trained_here)
         if given.param_names:
             for group in self.param_groups:
                 group["param_names"] = [given.param_names[one] for one in group["params"]]
@@ -356,7 +358,11 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if self._module is None:
             return
         present = {id(one) for one in torch.nn.Module.parameters(self._module)}
-        gone = [name for name, one in self._exchange.tensors.items() if id(one) not in present]
+        gone = [
+            name
+            for name, one in self._exchange.tensors.items()
+            if id(one) not in present and one not in self._masters
+        ]
         told = self._exchange.edits.told
         if not told.issuperset(gone):
             told.update(gone)
