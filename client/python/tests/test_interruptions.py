@@ -18,7 +18,7 @@ from test_habits import BSP, assert_stored, momentum, network, train
 import tensorhold
 from tensorhold import _push
 from tensorhold._catalog import Catalog
-from tensorhold._loop import LoopThread
+from tensorhold._loop import LoopThread, Started
 from tensorhold._waits import training_status
 from tensorhold.errors import error
 from tensorhold.torch import (
@@ -267,3 +267,20 @@ def test_a_retry_of_a_step_that_had_not_begun_can_be_interrupted(client, name, m
         first.retry()
         assert first.last_step == 1
     assert client.pull(name)["w"] == -1
+
+
+def test_a_rank_finishes_whose_last_step_was_interrupted_when_it_was_made(client, name):
+    ones = {"w": torch.ones(1).numpy()}
+    client.create_model(name, ones, optimizer="sgd", consistency="bsp", workers=1)
+    result = Started.result
+
+    def interrupted(future):
+        patch.undo()
+        result(future)
+        raise KeyboardInterrupt
+
+    with client.join(name, 0) as worker, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Started, "result", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            worker.step(ones)
+    assert (worker.last_step, worker.core._has_finished) == (1, True)

@@ -460,6 +460,26 @@ async def uninterrupted(work: Awaitable[T]) -> T:
     return future.result()
 
 
+async def within(work: Awaitable[T], seconds: float | None) -> T:
+    """As `asyncio.wait_for`, which before Python 3.12 drops a cancellation if the work has ended.
+
+    Raises:
+        asyncio.TimeoutError: the work took longer, and was cancelled.
+    """
+    if seconds is None:
+        return await work
+    task = asyncio.ensure_future(work)
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())  # or asyncio logs it
+    try:
+        await asyncio.wait([task], timeout=seconds)
+    finally:
+        if late := task.cancel():
+            await uninterrupted(asyncio.wait([task]))
+    if late and task.cancelled():
+        raise asyncio.TimeoutError
+    return task.result()
+
+
 async def in_thread(work: Callable[[], T]) -> T:
     """The result of a function that runs in another thread, which has ended when this raises.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tensorhold._cluster import Cluster
-from tensorhold._loop import together
+from tensorhold._loop import together, within
 from tensorhold._model import Model
 from tensorhold._waits import logger
 from tensorhold.errors import ExistsError, TensorholdError
@@ -86,7 +86,7 @@ async def leave(
     seconds = max(LEAVE_SECONDS, joined.lease_ms / 1000 if finished and patient else 0)
     try:
         # The others' steps outlast an outage for the client's deadline, and so does the call.
-        await asyncio.wait_for(
+        await within(
             cluster.catalog("Training/Leave", request, training_pb2.LeaveResponse),
             None if awaited else seconds,
         )

@@ -15,6 +15,7 @@ from tensorhold._arrays import memory
 from tensorhold._calls import Call, Fill, crc32c, put_keys
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._layout import shards_of_rows
+from tensorhold._loop import within
 from tensorhold._loop_call import COPIED_BYTES
 from tensorhold._model import Table
 from tensorhold._pull import pull_missing
@@ -264,7 +265,7 @@ async def pull_rows(
             )
             put_keys(request, batch.keys[first:end])
             part = rows[first:end]
-            lacking = list(await asyncio.wait_for(stream.pull(request, part), attempts.left()))
+            lacking = list(await within(stream.pull(request, part), attempts.left()))
         except asyncio.TimeoutError:
             raise error("DEADLINE_EXCEEDED", f"rows of {table.name} did not come in time") from None
         except TensorholdError:

@@ -16,7 +16,7 @@ from tensorhold._blocks import PAYLOAD_BYTES, PUSH_BYTES, BlockPart, BlockPush, 
 from tensorhold._cluster import Cluster
 from tensorhold._hyper import Hyper, hyper_groups
 from tensorhold._layout import bounds_of, whole
-from tensorhold._loop import together, uninterrupted
+from tensorhold._loop import together, uninterrupted, within
 from tensorhold._model import Model, Table
 from tensorhold._push import METHODS, Push, PushStream, SequenceNumbers, Updated
 from tensorhold._push_check import (
@@ -343,7 +343,7 @@ class SessionCore:
                 break
             self._acknowledged.clear()
             try:
-                await asyncio.wait_for(self._acknowledged.wait(), patience)
+                await within(self._acknowledged.wait(), patience)
             except asyncio.TimeoutError:
                 self._stalled = True
         self._in_flight += size

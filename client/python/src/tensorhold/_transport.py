@@ -13,7 +13,7 @@ import grpc
 
 from tensorhold._calls import Call, GrpcCall, Receive, SocketCall
 from tensorhold._http2 import Connection
-from tensorhold._loop import LoopThread, in_thread
+from tensorhold._loop import LoopThread, in_thread, within
 from tensorhold._loop_call import LoopCall
 from tensorhold._pool import Pool
 from tensorhold._shared import SharedSlots
@@ -144,7 +144,7 @@ class Transport:
             return received
 
         try:
-            return await asyncio.wait_for(only_answer(), seconds)
+            return await within(only_answer(), seconds)
         except asyncio.TimeoutError:
             raise error(
                 "DEADLINE_EXCEEDED", f"{address} has not answered {method} within {seconds:g} s"

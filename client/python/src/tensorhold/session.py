@@ -19,7 +19,7 @@ from tensorhold._fate import Fate
 from tensorhold._heartbeat import keep_alive
 from tensorhold._hyper import Hyper
 from tensorhold._kept_rows import KeptRows
-from tensorhold._loop import LoopThread, all_ended, is_crash, uninterrupted
+from tensorhold._loop import LoopThread, all_ended, is_crash, uninterrupted, within
 from tensorhold._push_check import require_optimizer, warn_of_clipped_weights
 from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
@@ -435,8 +435,10 @@ class WorkerCore:
     async def _withdraw(self) -> None:
         """Breaks off a step that was interrupted; if no server answers, the next step does it."""
         begun = self._begun
+        if begun is None and not self.failed:  # the interrupt came before the step, or after it
+            return
         with contextlib.suppress(Exception):
-            await asyncio.wait_for(self.break_off(), WITHDRAW_SECONDS)
+            await within(self.break_off(), WITHDRAW_SECONDS)
             self.failed = begun is None or begun.number > self.last_step
 
     async def _make(
