@@ -9,6 +9,7 @@ import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.Table;
@@ -289,6 +290,28 @@ class InterruptedServerTest {
       processes.restart(0, FLAGS);
     } catch (IOException | InterruptedException e) {
       throw new IllegalStateException(e);
+    }
+  }
+
+  @Test
+  void stepsBehindOneThatPullsWaitForTheWindow() throws Exception {
+    ClientOptions options = new ClientOptions(List.of(processes.address(0)));
+    try (TensorholdClient other = Replicas.connect(processes);
+        TensorholdClient client =
+            TensorholdClient.connect(
+                options.withDeadline(Duration.ofSeconds(8)).withMaxInFlightBytes(1 << 20))) {
+      var _ = other.create(new NewModel("queue").tensor("w", 1 << 18).optimizer("sgd", Map.of()));
+      other.joinModel("queue", 0, 0).close(); // a new server can miss a short deadline
+      Worker worker = client.joinModel("queue", 0, 0);
+      var values = Map.of(worker.model().parameter("w"), MemorySegment.ofArray(new float[1 << 18]));
+      processes.pause(0);
+      var first = worker.step(1, values);
+      var _ = worker.stepAndPull(2, values, Map.of());
+      var _ = worker.step(3, values); // returns when the first has given up
+      processes.resume(0);
+
+      assertThatThrownBy(first::join).hasCauseInstanceOf(TensorholdException.class);
+      worker.abandon();
     }
   }
 }

@@ -344,4 +344,23 @@ class SessionOrderTest {
       }
     }
   }
+
+  @Test
+  void stepThatIsRepeatedAfterAChangeOfTheRateHasTheNewOne() {
+    ModelHandle model = create("repeated-rate", DIM, Consistency.BSP, 2);
+    var ones = Map.of(model.parameter("w"), full(DIM, 1));
+    try (Worker first = client.joinModel(model.name(), 0, 2);
+        Worker second = client.joinModel(model.name(), 1, 2)) {
+      var cancelled = first.step(1, ones);
+      Replicas.until("it waits", () -> !client.training(model).waits(model.id()).isEmpty());
+      cancelled.cancel(true);
+      client.setOptimizer(model.name(), Map.of("", Map.of("lr", 0.25)));
+      var repeated = first.step(1, ones);
+      // Its stream has delivered the repetition when it answers a later push.
+      first.session().push(model.parameter("small"), Operation.ADD, Codec.F32, full(DIM, 0)).join();
+      second.step(1, ones).join();
+      repeated.join();
+    }
+    assertThat(client.pullFloats(model.parameter("w"))).containsOnly(-0.25f);
+  }
 }

@@ -55,8 +55,11 @@ final class PushSender {
   private final ReentrantLock turn = new ReentrantLock(true);
   private final InFlightWindow window;
 
-  /** Of steps that wait for the one before, and so have nothing of the window yet. */
+  /** Of pushes that wait for a step before them, and so have nothing of the window yet. */
   private final InFlightWindow queued;
+
+  /** Whether steps wait for other ranks, which the thread that waits for the queue may drive. */
+  private volatile boolean waitsForRanks;
 
   private final ReentrantLock queueing = new ReentrantLock(true);
 
@@ -129,6 +132,7 @@ final class PushSender {
         inOrder(
             false,
             CompletableFuture.completedFuture(null),
+            messages,
             () -> submit(messages).thenApply(PushResult::of)),
         memory);
   }
@@ -144,29 +148,36 @@ final class PushSender {
   private CompletableFuture<PushResult> inOrder(
       boolean exclusive,
       CompletableFuture<?> before,
+      List<? extends PushMessage> messages,
       Supplier<CompletableFuture<PushResult>> push) {
-    synchronized (this) {
-      if (exclusive || !submitted.isDone() || !before.isDone()) {
-        CompletableFuture<Void> handedOver = new CompletableFuture<>();
-        CompletableFuture<PushResult> result =
-            CompletableFuture.allOf(submitted, before, exclusive ? exclusiveSteps : submitted)
-                .thenComposeAsync(
-                    done -> {
-                      CompletableFuture<PushResult> sent = push.get();
-                      handedOver.complete(null);
-                      return sent;
-                    },
-                    cluster.executor());
-        CompletableFuture<?> over =
-            result.handle((done, failure) -> handedOver.complete(null)); // also if none was sent
-        submitted = handedOver;
-        if (exclusive) {
-          exclusiveSteps = over;
-        }
-        return result;
-      }
+    if (!exclusive && !hasUnsent() && before.isDone()) {
+      return push.get();
     }
-    return push.get();
+    CompletableFuture<Void> begun = enqueue(messages);
+    CompletableFuture<Void> handedOver = new CompletableFuture<>();
+    synchronized (this) {
+      CompletableFuture<PushResult> result =
+          CompletableFuture.allOf(submitted, before, exclusive ? exclusiveSteps : submitted)
+              .thenComposeAsync(
+                  done -> {
+                    begun.complete(null);
+                    CompletableFuture<PushResult> sent = push.get();
+                    handedOver.complete(null);
+                    return sent;
+                  },
+                  cluster.executor());
+      CompletableFuture<?> over =
+          result.handle(
+              (done, failure) -> { // also if none was sent
+                begun.complete(null);
+                return handedOver.complete(null);
+              });
+      submitted = handedOver;
+      if (exclusive) {
+        exclusiveSteps = over;
+      }
+      return result;
+    }
   }
 
   /**
@@ -183,36 +194,33 @@ final class PushSender {
       boolean inTurn,
       List<PushMessage> messages,
       Supplier<CompletableFuture<PushResult>> push) {
-    Supplier<CompletableFuture<PushResult>> admitted =
-        exclusive || inTurn ? enqueue(messages, push) : push;
+    if (!messages.isEmpty() && messages.getFirst().model.synchronous()) {
+      waitsForRanks = true;
+    }
     CompletableFuture<?> before;
     synchronized (this) {
       before = pulls == withValues && !inTurn ? CompletableFuture.completedFuture(null) : steps;
       pulls = withValues;
     }
-    CompletableFuture<PushResult> result = inOrder(exclusive, before, admitted);
+    CompletableFuture<PushResult> result = inOrder(exclusive, before, messages, push);
     synchronized (this) {
       steps = CompletableFuture.allOf(steps, result.handle((done, failure) -> null));
     }
     return result;
   }
 
-  /**
-   * Waits until the queue has space for a step, or stands still; it leaves that when it is sent.
-   */
-  private Supplier<CompletableFuture<PushResult>> enqueue(
-      List<PushMessage> messages, Supplier<CompletableFuture<PushResult>> push) {
+  /** Waits until the queue has space for a push; completing the result frees that space. */
+  private CompletableFuture<Void> enqueue(List<? extends PushMessage> messages) {
     long bytes = messages.stream().mapToLong(one -> Math.max(one.bytes, leastBytes)).sum();
     queueing.lock();
     try {
-      queued.take(bytes, true);
+      queued.take(bytes, waitsForRanks);
     } finally {
       queueing.unlock();
     }
-    return () -> {
-      queued.release(bytes);
-      return push.get();
-    };
+    CompletableFuture<Void> begun = new CompletableFuture<>();
+    var _ = begun.thenRun(() -> queued.release(bytes));
+    return begun;
   }
 
   /** Submits all messages of a push in its turn; ends when all of them have, well or not. */

@@ -388,7 +388,8 @@ public final class Worker implements AutoCloseable {
    * The same with gradients of rows of the model's tables: rows and tensors are one step, and
    * neither is applied twice if a restarted worker sends it again, whatever rows it then has. A
    * step is sent when the one before has ended. While those that wait for that exceed the client's
-   * {@code maxInFlightBytes}, this call waits, too, unless none has been sent for a second.
+   * {@code maxInFlightBytes}, this call waits, too; except under ASP, only until none has been sent
+   * for a second.
    *
    * <p>In a BSP model, each row that any rank sends gets the mean over all ranks, where a missing
    * row counts as zeros. Ranks may send different tables and rows, and others in each step.

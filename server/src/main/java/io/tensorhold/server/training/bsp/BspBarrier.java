@@ -197,7 +197,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
       steps.noteEnded(push);
       step = steps.get(key);
       arrival = step == null ? null : step.retriedBy(push);
-      if (arrival == null || (!arrival.underWay() && objection(key, push) != null)) {
+      if (arrival == null
+          || (!arrival.underWay() && (push.renews(arrival.push) || objection(key, push) != null))) {
         return false;
       }
       former = arrival.push;

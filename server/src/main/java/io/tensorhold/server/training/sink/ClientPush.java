@@ -216,6 +216,14 @@ public record ClientPush(
         || (ofStep().replaces() && other.ofStep().attempt() < ofStep().attempt());
   }
 
+  /** Whether it replaces an attempt from before a change of the model, such as of its rate. */
+  public boolean renews(ClientPush other) {
+    return other.ofStep().attempt() < ofStep().attempt()
+        && !ofStep().withoutPayload()
+        && supersedes(other)
+        && !model.hyper().equals(other.model.hyper());
+  }
+
   /**
    * Answers a push whose place a retry has taken. If its worker has sent the step twice and waits
    * for both, they get the same answer: refused, each would come back and displace the other.
