@@ -163,3 +163,37 @@ def test_inner_steps_that_a_crash_drops_are_told(client, name, caplog):
         step(net, outer)
         raise KeyboardInterrupt
     assert "its last 2 inner steps are not sent" in caplog.text
+
+
+@pytest.mark.parametrize("diloco", [False, True])
+def test_a_trained_parameter_that_is_removed_is_told(client, name, diloco):
+    net = nn.Linear(2, 2)
+    create_from_module(client, name, net, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        inner = torch.optim.SGD(net.parameters())
+        step(net, DiLoCo(net, inner, worker, 1) if diloco else RemoteOptimizer(net, worker))
+        del net.bias
+        with pytest.warns(UserWarning, match="no longer has bias"):
+            worker.close()
+
+
+def test_a_module_that_another_thread_is_building_is_passed_over(client, name):
+    class Growing(dict[str, None]):
+        def items(self):
+            raise RuntimeError("dictionary changed size during iteration")
+
+    create_from_module(client, name, nn.Linear(2, 2), **ALONE)
+    net, other = nn.Linear(2, 2), nn.Linear(2, 2)
+    vars(other)["_buffers"] = Growing()
+    with client.join(name, 0, 1) as worker:
+        step(net, RemoteOptimizer(net, worker))
+    torch.testing.assert_close(pull_state_dict(client, name), net.state_dict())
+
+
+def test_overlap_takes_gradients_with_more_digits_than_their_tensors(client, name):
+    net = nn.ParameterList([torch.ones(2, dtype=torch.bfloat16)])
+    net[0].grad_dtype = torch.float32
+    create_from_module(client, name, net, **ALONE)
+    with client.join(name, 0, 1) as worker:
+        step(lambda _: net[0], RemoteOptimizer(net, worker, overlap=True))
+    assert net[0].tolist() == [0.5, 0.5]

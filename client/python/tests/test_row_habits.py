@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from functools import partial
 
 import numpy as np
 import pytest
@@ -10,6 +11,7 @@ import torch
 from test_habits import BSP, PLAIN, assert_stored, network, train
 from test_training import together
 from torch.optim import SGD
+from torch.utils.checkpoint import checkpoint, create_selective_checkpoint_contexts
 
 import tensorhold
 from tensorhold import TableSpec
@@ -262,3 +264,12 @@ def test_rows_follow_a_group_whose_members_change(client, name, options, loaded)
         RemoteEmbedding(client, model.table("rows"), worker=worker)([1]).sum().backward()
         optimizer.step()
     assert client.pull_rows(model.table("rows"), [1]).item() == (0.75 if "lr" in options else 0.5)
+
+
+def test_padding_works_under_a_selective_checkpoint(client, name):
+    table = client.create_model(name, {"rows": TableSpec(1)}, optimizer=PLAIN).table("rows")
+    words = RemoteEmbedding(client, table, padding_idx=0)
+    save_all = partial(create_selective_checkpoint_contexts, lambda *_, **__: True)
+    ids = torch.tensor([0, 1])
+    checkpoint(lambda: words(ids).exp(), use_reentrant=False, context_fn=save_all).sum().backward()
+    assert client.pull_rows(table, [0, 1]).tolist() == [[0], [-1]]

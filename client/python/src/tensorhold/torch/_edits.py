@@ -192,6 +192,10 @@ class Edits:
         """Names that the worker trains with DiLoCo: their changes are its pseudo-gradients."""
         return self.diloco or ()
 
+    def trained(self) -> dict[str, torch.Tensor]:
+        """The tensors of all its optimizers and DiLoCos, by their names in the model."""
+        return self.tensors | (self.diloco.tensors() if self.diloco else {})
+
     def watch(self, name: str, tensor: torch.Tensor) -> None:
         """Takes a tensor's present values for the store's."""
         self.tensors[name] = tensor
@@ -247,7 +251,7 @@ class Edits:
         for other in holders_of_process():
             if not isinstance(other, Edits) or other is self or other._core.closed:
                 continue
-            trained = other.tensors | (other.diloco.tensors() if other.diloco else {})
+            trained = other.trained()
             shared = {name for name, one in trained.items() if id(one) in given}
             if shared and other in of_model:
                 self._peers.add(other)
@@ -429,7 +433,7 @@ class Edits:
 
     def closed(self) -> None:
         """Notes how the worker leaves its modules: nobody sends later changes."""
-        trained = self.tensors | (self.diloco.tensors() if self.diloco else {})
+        trained = self.trained()
         for module, _ in self.modules:
             note_released(self._core.model, module, trained)
 

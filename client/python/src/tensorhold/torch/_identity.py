@@ -134,6 +134,14 @@ def _live_modules(*first: Any) -> Iterator[tuple[torch.nn.Module, dict[int, str]
                 continue
 
 
+def _walked(members: Iterator[Any]) -> list[Any]:
+    """The members of a module; none if another thread is building it."""
+    try:
+        return list(members)
+    except (RuntimeError, AttributeError):
+        return []
+
+
 @dataclass(frozen=True)
 class _Holder:
     """A module that has the tensors."""
@@ -179,7 +187,8 @@ def whole_module(
     ids, has_buffers = {id(one) for one in wanted}, False
     for module, known in _live_modules(given, made_of):
         if (has_some := not ids.isdisjoint(known)) or any(key in model for key in known.values()):
-            buffers = torch.nn.Module.named_buffers(module)  # the tensors may be views or copies
+            # The tensors may be views or copies of its own.
+            buffers = _walked(torch.nn.Module.named_buffers(module))
             has_buffers |= any(has_some or key in model for key, _ in buffers)
         if all(id(one) in known for one in wanted):
             own = [names.get(known[id(one)], known[id(one)]) for one in wanted]
@@ -280,7 +289,7 @@ def module_around(
     wanted, stored = {id(one) for one in parts}, set(model)
     outermost, most = None, 0
     for module, known in _live_modules(reassembled(model), source_of(model)) if stored else ():
-        if wanted.isdisjoint(map(id, torch.nn.Module.modules(module))):
+        if wanted.isdisjoint(map(id, _walked(torch.nn.Module.modules(module)))):
             continue
         if stored <= {names.get(key, key) for key in held_by(module, model, names)}:
             return module, names

@@ -338,11 +338,11 @@ class _Rows(torch.nn.Module):
             values = torch.from_numpy(fetched.result())
         if self.max_norm is not None:
             values = self._renormalized(keys, values, fetched is not None)
-        values = values.to(places.device)
         padding, padding_key = None, self._padding_key()
         if padding_key is not None and len(found := np.flatnonzero(keys == padding_key)):
             padding = int(found[0])
-            values[padding] = 0
+            values.numpy()[padding] = 0  # selective checkpoints refuse operations in place
+        values = values.to(places.device)
         if trained:
             values.requires_grad_()
             collect = self._collector(keys, padding, texts if self.table._admits else [])

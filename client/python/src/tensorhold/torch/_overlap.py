@@ -165,7 +165,7 @@ class Overlap:
                 if self._keep:
                     self._kept[name] = sample(tensor.grad)
                 else:
-                    tensor.grad = SentGradient(tensor)
+                    tensor.grad = SentGradient(tensor.grad)
                 self._left[name] = tensor.grad, tensor.grad._version
 
     def finish(self) -> bool:

@@ -137,10 +137,17 @@ class Structure:
                 )
 
     def warn_of_removed(self, state: Mapping[str, torch.Tensor]) -> None:
-        """Tells once of untrained tensors that the module has dropped, such as a pruning mask."""
-        model = self._core.model
+        """Tells once of tensors that the module has dropped, such as a mask or a merged adapter.
+
+        A trained one that it has under another name is still stored.
+        """
+        model, edits = self._core.model, self._edits
         absent = [one for one in self.first - state.keys() - self._left_out if one in model]
-        if gone := sorted(one for one in absent if not self.is_trained(model[one].name)):
+        if not absent:
+            return
+        present = self._parameter_ids()
+        kept = {name for name, one in edits.trained().items() if id(one) in present}
+        if gone := sorted(one for one in absent if model[one].name not in kept):
             self._left_out.update(gone)
             warnings.warn(
                 f"the module no longer has {', '.join(gone[:5])} ({len(gone)} in all), and model "
@@ -148,6 +155,11 @@ class Structure:
                 f"push its state_dict() under a new name",
                 stacklevel=2,
             )
+
+    def _parameter_ids(self) -> set[int]:
+        return {
+            id(one) for module, _ in self._modules for one in torch.nn.Module.parameters(module)
+        }
 
     def warn_of_left_out(self, state: Mapping[str, torch.Tensor], replaced: bool) -> None:
         """Tells once of tensors that have grown, or appeared, since the model was created.
@@ -157,11 +169,9 @@ class Structure:
                 itself, but they may come after the last, as by `load_state_dict(assign=True)`.
         """
         model, edits = self._core.model, self._edits
-        tensors = edits.tensors | (edits.diloco.tensors() if edits.diloco else {})
+        tensors = edits.trained()
         trained = {id(one) for one in tensors.values()}
-        present = {
-            id(one) for module, _ in self._modules for one in torch.nn.Module.parameters(module)
-        }
+        present = self._parameter_ids()
         reasons: dict[str, str] = {}
         for name, tensor in state.items():
             if name in self._left_out or not isinstance(tensor, torch.Tensor):
@@ -199,7 +209,7 @@ class Structure:
 
 def warn_of_overwritten(tensors: Mapping[str, torch.Tensor], edits: Edits) -> None:
     """Tells of successors of trained tensors that a new optimizer has given the model's values."""
-    trained = edits.tensors | (edits.diloco.tensors() if edits.diloco else {})
+    trained = edits.trained()
     if new := [
         name
         for name, one in tensors.items()
