@@ -79,6 +79,19 @@ def test_an_unreadable_block_of_another_model_stops_no_flush(lone):
         assert (client.pull("a")["w"] == 2).all()
 
 
+def test_unreadable_first_rows_leave_the_others_of_their_table_usable(lone):
+    keys, ones = np.arange(20_000), np.ones((20_000, 16), "f4")
+    with tensorhold.connect(lone.address, deadline=60) as client:
+        table = client.create_model("m", {"t": tensorhold.TableSpec(16)}).table("t")
+        client.push_rows(table, keys, ones)
+        file = max(flushed(lone), key=lambda one: one.stat().st_size)
+        restart_on_bad_disk(
+            lone, BAD_FILE=file, BAD_OFFSET=file.read_bytes().index(ones[0].tobytes()) + 1000
+        )
+        client.push_rows(table, keys[-50:], ones[-50:], "add")
+        assert (client.pull_rows(table, keys[-50:]) == 2).all()
+
+
 def test_a_shard_that_cannot_replay_its_log_leaves_the_others_served(lone):
     with tensorhold.connect(lone.address, deadline=120) as client:
         models = [client.create_model(f"m{i}", {"w": MIB[:4]}) for i in range(24)]

@@ -6,6 +6,7 @@ import contextlib
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import BinaryIO
 
 import numpy as np
@@ -50,6 +51,23 @@ def push_mebibytes(client: tensorhold.Client, count: int, rows: int) -> None:
     model = client.create_model("m", {"w": [rows, ROW.size]})
     for row in range(count):
         client.push(model, {"w": ROW}, "add", index={"w": np.s_[row % rows : row % rows + 1, :]})
+
+
+def test_overwritten_blocks_do_not_keep_a_disk_full(start: Start) -> None:
+    server = start("--shards=1", mebibytes=190)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        model = client.create_model("m", {"w": [40, ROW.size]})
+
+        def is_taken(row: int) -> bool:
+            try:
+                client.push(model, {"w": ROW}, "add", index={"w": np.s_[row : row + 1, :]})
+            except tensorhold.LimitError:
+                return False
+            return True
+
+        for row in [*range(40)] * 4:
+            until(partial(is_taken, row))
+        assert (client.pull(model)["w"] == 4).all()
 
 
 def test_follower_whose_disk_has_filled_comes_back_after_a_deletion(start: Start) -> None:

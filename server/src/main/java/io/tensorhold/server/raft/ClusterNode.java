@@ -80,6 +80,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   private final DurationHistogram flushDurations = new DurationHistogram();
   private final ExecutorService merger = thread("merge");
   private final ExecutorService background = thread("background");
+  private final ExecutorService sweeper = thread("sweep");
 
   /**
    * The replicas in a data directory, not started yet.
@@ -142,8 +143,9 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
             new FlushPolicy(settings.flushLogBytes(), settings.keepLogBytes(), diskSpace),
             flusher,
             flushDurations,
-            new MergeScheduler(merger, MergeScheduler.SLOWDOWN),
+            new MergeScheduler(merger, MergeScheduler.SLOWDOWN, diskSpace),
             background,
+            sweeper,
             fetcher,
             () ->
                 new ExternalPayloads(
@@ -616,6 +618,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   public void close() throws IOException {
     checker.close();
     background.shutdownNow();
+    sweeper.shutdownNow();
     merger.shutdownNow(); // a merge that runs ends when its database is closed
     repair.close();
     hangingReplicas.close();

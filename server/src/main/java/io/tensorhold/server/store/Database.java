@@ -64,6 +64,7 @@ final class Database implements AutoCloseable {
   private final ReadWriteLock lock = new ReentrantReadWriteLock();
   private final Set<StoreScan> scans = ConcurrentHashMap.newKeySet();
   private @Nullable RocksDB open;
+  private ManifestEnd end = new ManifestEnd(-1);
   private volatile boolean closed;
   private volatile boolean failed;
   private volatile @Nullable RocksDBException corruption;
@@ -200,15 +201,43 @@ final class Database implements AutoCloseable {
   }
 
   private void reopen() throws RocksDBException {
+    if (open != null) {
+      end = ManifestEnd.of(open);
+      if (endsEarly()) {
+        throw ManifestEnd.early(); // the open one knows all files, and serves reads for a backup
+      }
+    }
     closeOpen();
     failed = false; // before it is open: its compactions may fail at once
     try {
-      open = staged.open(() -> RocksDB.open(options, directory.toString()));
+      open = staged.open(this::openForWriting);
     } catch (RocksDBException e) {
       failed = true;
-      open = staged.open(() -> RocksDB.openReadOnly(options, directory.toString()));
+      open = staged.open(this::openForReading);
       throw e;
     }
+  }
+
+  private boolean endsEarly() {
+    try (RocksDB stored = RocksDB.openReadOnly(options, directory.toString())) {
+      return !end.isReachedBy(stored);
+    } catch (RocksDBException reportedWhenItIsOpened) {
+      return false;
+    }
+  }
+
+  private RocksDB openForWriting() throws RocksDBException {
+    openForReading().close();
+    return RocksDB.open(options, directory.toString());
+  }
+
+  private RocksDB openForReading() throws RocksDBException {
+    RocksDB stored = RocksDB.openReadOnly(options, directory.toString());
+    if (!end.isReachedBy(stored)) {
+      stored.close();
+      throw ManifestEnd.early();
+    }
+    return stored;
   }
 
   private void closeOpen() {

@@ -10,8 +10,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.SequencedSet;
 import java.util.TreeSet;
-import org.rocksdb.CompactionOptions;
-import org.rocksdb.CompressionType;
 import org.rocksdb.LiveFileMetaData;
 import org.rocksdb.RocksDB;
 import org.rocksdb.RocksDBException;
@@ -108,12 +106,7 @@ final class DeletedRanges {
     synchronized (this) {
       counted.forEach(blocks::remove);
     }
-    try (CompactionOptions options = new CompactionOptions()) {
-      options.setCompression(CompressionType.NO_COMPRESSION);
-      options.setOutputFileSizeLimit(RocksDbResources.TARGET_FILE_BYTES);
-      List<String> names = files.stream().map(file -> file.fileName().substring(1)).toList();
-      var _ = rocks.compactFiles(options, names, rocks.numberLevels() - 1, -1, null);
-    }
+    FlushMerge.rewrite(rocks, files);
   }
 
   /**

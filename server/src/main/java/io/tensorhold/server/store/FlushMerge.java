@@ -37,6 +37,16 @@ final class FlushMerge {
     }
   }
 
+  /** Compacts files into the last level, on this thread. */
+  static void rewrite(RocksDB rocks, List<LiveFileMetaData> files) throws RocksDBException {
+    try (CompactionOptions options = new CompactionOptions()) {
+      options.setCompression(CompressionType.NO_COMPRESSION);
+      options.setOutputFileSizeLimit(RocksDbResources.TARGET_FILE_BYTES);
+      List<String> names = files.stream().map(file -> file.fileName().substring(1)).toList();
+      var _ = rocks.compactFiles(options, names, rocks.numberLevels() - 1, -1, null);
+    }
+  }
+
   /** Whether a merge has twice as many files to begin with as flushes may leave. */
   static boolean isBehind(RocksDB rocks, Set<String> damaged) throws RocksDBException {
     return files(rocks) >= 2 * MOST && choose(newest(rocks, damaged)).size() >= 2 * MOST;

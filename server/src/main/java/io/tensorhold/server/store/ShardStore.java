@@ -30,7 +30,6 @@ import org.rocksdb.RocksDBException;
 import org.rocksdb.RocksIterator;
 import org.rocksdb.Slice;
 import org.rocksdb.SstFileReader;
-import org.rocksdb.Status;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -50,11 +49,14 @@ public final class ShardStore implements AutoCloseable {
   private final Predicate<String> onDamage;
   private final UnreadableParts unreadable;
   private final DeletedRanges deleted;
+  private final OverwrittenData overwritten;
   private final DamagedFiles damagedFiles;
   private final RocksDbResources shared;
 
   /** Whether something was deleted since a failed compaction was last begun again. */
   private volatile boolean freed;
+
+  private volatile boolean reclaiming;
 
   /** Locked during a flush, from its first file on; closing waits for it. */
   private final ReentrantLock flushing = new ReentrantLock();
@@ -82,6 +84,7 @@ public final class ShardStore implements AutoCloseable {
     this.directory = directory;
     this.onDamage = onDamage;
     this.deleted = new DeletedRanges(directory);
+    this.overwritten = new OverwrittenData(this::liveBytes, directory.toFile()::getUsableSpace);
     this.damagedFiles = new DamagedFiles(directory);
     this.shared = shared;
     this.unreadable = shared.unreadable();
@@ -321,14 +324,8 @@ public final class ShardStore implements AutoCloseable {
   /** Merges what flushes have written if RocksDB is behind with it, or if much is deleted. */
   public void mergeFlushes() {
     try {
-      if (compactsLessNow() && flushing.tryLock()) {
-        try {
-          reportCompaction();
-          database.resume();
-          freed = false;
-        } finally {
-          flushing.unlock();
-        }
+      if (compactsLessNow()) {
+        resumeUnlessFlushing();
       }
       database.read(
           rocks -> {
@@ -341,6 +338,49 @@ public final class ShardStore implements AutoCloseable {
           });
     } catch (RocksDBException | Refusal | StoreException e) {
       // The files are as they were, and the next flush tries again. Damage is told to the database.
+    }
+  }
+
+  private void resumeUnlessFlushing() throws RocksDBException {
+    if (flushing.tryLock()) {
+      try {
+        reportCompaction();
+        database.resume();
+        freed = false;
+      } finally {
+        flushing.unlock();
+      }
+    }
+  }
+
+  /**
+   * Frees overwritten data if space is short; on the thread of {@link #mergeFlushes}.
+   *
+   * @param spare free bytes beyond the reserve
+   */
+  public void reclaim(long spare) {
+    try {
+      List<LiveFileMetaData> files = files();
+      reclaiming = damagedFiles.names().isEmpty() && overwritten.isSuspected(files, spare);
+      if (reclaiming && overwritten.isWorthRewriting(files)) {
+        resumeUnlessFlushing();
+        database.read(
+            rocks -> {
+              FlushMerge.rewrite(rocks, files);
+              return null;
+            });
+        overwritten.freed();
+      }
+    } catch (RocksDBException | Refusal | StoreException e) {
+      overwritten.failed(); // as of a merge; RocksDB may also have begun to compact these files
+    } finally {
+      reclaiming = false;
+    }
+  }
+
+  private long liveBytes() {
+    try (StoreScan all = scan()) {
+      return all.measure();
     }
   }
 
@@ -357,10 +397,13 @@ public final class ShardStore implements AutoCloseable {
     return deleted.wantSpace() || compactsLessNow();
   }
 
-  /** Whether flushes come faster than {@link #mergeFlushes} merges their files. */
+  /**
+   * Whether flushes come faster than {@link #mergeFlushes} merges their files, or take the space
+   * that {@link #reclaim} needs.
+   */
   public boolean outrunsMerges() {
     try {
-      return database.read(rocks -> FlushMerge.isBehind(rocks, damagedFiles.names()));
+      return reclaiming || database.read(rocks -> FlushMerge.isBehind(rocks, damagedFiles.names()));
     } catch (RocksDBException | Refusal closed) {
       return false;
     }
@@ -491,8 +534,7 @@ public final class ShardStore implements AutoCloseable {
           .forEach(live -> unlisted.remove(copy.resolve(live.fileName().substring(1))));
       if (unlisted.stream().anyMatch(file -> file.toString().endsWith(".sst"))) {
         // RocksDB takes a record with a damaged length for the end of the file.
-        throw new RocksDBException(
-            new Status(Status.Code.Corruption, Status.SubCode.None, "the MANIFEST ends early"));
+        throw ManifestEnd.early();
       }
     } catch (RocksDBException | IOException e) {
       throw failure("can't open a checkpoint of " + directory, e);

@@ -3,6 +3,8 @@ package io.tensorhold.server.store;
 import io.tensorhold.server.base.FileUtil;
 import java.io.IOException;
 import java.nio.file.Files;
+import java.nio.file.NoSuchFileException;
+import java.nio.file.NotDirectoryException;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Comparator;
@@ -40,7 +42,10 @@ final class StagedFiles {
     return String.valueOf(failure.getMessage()).contains("MANIFEST");
   }
 
-  /** Opens the database, with the staged files if it lacks some. */
+  /**
+   * Opens the database, with the staged files if it lacks some. It counts as damaged only if the
+   * disk has let all of them be tried.
+   */
   RocksDB open(Opening opening) throws RocksDBException {
     try {
       return opening.open();
@@ -48,11 +53,16 @@ final class StagedFiles {
       String message = String.valueOf(failure.getMessage());
       Matcher missing = MISSING.matcher(message);
       if (message.contains("No such file") && missing.find()) {
-        List<Path> files = staged(failure);
+        List<Path> files = staged();
         for (int position = 0; position < files.size(); position++) {
           try {
             return openWith(opening, files, Long.parseLong(missing.group(1)) - position);
-          } catch (IOException | RocksDBException e) {
+          } catch (IOException e) {
+            throw new RocksDBException(e.toString());
+          } catch (RocksDBException e) {
+            if (!StoreException.isDamage(e)) {
+              throw e;
+            }
             failure.addSuppressed(e);
           }
         }
@@ -62,7 +72,7 @@ final class StagedFiles {
   }
 
   /** In the order of their numbers. */
-  private List<Path> staged(RocksDBException failure) throws RocksDBException {
+  private List<Path> staged() throws RocksDBException {
     try {
       return FileUtil.list(staging).stream()
           .filter(file -> file.toString().endsWith(".sst"))
@@ -70,9 +80,10 @@ final class StagedFiles {
               Comparator.<Path>comparingInt(file -> file.toString().length())
                   .thenComparing(Comparator.naturalOrder()))
           .toList();
+    } catch (NoSuchFileException | NotDirectoryException none) {
+      return List.of();
     } catch (IOException e) {
-      failure.addSuppressed(e);
-      throw failure;
+      throw new RocksDBException(e.toString());
     }
   }
 

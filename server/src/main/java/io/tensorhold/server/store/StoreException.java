@@ -91,7 +91,7 @@ public final class StoreException extends RuntimeException {
    * Whether a part of a file is damaged or unreadable, and is not being replaced. It may be of any
    * model, so what can do without the answer goes on.
    */
-  boolean isOfOnlyCopy() {
+  public boolean isOfOnlyCopy() {
     return !beingMended && (damage || saysUnreadable(String.valueOf(getMessage())));
   }
 

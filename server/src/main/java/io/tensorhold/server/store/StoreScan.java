@@ -63,15 +63,7 @@ public final class StoreScan implements AutoCloseable {
    * @throws StoreException if it can't be read or is damaged, or the database was closed
    */
   public synchronized long step(Visitor visitor) {
-    if (closed) {
-      throw new StoreException("the database was closed", null, false, false);
-    }
-    if (!at.isValid()) {
-      try {
-        at.status();
-      } catch (RocksDBException e) {
-        throw store.failure("can't read all of " + store, e);
-      }
+    if (hasEnded()) {
       return -1;
     }
     byte[] key = at.key();
@@ -96,6 +88,36 @@ public final class StoreScan implements AutoCloseable {
     }
     at.next();
     return value.length;
+  }
+
+  /** Reads all that is left, and returns about the bytes that it takes in table files. */
+  long measure() {
+    long all = 0;
+    byte[] first = new byte[1];
+    while (true) {
+      synchronized (this) { // not around the loop: closing the database would wait for it
+        if (hasEnded()) {
+          return all;
+        }
+        all += (long) Long.BYTES + at.key(first) + at.value(first);
+        at.next();
+      }
+    }
+  }
+
+  private boolean hasEnded() {
+    if (closed) {
+      throw new StoreException("the database was closed", null, false, false);
+    }
+    if (at.isValid()) {
+      return false;
+    }
+    try {
+      at.status();
+    } catch (RocksDBException e) {
+      throw store.failure("can't read all of " + store, e);
+    }
+    return true;
   }
 
   /** The state record may not fit the heap. */

@@ -36,12 +36,15 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledOnOs;
 import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.rocksdb.Env;
 import org.rocksdb.LiveFileMetaData;
 import org.rocksdb.Options;
 import org.rocksdb.Priority;
 import org.rocksdb.RocksDB;
 import org.rocksdb.RocksDBException;
+import org.rocksdb.Status;
 
 class ShardStoreTest {
   private static final int WEIGHT_BYTES = 4096;
@@ -575,5 +578,63 @@ class ShardStoreTest {
     for (int parameter = 1; parameter <= files; parameter++) {
       assertThat(value(parameter, 0)).isEqualTo(parameter);
     }
+  }
+
+  @ParameterizedTest
+  @ValueSource(ints = {0, 2})
+  void databaseIsNotReopenedFromAManifestThatEndsEarly(int recorded) throws IOException {
+    FullDisk disk = new FullDisk();
+    Path directory = folder.resolve("other");
+    store.close();
+    store = new ShardStore(directory, folder.resolve("staging"), rocks, _ -> false, disk);
+    for (int i = 0; i < recorded; i++) {
+      flush(7, 0, 1);
+    }
+    Path manifest = directory.resolve(Files.readString(directory.resolve("CURRENT")).strip());
+    byte[] earlier = Files.readAllBytes(manifest);
+    flush(7, 0, 2);
+    Files.write(manifest, earlier);
+    disk.full = true;
+    assertThatThrownBy(() -> flush(8, 0, 3)).isInstanceOf(StoreException.class);
+    disk.full = false;
+
+    assertThatThrownBy(() -> flush(8, 0, 3))
+        .isInstanceOfSatisfying(StoreException.class, e -> assertThat(e.damage()).isTrue());
+    assertThat(value(7, 0)).isEqualTo(2);
+  }
+
+  @Test
+  void stagedFileIsNotGivenUpWhileTheDiskFails() throws IOException {
+    Path staging = folder.resolve("staging");
+    Files.createFile(staging.resolve("1.sst"));
+    StagedFiles.Opening opening =
+        () -> {
+          throw new RocksDBException(
+              Files.exists(folder.resolve("000009.sst"))
+                  ? new Status(Status.Code.IOError, Status.SubCode.None, "While fsync")
+                  : new Status(Status.Code.Corruption, Status.SubCode.None, "No such file /9.sst"));
+        };
+
+    assertThatThrownBy(() -> new StagedFiles(folder, staging).open(opening))
+        .hasMessage("While fsync");
+  }
+
+  @Test
+  void overwrittenBlocksAreFreedOnlyWhereSpaceIsShort() {
+    for (int value = 1; value <= 3; value++) {
+      TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
+      for (int number = 0; number < 1024; number++) {
+        blocks.put(new BlockKey(7, number), block(value));
+      }
+      store.flush(
+          new FlushBatch(blocks, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
+    }
+    store.reclaim(1 << 30);
+    assertThat(store.bytes()).isGreaterThan(12 << 20);
+
+    store.reclaim(0);
+
+    assertThat(store.bytes()).isLessThan(5 << 20);
+    assertThat(value(7, 0)).isEqualTo(3);
   }
 }

@@ -58,7 +58,7 @@ final class FlushScheduler {
   private final LogHeap heap;
   private final Executor flusher;
   private final MergeScheduler merges;
-  private final Executor background;
+  private final Executor sweeper;
   private final Supplier<@Nullable ShardState> state;
   private final Runnable syncLog;
   private final Runnable purgeLog;
@@ -75,7 +75,7 @@ final class FlushScheduler {
   /** Whether a flush that {@link #flushSoon} has asked for is to come. */
   private final AtomicBoolean freeing = new AtomicBoolean();
 
-  /** Whether a sweep waits for the background thread. */
+  /** Whether a sweep waits for its thread. */
   private final AtomicBoolean sweeping = new AtomicBoolean();
 
   /** Index that is to be flushed soon: of the last entry that deletes something, for example. */
@@ -114,7 +114,7 @@ final class FlushScheduler {
     this.heap = resources.heap();
     this.flusher = resources.flusher();
     this.merges = resources.merges();
-    this.background = resources.background();
+    this.sweeper = resources.sweeper();
     this.state = state;
     this.syncLog = syncLog;
     this.purgeLog = purgeLog;
@@ -314,7 +314,7 @@ final class FlushScheduler {
     ShardState target = state.get();
     if (target != null && target.rows().hasSweep() && sweeping.compareAndSet(false, true)) {
       try {
-        background.execute(this::sweepNext);
+        sweeper.execute(this::sweepNext);
       } catch (RejectedExecutionException stopping) {
         // The next start begins anew.
       }

@@ -8,6 +8,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
+import java.util.function.LongSupplier;
 
 /**
  * Runs the merges of a server's databases ({@link ShardStore#mergeFlushes}), one at a time.
@@ -26,7 +27,16 @@ public final class MergeScheduler {
   private final Duration slowdown;
   private final Set<ShardStore> queued = ConcurrentHashMap.newKeySet();
 
-  public MergeScheduler(Executor merger, Duration slowdown) {
+  private final Set<ShardStore> toReclaim = ConcurrentHashMap.newKeySet();
+  private final LongSupplier diskSpace;
+
+  /**
+   * The merges of a server.
+   *
+   * @param diskSpace bytes that are free beyond the reserve
+   */
+  public MergeScheduler(Executor merger, Duration slowdown, LongSupplier diskSpace) {
+    this.diskSpace = diskSpace;
     this.merger = merger;
     this.slowdown = slowdown;
   }
@@ -44,18 +54,34 @@ public final class MergeScheduler {
 
   /** Schedules a merge; false if the server stops. */
   boolean schedule(ShardStore store) {
+    return submit(
+        queued,
+        store,
+        () -> {
+          store.reclaim(diskSpace.getAsLong());
+          store.mergeFlushes();
+        });
+  }
+
+  /**
+   * Schedules only {@link ShardStore#reclaim}, which writes nothing that a full disk can't hold.
+   */
+  void reclaim(ShardStore store) {
+    var _ = submit(toReclaim, store, () -> store.reclaim(0));
+  }
+
+  private boolean submit(Set<ShardStore> waiting, ShardStore store, Runnable work) {
     try {
-      if (queued.add(store)) {
-        merger.execute(() -> merge(store));
+      if (waiting.add(store)) {
+        merger.execute(
+            () -> {
+              waiting.remove(store); // first: a flush during the merge needs another
+              work.run();
+            });
       }
       return true;
     } catch (RejectedExecutionException stopping) {
       return false;
     }
-  }
-
-  private void merge(ShardStore store) {
-    queued.remove(store); // first: a flush during the merge needs another
-    store.mergeFlushes();
   }
 }

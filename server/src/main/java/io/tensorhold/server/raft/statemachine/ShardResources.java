@@ -14,7 +14,8 @@ import java.util.function.Supplier;
  * @param flusher runs flushes
  * @param flushDurations of those that succeed
  * @param merges merges the files of flushes
- * @param background computes checksums of replicas, and frees rows of deleted versions
+ * @param background computes checksums of replicas, which can take hours
+ * @param sweeper frees rows of deleted versions
  * @param payloads makes the payload log of a shard
  */
 public record ShardResources(
@@ -26,5 +27,6 @@ public record ShardResources(
     DurationHistogram flushDurations,
     MergeScheduler merges,
     Executor background,
+    Executor sweeper,
     SnapshotFetcher fetcher,
     Supplier<ExternalPayloads> payloads) {}

@@ -553,6 +553,8 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     ShardStore open = store;
     if (open != null && open.wantSpace()) {
       var _ = merges.schedule(open);
+    } else if (open != null) {
+      merges.reclaim(open);
     }
   }
 

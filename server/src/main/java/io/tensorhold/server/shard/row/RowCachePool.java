@@ -108,10 +108,10 @@ final class RowCachePool {
               });
       return found[0];
     } catch (StoreException e) {
-      if (!e.damagedForGood()) {
+      if (!e.isOfOnlyCopy()) {
         throw e;
       }
-      return true; // there are rows, though the first is damaged
+      return true; // there may be rows, though the first is damaged or unreadable
     }
   }
 

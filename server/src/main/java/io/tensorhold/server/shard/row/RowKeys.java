@@ -17,8 +17,11 @@ final class RowKeys {
   private final RowCache cache;
   private long[] unflushed = {};
   private final long[] storedKeys = new long[RowReads.MOST];
-  private final MemorySegment[] storedRows = new MemorySegment[RowReads.MOST];
+  private final @Nullable MemorySegment[] storedRows = new MemorySegment[RowReads.MOST];
   private int stored;
+
+  /** Whether the disk has no rows behind those. */
+  private boolean storedEnded;
 
   /** The keys of the last {@link #merge}. */
   final long[] keys = new long[RowReads.MOST];
@@ -48,33 +51,47 @@ final class RowKeys {
     return window;
   }
 
-  /** Reads the first {@code most} rows on disk from a key on; needs no lock. */
-  void readStored(long from, int most) {
+  /** Drops what was read from disk, which a flush has changed. */
+  void forgetStored() {
     stored = 0;
-    store
-        .liveRows()
-        .forEach(
-            table,
-            from,
-            (key, row) -> {
-              storedKeys[stored] = key;
-              storedRows[stored++] = row;
-              return stored < most;
-            });
+    storedEnded = false;
+  }
+
+  /** Has the first {@code most} rows on disk from a key on, which only rises; needs no lock. */
+  void readStored(long from, int most) {
+    if (needsMore(from, most)) {
+      store.liveRows().forEach(table, unread(from), (key, row) -> add(key, row) < most);
+      storedEnded |= stored < most;
+    }
   }
 
   /** The same without the rows: a page of each of a fork's parents would fill the heap. */
   void readStoredKeys(long from, int most) {
-    stored = 0;
-    store
-        .liveRows()
-        .forEachKey(
-            table,
-            from,
-            key -> {
-              storedKeys[stored++] = key;
-              return stored < most;
-            });
+    if (needsMore(from, most)) {
+      store.liveRows().forEachKey(table, unread(from), key -> add(key, null) < most);
+      storedEnded |= stored < most;
+    }
+  }
+
+  /** Keeps what was read from a key on: reading it again would pass the same deleted rows. */
+  private boolean needsMore(long from, int most) {
+    int found = Arrays.binarySearch(storedKeys, 0, stored, from);
+    int visited = found < 0 ? -found - 1 : found;
+    stored -= visited;
+    System.arraycopy(storedKeys, visited, storedKeys, 0, stored);
+    System.arraycopy(storedRows, visited, storedRows, 0, stored);
+    return stored < most && !storedEnded;
+  }
+
+  private long unread(long from) {
+    return stored == 0 ? from : storedKeys[stored - 1] + 1;
+  }
+
+  private int add(long key, @Nullable MemorySegment row) {
+    storedKeys[stored] = key;
+    storedRows[stored] = row;
+    storedEnded = key == Long.MAX_VALUE;
+    return ++stored;
   }
 
   /**

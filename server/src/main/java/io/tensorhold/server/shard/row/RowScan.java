@@ -56,6 +56,9 @@ public final class RowScan implements AutoCloseable {
   /** The last key up to which all sources know their unflushed rows. */
   private long covered;
 
+  /** Flushes that had ended when the sources read what they have of the disk. */
+  private int flushesOfStored;
+
   private boolean ended;
   private long sortedKeys;
   private long visitedRows;
@@ -138,6 +141,10 @@ public final class RowScan implements AutoCloseable {
   public int nextPage() {
     while (!ended) {
       int flushes = rows.caches.flushes();
+      if (flushes != flushesOfStored) {
+        sources.forEach(RowKeys::forgetStored);
+        flushesOfStored = flushes;
+      }
       // Parents first: the rows of a deleted one go only when the fork's copies are on disk.
       sources
           .subList(1, sources.size())

@@ -70,7 +70,8 @@ class FlushSchedulerTest {
             new FlushPolicy(64L << 20, 0, () -> 0),
             flusher,
             new DurationHistogram(),
-            new MergeScheduler(merger::add, Duration.ZERO),
+            new MergeScheduler(merger::add, Duration.ZERO, () -> Long.MAX_VALUE),
+            flusher,
             flusher,
             fetches,
             () -> {

@@ -1,0 +1,88 @@
+package io.tensorhold.server.store;
+
+import java.util.List;
+import java.util.concurrent.TimeUnit;
+import java.util.function.LongSupplier;
+import org.rocksdb.LiveFileMetaData;
+
+/**
+ * Decides when a database is rewritten to free the former values of its blocks and rows. For one
+ * thread.
+ *
+ * <p>RocksDB compacts after eight flushes, each of which may hold a whole model. A disk can be full
+ * before that, and then gets no more flushes. So where space is short, the live data is measured by
+ * a scan, and rewritten if that frees a fifth of the files and fits the disk.
+ */
+final class OverwrittenData {
+  /** Space is short below so many times the database: flushes go on while it is rewritten. */
+  private static final int HEADROOM = 3;
+
+  private static final int LEAST_SHARE = 5;
+  private static final long LEAST_BYTES = 4 << 20;
+
+  /** A measurement holds until the files have grown by one part in so many. */
+  private static final int GROWTH_SHARE = 8;
+
+  private static final long RETRY_NANOS = TimeUnit.SECONDS.toNanos(30);
+
+  private final LongSupplier scan;
+  private final LongSupplier usable;
+  private long measuredFiles;
+  private long garbage;
+  private long notBefore = System.nanoTime();
+
+  /**
+   * Of a database.
+   *
+   * @param scan measures its live bytes
+   * @param usable free bytes of its disk, with the reserve
+   */
+  OverwrittenData(LongSupplier scan, LongSupplier usable) {
+    this.scan = scan;
+    this.usable = usable;
+  }
+
+  /**
+   * Whether space is short, and enough may be overwritten: files of one level below 0 don't
+   * overlap.
+   *
+   * @param spare free bytes beyond the reserve
+   */
+  boolean isSuspected(List<LiveFileMetaData> files, long spare) {
+    long all = bytes(files);
+    int lowest = Math.max(1, files.stream().mapToInt(LiveFileMetaData::level).max().orElse(0));
+    return spare < HEADROOM * all
+        && isMuch(bytes(files.stream().filter(file -> file.level() < lowest).toList()), all)
+        && files.stream().noneMatch(LiveFileMetaData::beingCompacted)
+        && System.nanoTime() - notBefore >= 0;
+  }
+
+  /** Whether the files are to be rewritten now; it may read all of them. */
+  boolean isWorthRewriting(List<LiveFileMetaData> files) {
+    long all = bytes(files);
+    if (all < measuredFiles || all > measuredFiles + measuredFiles / GROWTH_SHARE) {
+      garbage = all - scan.getAsLong();
+      measuredFiles = all;
+    }
+    return isMuch(garbage, all) && all - garbage < usable.getAsLong() / 8 * 7;
+  }
+
+  /** Notes that the files were rewritten. */
+  void freed() {
+    measuredFiles = 0;
+  }
+
+  /** Notes that the scan or the rewrite has failed. */
+  void failed() {
+    measuredFiles = 0;
+    notBefore = System.nanoTime() + RETRY_NANOS;
+  }
+
+  private static boolean isMuch(long part, long all) {
+    return part >= Math.max(LEAST_BYTES, all / LEAST_SHARE);
+  }
+
+  private static long bytes(List<LiveFileMetaData> files) {
+    return files.stream().mapToLong(LiveFileMetaData::size).sum();
+  }
+}
