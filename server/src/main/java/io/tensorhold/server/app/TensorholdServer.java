@@ -158,7 +158,12 @@ public final class TensorholdServer implements AutoCloseable {
                   available,
                   tls));
       DiskSpaceMonitor disk =
-          new DiskSpaceMonitor(() -> free.getAsLong() - node.unwrittenBytes(), reserve.bytes());
+          new DiskSpaceMonitor(
+              () ->
+                  free.getAsLong()
+                      - node.unwrittenBytes()
+                      - Math.max(0, node.spaceForRewrite() - reserve.bytes()),
+              reserve.bytes());
       secret.follow(node.catalog().state());
       if (identity.founded()) {
         node.requireCatalogLog();

@@ -363,6 +363,14 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     shards.forEach(shard -> shard.stateMachine().deleteSpares());
   }
 
+  /** Disk space that freeing overwritten data needs; shards do that one at a time. */
+  public long spaceForRewrite() {
+    return shards.stream()
+        .mapToLong(shard -> shard.stateMachine().measure(ShardStore::wantedSpace))
+        .max()
+        .orElse(0);
+  }
+
   /** Transfers all leadership of this server, so that pushes hardly wait when it stops. */
   public void handOver() {
     reconciler.handOver(any -> true, any -> true, false, HAND_OVER_MILLIS);

@@ -24,11 +24,15 @@ final class OverwrittenData {
   private static final int GROWTH_SHARE = 8;
 
   private static final long RETRY_NANOS = TimeUnit.SECONDS.toNanos(30);
+  private static final long PATIENCE_NANOS = TimeUnit.MINUTES.toNanos(2);
 
   private final LongSupplier scan;
   private final LongSupplier usable;
   private long measuredFiles;
   private long garbage;
+  private boolean fitted = true;
+  private volatile long wanted;
+  private volatile long wantedAt;
   private long notBefore = System.nanoTime();
 
   /**
@@ -50,6 +54,11 @@ final class OverwrittenData {
    */
   boolean isSuspected(List<LiveFileMetaData> files, long spare) {
     long all = bytes(files);
+    if (all < measuredFiles) { // by RocksDB's own compaction, or a deletion
+      freed();
+    }
+    long before = wanted;
+    wanted = Math.min(before, all + all / 8);
     int lowest = Math.max(1, files.stream().mapToInt(LiveFileMetaData::level).max().orElse(0));
     return spare < HEADROOM * all
         && isMuch(bytes(files.stream().filter(file -> file.level() < lowest).toList()), all)
@@ -60,11 +69,29 @@ final class OverwrittenData {
   /** Whether the files are to be rewritten now; it may read all of them. */
   boolean isWorthRewriting(List<LiveFileMetaData> files) {
     long all = bytes(files);
-    if (all < measuredFiles || all > measuredFiles + measuredFiles / GROWTH_SHARE) {
+    if (all > measuredFiles + measuredFiles / GROWTH_SHARE) {
       garbage = all - scan.getAsLong();
       measuredFiles = all;
     }
-    return isMuch(garbage, all) && all - garbage < usable.getAsLong() / 8 * 7;
+    if (!isMuch(garbage, all)) {
+      return false;
+    }
+    long live = all - garbage;
+    boolean fits = live + live / 32 < usable.getAsLong();
+    if (fits || fitted) {
+      wantedAt = System.nanoTime();
+    }
+    fitted = fits;
+    wanted = live + live / 8;
+    return fits;
+  }
+
+  /**
+   * Free bytes that writes have to leave for a rewrite, or the next one; any thread may ask. None
+   * after a while: if purging the logs has not made that space, refusing writes makes none.
+   */
+  long wantedSpace() {
+    return System.nanoTime() - wantedAt < PATIENCE_NANOS ? wanted : 0;
   }
 
   /** Notes that the files were rewritten. */
@@ -74,7 +101,6 @@ final class OverwrittenData {
 
   /** Notes that the scan or the rewrite has failed. */
   void failed() {
-    measuredFiles = 0;
     notBefore = System.nanoTime() + RETRY_NANOS;
   }
 

@@ -378,6 +378,11 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
+  /** Free bytes that writes have to leave for {@link #reclaim}. */
+  public long wantedSpace() {
+    return overwritten.wantedSpace();
+  }
+
   private long liveBytes() {
     try (StoreScan all = scan()) {
       return all.measure();

@@ -620,7 +620,7 @@ class ShardStoreTest {
   }
 
   @Test
-  void overwrittenBlocksAreFreedOnlyWhereSpaceIsShort() {
+  void overwrittenBlocksAreFreedOnlyWhereSpaceIsShort() throws RocksDBException {
     for (int value = 1; value <= 3; value++) {
       TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
       for (int number = 0; number < 1024; number++) {
@@ -631,6 +631,10 @@ class ShardStoreTest {
     }
     store.reclaim(1 << 30);
     assertThat(store.bytes()).isGreaterThan(12 << 20);
+
+    OverwrittenData onFullDisk = new OverwrittenData(() -> 4 << 20, () -> 1 << 20);
+    assertThat(onFullDisk.isWorthRewriting(store.files())).isFalse();
+    assertThat(onFullDisk.wantedSpace()).isBetween(4L << 20, 5L << 20);
 
     store.reclaim(0);
 
