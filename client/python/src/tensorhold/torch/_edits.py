@@ -29,6 +29,7 @@ from tensorhold.torch._holders import (
 )
 from tensorhold.torch._pushed import Pushed
 from tensorhold.torch._released import note_released
+from tensorhold.torch._unparametrized import Unparametrized
 from tensorhold.worker import Worker
 
 if TYPE_CHECKING:
@@ -151,6 +152,7 @@ class Edits:
         self._received: dict[str, tuple[torch.Tensor, torch.dtype]] = {}
         """The values of each tensor's last step, and the dtype in which it got them."""
         self._pushed = Pushed()
+        self._unparametrized = Unparametrized()
         self._stamps: dict[str, object] = {}
         """By name: `_WRITING` while a step writes to the tensor, and a new object after that."""
         self._turn = asyncio.Lock()
@@ -195,6 +197,14 @@ class Edits:
     def trained(self) -> dict[str, torch.Tensor]:
         """The tensors of all its optimizers and DiLoCos, by their names in the model."""
         return self.tensors | (self.diloco.tensors() if self.diloco else {})
+
+    def unparametrized(self, tensors: Mapping[str, torch.Tensor]) -> set[str]:
+        """Names of those tensors whose values are not sent: see `Unparametrized`."""
+        return self._unparametrized.among(tensors, (module for module, _ in self.modules))
+
+    def go_on_with(self, tensors: Mapping[str, torch.Tensor]) -> None:
+        """Has all changes of some tensors count, since they are about to make a step."""
+        self._unparametrized.train(self.unparametrized(tensors))
 
     def watch(self, name: str, tensor: torch.Tensor) -> None:
         """Takes a tensor's present values for the store's."""
@@ -288,6 +298,7 @@ class Edits:
                     f"{name} has a gradient, and a later optimizer of this worker has "
                     f"another tensor of that name: make a new RemoteOptimizer of this one",
                 )
+        self.go_on_with(tensors)
         if self.kept is not None:
             self.kept.before_step(tensors)
         # A reader in another thread may be sending values that the program has put back since.
@@ -484,7 +495,7 @@ class Edits:
         self._latest.update(self._pushed.take_written())
         # A peer that is being closed sends its inner steps before its heartbeats end.
         live = [one for one in list(self._peers) if not one._core._beat.done()]
-        outer = [self.outer, *(one.outer for one in live)]
+        outer = [self.outer, self.unparametrized(self.tensors), *(one.outer for one in live)]
         names = [name for name in list(self._latest) if not any(name in one for one in outer)]
         names = [name for name in names if of is None or name in of]
         return {name: one for name in names if (one := self._change(name)) is not None}

@@ -189,7 +189,7 @@ class _Rows(torch.nn.Module):
             drop_rows(self._worker, self.table)
 
     @not_compiled
-    def prefetch(self, ids: torch.Tensor | Ids | int) -> None:
+    def prefetch(self, ids: torch.Tensor | Ids | int | np.integer[Any]) -> None:
         """Begins to pull the rows of a batch to come, as they are now; `forward` takes them.
 
         What this or another worker pushes meanwhile is not in them. One batch is kept at a time,
@@ -281,7 +281,9 @@ class _Rows(torch.nn.Module):
     def _begin(self, keys: Keys) -> concurrent.futures.Future[Any]:
         return self.client._loop.start(self.client.core._rows_at(self.table, keys, self._pinned))
 
-    def _distinct(self, ids: torch.Tensor | Ids | int) -> tuple[Keys, torch.Tensor]:
+    def _distinct(
+        self, ids: torch.Tensor | Ids | int | np.integer[Any]
+    ) -> tuple[Keys, torch.Tensor]:
         """The distinct keys, and where each id's stands among them."""
         if not isinstance(ids, torch.Tensor):
             ids = torch.as_tensor(self.table.checked_keys(ids).copy())  # it may be read-only
@@ -292,7 +294,9 @@ class _Rows(torch.nn.Module):
         distinct, places = torch.unique(ids.detach().cpu().long(), return_inverse=True)
         return distinct.numpy(), places.to(ids.device)
 
-    def _rows(self, ids: torch.Tensor | Ids | int) -> tuple[torch.Tensor, torch.Tensor, int | None]:
+    def _rows(
+        self, ids: torch.Tensor | Ids | int | np.integer[Any]
+    ) -> tuple[torch.Tensor, torch.Tensor, int | None]:
         """The distinct rows, where each id's stands among them, and where the padding's does."""
         if self._process != os.getpid():
             self._start()

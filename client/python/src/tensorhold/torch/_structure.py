@@ -147,6 +147,7 @@ class Structure:
             return
         present = self._parameter_ids()
         kept = {name for name, one in edits.trained().items() if id(one) in present}
+        kept -= edits.unparametrized(edits.trained())
         if gone := sorted(one for one in absent if model[one].name not in kept):
             self._left_out.update(gone)
             warnings.warn(
@@ -233,13 +234,17 @@ def fits(model: Model, name: str, tensor: torch.Tensor) -> bool:
 
 
 def tensors_by_name(modules: Iterable[Named], model: Model) -> dict[str, torch.Tensor]:
-    """Tensors by their names in the model; the last module that has a name counts."""
+    """Tensors by their names in the model; the last module that has a name counts.
+
+    Quantized ones, and those of lazy layers that have not run, have no values that it could store.
+    """
     context = copy_context()
     context.run(IN_STATE_DICT.set, True)
     return {
         names.get(key, key): one
         for module, names in modules
         for key, one in context.run(held_by, module, model, names).items()
+        if not torch.nn.parameter.is_lazy(one) and not getattr(one, "is_quantized", False)
     }
 
 

@@ -270,7 +270,8 @@ class DiLoCo:
         if thawed:
             warnings.warn(
                 f"outer steps leave out {', '.join(thawed[:5])} ({len(thawed)} in all), so each "
-                f"rank trains its own, and rank 0's are stored if the model has them. {FROZEN}",
+                f"rank trains its own, and rank 0's are stored if the model has them. The "
+                f"store trains float32, float16 and bfloat16. {FROZEN}",
                 stacklevel=3,
             )
 
@@ -391,6 +392,7 @@ class DiLoCo:
         return loss
 
     def _before_inner_step(self) -> None:
+        Edits.of(self._worker).go_on_with(self._tensors)
         self._settle_pushed()
         self._add_thawed()
         self._warn_of_untrainable()
@@ -419,6 +421,7 @@ class DiLoCo:
         """
         if self not in self._parts.all:
             self._take_turn()
+        Edits.of(self._worker).go_on_with(self._tensors)
         self._settle_pushed()
         self._warn_of_bypassed()
         self._warn_of_left_out()
@@ -490,6 +493,10 @@ class DiLoCo:
         # Rows go with the worker's next step. If it leaves, its last DiLoCo has to make one.
         has_rows = core.closed and self is self._parts.all[-1] and core._kept.has_accepted()
         if not has_rows and not self._has_changed():
+            return
+        if Edits.of(self._worker).unparametrized(self._tensors):
+            if self._unsent_steps:
+                self._warn_of_unsent("a parametrization was removed; call sync() before")
             return
         if failed and (self._parts.refused != core.last_step + 1 or core.unfinished is not None):
             self._warn_of_unsent("the worker's last step has failed; call sync() before")

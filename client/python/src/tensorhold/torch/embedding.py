@@ -6,6 +6,9 @@ ASP model it does so at the end of backward, of BSP and SSP models with the work
 
 from __future__ import annotations
 
+from typing import Any
+
+import numpy as np
 import torch
 
 from tensorhold.client import Client
@@ -102,7 +105,7 @@ class RemoteEmbedding(_Rows):
             scale_grad_by_freq=scale_grad_by_freq, scaler=scaler,
         )  # fmt: skip
 
-    def forward(self, ids: torch.Tensor | Ids | int) -> torch.Tensor:
+    def forward(self, ids: torch.Tensor | Ids | int | np.integer[Any]) -> torch.Tensor:
         """Rows of ids of any shape: floats of that shape and the table's dim.
 
         Args:
