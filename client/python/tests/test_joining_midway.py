@@ -169,3 +169,52 @@ def test_a_job_that_was_killed_begins_again_with_all_ranks(client, name):
     client.join(name, 1, 2).step({"w": np.full(9, 3, np.float32)})
     early.join(60)
     assert (client.pull(name)["w"] == -2).all()
+
+
+def answered(step: StepCore) -> bool:
+    return bool(step._pushes) and all(one.answer is not None for one in step._pushes)
+
+
+def test_a_restarted_rank_is_clipped_though_its_first_messages_are_the_same(client, name):
+    shapes = {"unused": tensorhold.Tensor((16384,), block_elements=256), "w": (1,)}
+    optimizer = Optimizer("sgd", {"lr": 1}, clip_norm=1)
+    model = client.create_model(name, shapes, optimizer=optimizer, consistency="bsp", workers=2)
+
+    def send(worker: Worker, value: float) -> StepCore:
+        step = worker.begin(worker.plan([[model["unused"]], [model["w"]]]))
+        worker.send(step, 0, {"unused": None})
+        worker.send(step, 1, {"w": np.full(1, value, np.float32)})
+        return step
+
+    with client.join(name, 0) as one:
+        killed = client.join(name, 1)
+        step, _ = send(one, 0.1), send(killed, 0.1)
+        until(lambda: answered(step))
+        killed.abandon()
+        with client.join(name, 1) as other:
+            again = send(other, 1000)
+            until(lambda: answered(again))
+            one.finish(step)
+            other.finish(again)
+    assert client.pull(name)["w"] == pytest.approx(-1)
+
+
+def test_no_bucket_of_a_refused_step_meets_the_next_attempt(client, name):
+    model = client.create_model(name, SHAPES, optimizer="sgd", consistency="bsp", workers=2)
+    buckets = [[model[one] for one in some] for some in (FIRST[:1], FIRST[1:] + REST)]
+    ones, half = filled(1, FIRST + REST), {"": {"lr": 0.5}}
+    with client.join(name, 0) as fast, client.join(name, 1) as slow:
+        own, late = (
+            one.begin(one.plan(buckets), hyper={"": {"lr": 1 + one.rank}}) for one in (fast, slow)
+        )
+        for worker, step, bucket in (slow, late, 0), (slow, late, 1), (fast, own, 0):
+            worker.send(step, bucket, ones)
+        until(lambda: all(one.done() for one in own._sends + late._sends))
+        with pytest.raises(tensorhold.InvalidError):
+            fast.finish(own)
+        again = in_background(lambda: fast.step(ones, hyper=half))
+        with pytest.raises(tensorhold.InvalidError, match="lr"):
+            slow.finish(late)
+        slow.step(ones, hyper=half)
+        again.join()
+    assert all((one == -0.5).all() for one in client.pull(name).values())

@@ -143,6 +143,8 @@ class StepCore:
         """Held while a bucket is encoded: they are sent in the order in which they were given."""
         self._encodes: list[asyncio.Task[None]] = []
         self._sends: list[asyncio.Task[list[data_pb2.PushResponse]]] = []
+        self._sending: set[asyncio.Task[Any]] = set()
+        """Those of them that have begun, and not ended."""
         self._refusal: TensorholdError | None = None
         self._started = 0
         """Blocks and pieces of tables in the messages that have a position."""
@@ -392,12 +394,23 @@ class StepCore:
         """Sends no more of a failed step: it would meet the other ranks' next attempt."""
         if self._refusal is not None:
             raise self._refusal
+        own = asyncio.current_task()
+        assert own is not None
+        self._sending.add(own)
         try:
             return await self._send(pushes)
         except TensorholdError as failure:
             if failure.reason in REFUSED_FOR_ALL:
                 self._refusal = failure
+                for other in self._sending - {own} if self._model.consistency == "bsp" else ():
+                    other.cancel()  # it would go on answering shards that ask for it again
             raise
+        except asyncio.CancelledError:
+            if self._refusal is not None:
+                raise self._refusal from None
+            raise
+        finally:
+            self._sending.remove(own)
 
     def _send(
         self, pushes: Sequence[Push], *, again: bool = False
@@ -570,7 +583,9 @@ class StepCore:
         return any(push.taken for push in self._pushes)
 
     def _has_duplicates(self) -> bool:
-        answers = (push.answer for push in self._pushes)
+        """Not counting the second phase, in which all ranks but the first bring duplicates."""
+        own = (one for one in self._pushes if self._clips or not one.header.HasField("factors"))
+        answers = (push.answer for push in own)
         return any(isinstance(one, data_pb2.PushResponse) and one.duplicate for one in answers)
 
     def _applied_pushes(self) -> Iterator[Push]:

@@ -145,7 +145,9 @@ final class KnownNorms {
     boolean outdated = false;
     for (Item item : items) {
       Measured measured = told(arrival.push.rank(), item);
-      outdated |= measured != null && !measured.of().equals(item.messages());
+      // Equal bytes are not enough: another attempt may differ in any other message of the step.
+      outdated |=
+          measured != null && !(measured.of().equals(item.messages()) && measured.covers(item));
     }
     if (!outdated) {
       return factors;
