@@ -265,7 +265,7 @@ def test_an_implicit_session_that_shards_have_forgotten_is_replaced(client, name
         async with await connecting as own, await own.join(model) as worker:
             push = worker.change if of_worker else partial(own.push, model)
             await push(ones, "add")
-            session = await (worker._session_aside() if of_worker else own.own_session())
+            session = await (worker._tenure.aside() if of_worker else own.own_session())
             async with SessionCore(own.cluster, session.id, 1 << 20) as same:
                 same.numbers = session.numbers  # its end is told to the same shards
             with pytest.raises(tensorhold.SessionExpiredError):

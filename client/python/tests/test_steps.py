@@ -145,7 +145,7 @@ def test_a_worker_goes_on_when_its_join_was_interrupted(client, name):
     with pytest.raises(tensorhold.UnavailableError, match="interrupted"):
         worker.step(gradient(1))
     worker.step(gradient(10))
-    assert not worker.core._beat.done()
+    assert worker.core._tenure.is_beating
     assert (client.pull(name)["w"] == -11).all()
 
 

@@ -67,7 +67,7 @@ def test_a_worker_that_is_closed_while_it_withdraws_a_step_keeps_no_rank(
             await asyncio.gather(step, return_exceptions=True)
             assert worker.closed
             assert worker.session.closed
-            assert worker._beat.done()
+            assert not worker._tenure.is_beating
 
     asyncio.run(train())
 

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import operator
 import warnings
-from collections import deque
 from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from copy import copy, deepcopy
 from functools import partial
@@ -16,7 +15,6 @@ from tensorhold import _rank
 from tensorhold._arrays import Array
 from tensorhold._cluster import Cluster
 from tensorhold._fate import Fate
-from tensorhold._heartbeat import keep_alive
 from tensorhold._hyper import Hyper
 from tensorhold._kept_rows import KeptRows
 from tensorhold._loop import LoopThread, all_ended, is_crash, uninterrupted, within
@@ -24,13 +22,13 @@ from tensorhold._push_check import require_optimizer, warn_of_clipped_weights
 from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
 from tensorhold._steps import REFUSED_FOR_ALL, StepCore, StepRecord
+from tensorhold._tenure import Tenure
 from tensorhold._two_phase import is_two_phase
 from tensorhold._unwinding import unwinding
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
     DamagedError,
     DeadlineError,
-    ExistsError,
     InvalidError,
     LimitError,
     SessionExpiredError,
@@ -41,7 +39,7 @@ from tensorhold.errors import (
 from tensorhold.gradients import Encoder, StepPlan, in_order
 from tensorhold.model import Model, Parameter
 from tensorhold.tables import Table
-from tensorhold.v1 import catalog_pb2, training_pb2
+from tensorhold.v1 import training_pb2
 
 __all__ = ["SessionCore", "WorkerCore", "nonce", "operation_of", "this_process"]
 
@@ -71,13 +69,9 @@ class WorkerCore:
         self._postponed: Callable[[], Awaitable[None]] | None = None
         """Makes the step that got no answer before it could begin, of copies of its gradients."""
         self.closed = False
-        self.reports: deque[training_pb2.WorkerReport] = deque(maxlen=64)
+        self._tenure = Tenure(cluster, model.id, joined, room)
+        self.reports = self._tenure.reports
         self._work = (0, 0)
-        self._window = room
-        self._request = training_pb2.JoinModelRequest(model_id=model.id)
-        """The latest join request, repeated to join again."""
-        self._rejoining = False
-        """Whether its answer was not received."""
         self._only_begun = False
         """Whether nothing had failed before `start` began the present step."""
         self._begun: StepCore | None = None
@@ -99,30 +93,18 @@ class WorkerCore:
         self._kept = KeptRows()
         self._refusals = cluster.unsaved.refusals[model.id]
         """Of the client's checkpoints, when it joined."""
-        self._aside: SessionCore | None = None
-        """The session of pushes that are no steps, opened with the first of them."""
-        self._opening = asyncio.Lock()
         self._turn = asyncio.Lock()
         """Held during `step` and `retry`: steps that overlap would have the same number."""
-        self._hold(joined)
 
-    def _hold(self, joined: training_pb2.JoinModelResponse) -> None:
-        """Switches to the session that holds the rank now, and begins its heartbeats."""
-        self.joined = joined
-        self.session = SessionCore(self.cluster, joined.session, self._window)
-        self.session.of_worker = True
-        self._begin_heartbeats()
+    @property
+    def joined(self) -> training_pb2.JoinModelResponse:
+        """The catalog's answer to its latest join."""
+        return self._tenure.joined
 
-    def _begin_heartbeats(self) -> None:
-        beats = keep_alive(self.cluster, self.joined, self.reports)
-        self._beat = asyncio.get_running_loop().create_task(beats)
-        self._beat.add_done_callback(self._rest)
-
-    def _rest(self, beat: asyncio.Task[None]) -> None:
-        """Frees the threads of a worker that has lost its rank: a rerun cell never closes it."""
-        if not beat.cancelled():
-            for session in filter(None, (self.session, self._aside)):
-                session._end_idle_calls()
+    @property
+    def session(self) -> SessionCore:
+        """The session of its steps."""
+        return self._tenure.session
 
     @classmethod
     async def join(
@@ -156,7 +138,7 @@ class WorkerCore:
         )
         # Its heartbeats begin before the claims, which take long while a shard has no leader.
         worker = cls(cluster, model, joined, 0, room)
-        worker._request = request
+        worker._tenure.request = request
         try:
             worker.last_step, terms = await _rank.claim(cluster, model, joined)
         except BaseException:
@@ -177,39 +159,10 @@ class WorkerCore:
 
         The shards then discard an unfinished step of the former session; otherwise they would
         refuse other gradients for it (STEP_CONFLICT).
-
-        Raises:
-            SessionExpiredError: another worker has taken the rank.
-            ClosedError: the worker was closed, be it meanwhile.
         """
-        request = self._request
-        request.keep_holder = False
-        try:
-            held = training_pb2.HeartbeatRequest(session=self.joined.session)
-            await self.cluster.catalog("Training/Heartbeat", held, training_pb2.HeartbeatResponse)
-        except SessionExpiredError:
-            if not self._rejoining:
-                raise
-            # The rank may be held by the answer to this request, which an interrupt has lost: the
-            # same nonce returns the same session, and no other holder is replaced.
-            request.keep_holder = True
-        self._require_open()
-        if not self._rejoining:
-            request.rank, request.nonce = self.joined.rank, nonce()
-            self._rejoining = True
-        try:
-            joined = await self.cluster.catalog(
-                "Training/JoinModel", request, training_pb2.JoinModelResponse
-            )
-        except ExistsError as taken:
-            raise error("SESSION_EXPIRED", taken.args[0]) from None
-        self._require_open()  # nothing would stop its heartbeats; without them its lease ends
-        self._rejoining = False
-        former = self.session
-        self._beat.cancel()
-        self._hold(joined)
+        former = await self._tenure.renew()
+        joined = self.joined
         self.unfinished = None  # only the former session could send it again
-        self.session.continues(former)
         await former.aclose()
         last, terms = await _rank.claim(self.cluster, self.model, joined)
         if last > self.last_step and self.model.checkpointed:  # made, and never acknowledged
@@ -217,24 +170,17 @@ class WorkerCore:
                 self.cluster.unsaved.acknowledged(self.model.id, shard, term)
         self.last_step = max(self.last_step, last)
 
-    def _require_open(self) -> None:
-        if self.session.closed:  # `closed` is set earlier, before the last step
-            raise error("CANCELLED", "the session is closed")
-
     async def _require_rank(self) -> None:
         """Guards pushes that are no steps: shards would take them from a replaced worker, too.
 
         Raises:
             SessionExpiredError: it has lost its rank, and counts as failed from now on.
         """
-        joined = self.joined
-        held = training_pb2.HeartbeatRequest(session=joined.session)
         try:
-            await self.cluster.catalog("Training/Heartbeat", held, training_pb2.HeartbeatResponse)
+            await self._tenure.require()
         except SessionExpiredError:
-            if self.joined is joined and not self._rejoining:  # else it ended the session itself
-                self.failed = True
-                raise
+            self.failed = True
+            raise
 
     # Rows whose gradients go with the next step
 
@@ -262,21 +208,9 @@ class WorkerCore:
 
     # Steps, and what is set beside them
 
-    async def _session_aside(self) -> SessionCore:
-        """The session of pushes that are no steps."""
-        async with self._opening:
-            if self._aside is None:
-                request = catalog_pb2.OpenSessionRequest(label=self._request.label)
-                answer = catalog_pb2.OpenSessionResponse
-                opened = await self.cluster.catalog("Catalog/OpenSession", request, answer)
-                self._aside = SessionCore(self.cluster, opened.session, self._window)
-                self._aside._reports_losses = False
-            await self._aside._renew(self._request.label)
-            return self._aside
-
     async def change(self, values: Mapping[str, Array], operation: str = "assign") -> None:
         """Changes tensors of the model, whatever steps are under way."""
-        aside = await self._session_aside()
+        aside = await self._tenure.aside()
         await aside.push(self.model, operation, aside.parts(self.model, values, {}, None))
 
     async def assign(self, values: Mapping[str, Array]) -> None:
@@ -336,8 +270,8 @@ class WorkerCore:
         """
         self.failed, self._only_begun = True, False
         self._postponed = None
-        if self._beat.cancelled() and not self.closed and self.session.loop.is_running():
-            self._begin_heartbeats()  # the program has cancelled all tasks of its loop
+        if not self.closed:
+            self._tenure.resume_heartbeats()
         begun = self._begun
         if begun is not None:
             await begun.stop()
@@ -472,7 +406,7 @@ class WorkerCore:
     async def _keep_texts(self, keys: Mapping[str, Any]) -> None:
         for name, some in keys.items():
             if self.model.table(name)._new_texts(some):
-                await (await self._session_aside())._keep_texts(self.model.table(name), some)
+                await (await self._tenure.aside())._keep_texts(self.model.table(name), some)
 
     def _add_rows(
         self, step: StepCore, rows: Mapping[str, tuple[Any, Any]], added: Container[str] = ()
@@ -681,11 +615,7 @@ class WorkerCore:
         await self.close(finished=finished, patient=False, crashed=crashed)
 
     async def _end(self, leave: bool, finished: bool, patient: bool) -> None:
-        self._beat.cancel()
-        await self.session.aclose()
-        if self._aside is not None:
-            self._aside.of_worker = not leave  # then no shard is told of its end
-            await self._aside.aclose()
+        await self._tenure.end(quietly=not leave)
         if leave:
             lost = self.cluster.unsaved.refusals[self.model.id] != self._refusals
             done = finished and not (self._has_failed() or lost or self._unwinds)

@@ -494,7 +494,7 @@ class Edits:
         """Copies of the values that have changed, by name; of all tensors, or of some."""
         self._latest.update(self._pushed.take_written())
         # A peer that is being closed sends its inner steps before its heartbeats end.
-        live = [one for one in list(self._peers) if not one._core._beat.done()]
+        live = [one for one in list(self._peers) if one._core._tenure.is_beating]
         outer = [self.outer, self.unparametrized(self.tensors), *(one.outer for one in live)]
         names = [name for name in list(self._latest) if not any(name in one for one in outer)]
         names = [name for name in names if of is None or name in of]
