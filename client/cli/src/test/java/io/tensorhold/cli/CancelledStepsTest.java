@@ -7,7 +7,9 @@ import io.tensorhold.client.Parameter;
 import io.tensorhold.client.RowGradients;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
+import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.proto.v1.Operation;
 import java.lang.foreign.MemorySegment;
 import java.util.List;
 import java.util.Map;
@@ -44,6 +46,28 @@ class CancelledStepsTest {
         }
         cancelled.cancel(true);
         CompletableFuture<?> next = worker.step(2L * round + 2, gradients, rows);
+        assertThatCode(next::join).doesNotThrowAnyException();
+      }
+    }
+  }
+
+  @Test
+  void nextStepIsMadeBehindAPush() {
+    TensorholdClient client = SharedServer.client();
+    NewModel model = new NewModel("cancelled-push").tensor("w", 4 * ELEMENTS).tensor("x", ELEMENTS);
+    client.create(model.tensor("small", 1).optimizer("sgd", Map.of("lr", 1.0)));
+    try (Worker worker = client.joinModel("cancelled-push", 0, 0)) {
+      MemorySegment zeros = MemorySegment.ofArray(new float[4 * ELEMENTS]);
+      Map<Parameter, MemorySegment> gradients = Map.of(worker.model().parameter("w"), zeros);
+      Parameter x = worker.model().parameter("x");
+      for (int round = 0; round < 6; round++) {
+        CompletableFuture<?> cancelled = worker.step(2L * round + 1, gradients);
+        for (int pulls = 0; pulls <= round % 3; pulls++) {
+          var _ = client.pullFloats(worker.model().parameter("small"));
+        }
+        cancelled.cancel(true);
+        var _ = worker.session().push(x, Operation.ADD, Codec.F32, zeros.asSlice(0, 4L * ELEMENTS));
+        CompletableFuture<?> next = worker.step(2L * round + 2, gradients);
         assertThatCode(next::join).doesNotThrowAnyException();
       }
     }

@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.within;
 
 import com.google.protobuf.ByteString;
 import io.grpc.ManagedChannel;
@@ -9,6 +10,7 @@ import io.tensorhold.client.BlockPayload;
 import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.RowGradients;
 import io.tensorhold.client.Session;
@@ -322,6 +324,25 @@ class SessionOrderTest {
         assertThat(updated).containsOnly(round - 0.5f);
         session.flush();
         assertThat(client.pullFloats(small)).containsOnly(round - 0.5f);
+      }
+    }
+  }
+
+  /** The trust ratio of lamb shows which weights the shard has measured. */
+  @Test
+  void bspStepDoesNotOvertakeAPush() {
+    NewModel lamb = new NewModel("measured").tensor("w", 4 * ELEMENTS).tensor("small", DIM);
+    ModelHandle model = client.create(lamb.optimizer("lamb", Map.of("lr", 0.1)).bsp(1));
+    Parameter small = model.parameter("small");
+    try (TensorholdClient own = server.connect();
+        Worker worker = own.joinModel("measured", 0, 1)) {
+      Session session = worker.session();
+      for (int step = 1; step <= 20; step++) {
+        session.push(small, Operation.ASSIGN, Codec.F32, full(DIM, 100)).join();
+        var _ = session.push(model.parameter("w"), Operation.ADD, Codec.F32, full(4 * ELEMENTS, 0));
+        var _ = session.push(small, Operation.ASSIGN, Codec.F32, full(DIM, 1));
+        worker.step(step, Map.of(small, full(DIM, 1))).join();
+        assertThat(client.pullFloats(small)[0]).isCloseTo(0.9f, within(1e-4f));
       }
     }
   }

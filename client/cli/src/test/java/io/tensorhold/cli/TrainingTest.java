@@ -234,7 +234,7 @@ class TrainingTest {
       assertThat(refused(() -> step(b, 2, Float.NaN).join()).reason()).isEqualTo("NONFINITE");
       step(a, 1, 1).join();
       first.join(); // the step before ends after the one that has failed
-      b.close();
+      assertThat(Logged.warnings(Worker.class, b::close)).isEqualTo(1);
       assertThat(refused(step(a, 2, 1))).hasMessageContaining("lacks rank 1");
     }
   }

@@ -88,6 +88,9 @@ final class PushSender {
 
   private boolean pulls;
 
+  /** Ends when every push so far has that is no step of the worker. */
+  private CompletableFuture<?> plainPushes = CompletableFuture.completedFuture(null);
+
   /** Ends when every push so far has its result, and its memory is free. */
   private CompletableFuture<?> settled = CompletableFuture.completedFuture(null);
 
@@ -128,13 +131,16 @@ final class PushSender {
    * @param memory that their payloads lie in
    */
   CompletableFuture<PushResult> send(List<? extends PushMessage> messages, CallerMemory memory) {
-    return track(
+    CompletableFuture<PushResult> result =
         inOrder(
             false,
             CompletableFuture.completedFuture(null),
             messages,
-            () -> submit(messages).thenApply(PushResult::of)),
-        memory);
+            () -> submit(messages).thenApply(PushResult::of));
+    synchronized (this) {
+      plainPushes = CompletableFuture.allOf(plainPushes, result.handle((done, failure) -> null));
+    }
+    return track(result, memory);
   }
 
   /**
@@ -187,11 +193,14 @@ final class PushSender {
    * @param exclusive see {@link #inOrder}
    * @param inTurn it waits for the steps before it, too, of which one is repeated or cancelled: a
    *     shard leaves out the rest of a cancelled one only when no earlier message is under way
+   * @param afterPushes it waits for the other pushes before it: for that same reason, or since it
+   *     is a BSP step, which a shard measures, and lets pass a seal, whatever pushes it has queued
    */
   CompletableFuture<PushResult> step(
       boolean exclusive,
       boolean withValues,
       boolean inTurn,
+      boolean afterPushes,
       List<PushMessage> messages,
       Supplier<CompletableFuture<PushResult>> push) {
     if (!messages.isEmpty() && messages.getFirst().model.synchronous()) {
@@ -200,6 +209,7 @@ final class PushSender {
     CompletableFuture<?> before;
     synchronized (this) {
       before = pulls == withValues && !inTurn ? CompletableFuture.completedFuture(null) : steps;
+      before = afterPushes ? CompletableFuture.allOf(before, plainPushes) : before;
       pulls = withValues;
     }
     CompletableFuture<PushResult> result = inOrder(exclusive, before, messages, push);

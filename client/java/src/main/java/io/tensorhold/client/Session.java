@@ -33,12 +33,12 @@ import org.slf4j.LoggerFactory;
  *
  * <p>Every push has a number that its retries repeat. Pushes to the same block are applied in the
  * order they were made, but they can overtake a worker's step that has not ended, unless its model
- * is ASP: such a step waits for other ranks. Memory that is pushed must stay unchanged until the
- * push's future has ended; after that nothing reads it, whether the push was applied, has failed or
- * was cancelled. A push that is cancelled may be applied all the same, or some of its blocks may. A
- * session is thread-safe. When more than {@link ClientOptions#maxInFlightBytes} bytes are not
- * acknowledged, a push waits. Callbacks of different pushes run in any order; they may push, and
- * wait for pushes.
+ * is ASP: such a step waits for other ranks. A BSP step is sent when the pushes before it have
+ * ended. Memory that is pushed must stay unchanged until the push's future has ended; after that
+ * nothing reads it, whether the push was applied, has failed or was cancelled. A push that is
+ * cancelled may be applied all the same, or some of its blocks may. A session is thread-safe. When
+ * more than {@link ClientOptions#maxInFlightBytes} bytes are not acknowledged, a push waits.
+ * Callbacks of different pushes run in any order; they may push, and wait for pushes.
  *
  * <p>Of a CHECKPOINTED model a shard loses what it has beyond its last checkpoint when its leader
  * changes. Pushes made before the session learns of that fail with OVERLAY_LOST; later ones are
@@ -320,12 +320,14 @@ public final class Session implements AutoCloseable {
     count(messages);
     boolean twoPhases = TwoPhaseStep.needed(model);
     boolean bsp = step.attempt() != null;
+    StepProgress progress = worker.progress();
+    boolean afterCancelled = !bsp && progress.followsCancelled(step.step());
     // Rows and blocks take different streams: a step must not overtake the one before.
     return sender.step(
         twoPhases || !model.tables().isEmpty(),
         step.updated() != null,
-        worker.progress().followsRepetition(step.step())
-            || (!bsp && worker.progress().followsCancelled(step.step())),
+        afterCancelled || progress.followsRepetition(step.step()),
+        bsp || afterCancelled || progress.followsFailed(),
         messages,
         () -> {
           if (twoPhases) {

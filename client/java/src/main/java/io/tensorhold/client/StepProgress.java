@@ -197,6 +197,11 @@ final class StepProgress {
     return underWay.stream().anyMatch(other -> other.number < number && other.memory.closed());
   }
 
+  /** Whether a step has failed, and neither it nor a later one was made. */
+  synchronized boolean followsFailed() {
+    return failed > made;
+  }
+
   /**
    * Whether an earlier step is being repeated. A shard that got a later one first could not tell
    * that it has made it with this rank, and its STEP_CLOSED would withdraw it from the others.
