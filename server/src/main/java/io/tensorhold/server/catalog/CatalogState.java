@@ -21,6 +21,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.OptionalInt;
 import java.util.function.Function;
+import java.util.function.IntPredicate;
 import java.util.function.Predicate;
 import org.jspecify.annotations.Nullable;
 
@@ -195,10 +196,14 @@ public final class CatalogState {
     return workers.wouldTakeFinishedRank(request);
   }
 
-  /** The rank for a request that names none of a fixed number; empty: the lowest free one. */
-  public synchronized OptionalInt missingRank(JoinModelRequest request) {
+  /**
+   * The rank for a request that names none of a fixed number; empty: the lowest free one.
+   *
+   * @param offered the ranks that it may get
+   */
+  public synchronized OptionalInt missingRank(JoinModelRequest request, IntPredicate offered) {
     StoredModel model = byId(request.getModelId());
-    return workers.missingRank(request, model == null ? 0 : model.workers());
+    return workers.missingRank(request, model == null ? 0 : model.workers(), offered);
   }
 
   /** Whether a worker's session has ended; of plain numbers only the latest are known. */

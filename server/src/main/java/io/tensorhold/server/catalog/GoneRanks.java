@@ -20,6 +20,7 @@ import java.util.OptionalInt;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.IntPredicate;
 import java.util.function.Predicate;
 import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
@@ -265,26 +266,30 @@ final class GoneRanks {
    * The rank for a request that names none, while one is lost: the one that its program has lost,
    * or else has finished, or else the lowest lost one.
    */
-  OptionalInt rankAfterLoss(JoinModelRequest request) {
-    OptionalInt ownLost = lowest(request, one -> one.lostBy(request));
+  OptionalInt rankAfterLoss(JoinModelRequest request, IntPredicate offered) {
+    OptionalInt ownLost = lowest(request, offered, one -> one.lostBy(request));
     if (ownLost.isPresent()) {
       return ownLost;
     }
-    OptionalInt lost = lowest(request, one -> !one.finished);
+    OptionalInt lost = lowest(request, offered, one -> !one.finished);
     OptionalInt own =
-        lowest(request, one -> one.continuedBy(request) && one.process == request.getProcess());
+        lowest(
+            request,
+            offered,
+            one -> one.continuedBy(request) && one.process == request.getProcess());
     return lost.isPresent() && own.isPresent() ? own : lost;
   }
 
   /** Whether the process of a request has had one of the ranks that are gone. */
   boolean knows(JoinModelRequest request) {
-    return lowest(request, one -> one.process == request.getProcess()).isPresent();
+    return lowest(request, _ -> true, one -> one.process == request.getProcess()).isPresent();
   }
 
-  private OptionalInt lowest(JoinModelRequest request, Predicate<Mark> test) {
+  private OptionalInt lowest(JoinModelRequest request, IntPredicate offered, Predicate<Mark> test) {
     return marks.getOrDefault(request.getModelId(), new TreeMap<>()).entrySet().stream()
         .filter(rank -> test.test(rank.getValue()))
         .mapToInt(Map.Entry::getKey)
+        .filter(offered)
         .min();
   }
 

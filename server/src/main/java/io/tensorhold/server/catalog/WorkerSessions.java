@@ -24,6 +24,7 @@ import java.util.OptionalInt;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.IntPredicate;
 import java.util.function.UnaryOperator;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
@@ -379,8 +380,8 @@ final class WorkerSessions {
    * The rank for a request that names none, if it is not the lowest free one: see {@link
    * GoneRanks#rankAfterLoss}; or one that nobody has had, in place of a finished one.
    */
-  OptionalInt missingRank(JoinModelRequest request, int workers) {
-    OptionalInt lost = gone.rankAfterLoss(request);
+  OptionalInt missingRank(JoinModelRequest request, int workers, IntPredicate offered) {
+    OptionalInt lost = gone.rankAfterLoss(request, offered);
     if (lost.isPresent() || !wouldTakeFinishedRank(request)) {
       return lost;
     }
@@ -388,6 +389,7 @@ final class WorkerSessions {
     Map<Integer, GoneRank> marked = gone().getOrDefault(request.getModelId(), Map.of());
     return IntStream.range(0, workers)
         .filter(rank -> !held.containsKey(rank) && !marked.containsKey(rank))
+        .filter(offered)
         .findFirst();
   }
 

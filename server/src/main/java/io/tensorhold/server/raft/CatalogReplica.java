@@ -156,7 +156,7 @@ final class CatalogReplica implements CatalogLog {
     pendingBytes -= bytes;
   }
 
-  private static CatalogReply requireAccepted(CatalogReply reply) {
+  static CatalogReply requireAccepted(CatalogReply reply) {
     if (reply.hasRefused()) {
       CatalogReply.Refused refused = reply.getRefused();
       Refusal refusal = new Refusal(Reason.valueOf(refused.getReason()), refused.getMessage());

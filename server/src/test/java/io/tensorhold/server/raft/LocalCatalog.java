@@ -10,6 +10,7 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.BooleanSupplier;
 import java.util.function.Predicate;
+import java.util.function.Supplier;
 
 /** A catalog without other replicas, which this server leads, and whose log is not stored. */
 public final class LocalCatalog implements CatalogLog {
@@ -27,6 +28,10 @@ public final class LocalCatalog implements CatalogLog {
   /** Its voters; empty for a server without a replica. */
   public List<String> members = List.of("s1");
 
+  /** What each entry waits for before it is applied. */
+  public Supplier<CompletableFuture<Void>> replication =
+      () -> CompletableFuture.completedFuture(null);
+
   /** What a fence waits for. */
   public CompletableFuture<Void> fence = CompletableFuture.completedFuture(null);
 
@@ -43,7 +48,9 @@ public final class LocalCatalog implements CatalogLog {
 
   @Override
   public CompletableFuture<CatalogReply> append(CatalogCommand command) {
-    return CompletableFuture.completedFuture(state.apply(1, ++index, command));
+    return replication
+        .get()
+        .thenApply(_ -> CatalogReplica.requireAccepted(state.apply(1, ++index, command)));
   }
 
   @Override

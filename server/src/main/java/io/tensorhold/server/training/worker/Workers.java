@@ -30,7 +30,6 @@ import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.OptionalInt;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -76,6 +75,7 @@ public final class Workers implements Roster {
   private final LinkedHashMap<Long, Long> firstAsked = new LinkedHashMap<>();
 
   private final EmptyEpochs emptyEpochs = new EmptyEpochs();
+  private final RankChoices choices;
 
   private long leaseTerm = -1;
 
@@ -107,6 +107,7 @@ public final class Workers implements Roster {
   public Workers(CatalogLog catalog, LongSupplier nanos) {
     this.catalog = catalog;
     this.nanos = nanos;
+    this.choices = new RankChoices(catalog);
   }
 
   @Override
@@ -281,22 +282,17 @@ public final class Workers implements Roster {
     StoredModel model = catalog.state().byId(request.getModelId());
     boolean chooses =
         !request.hasRank() && !request.getAlone() && model != null && model.workers() > 0;
-    OptionalInt lost = chooses ? catalog.state().missingRank(request) : OptionalInt.empty();
-    if (lost.isEmpty()) {
-      if (chooses && catalog.state().wouldTakeFinishedRank(request)) {
-        requireHoldersAlive(request);
-      }
+    if (!chooses) {
       return append(request, connection, identity);
     }
-    return append(
-            request.toBuilder().setRank(lost.getAsInt()).setKeepHolder(true).build(),
-            connection,
-            identity)
-        .exceptionallyCompose(
-            failure ->
-                catalog.state().missingRank(request).equals(lost)
-                    ? CompletableFuture.failedFuture(failure)
-                    : join(request, connection, identity)); // another worker was first
+    return choices.join(
+        request,
+        chosen -> {
+          if (!chosen.hasRank() && catalog.state().wouldTakeFinishedRank(request)) {
+            requireHoldersAlive(request);
+          }
+          return append(chosen, connection, identity);
+        });
   }
 
   /**

@@ -21,12 +21,15 @@ import io.tensorhold.server.training.AwakeClock;
 import java.lang.management.ManagementFactory;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Random;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -251,6 +254,37 @@ class WorkersTest {
     return workers
         .join(request.setLabel("pid " + process).setProcess(process).build(), 1, "")
         .join();
+  }
+
+  /** One more worker comes than there are ranks, and one may name the rank that another chooses. */
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void workersThatComeTogetherChooseDifferentLostRanks(boolean oneNamesItsRank) {
+    IntStream.range(0, RANKS).mapToObj(this::join).toList().forEach(one -> end(one, false));
+    List<CompletableFuture<Void>> entries = new ArrayList<>();
+    catalog.replication =
+        () -> {
+          entries.add(new CompletableFuture<>());
+          return entries.getLast();
+        };
+    List<CompletableFuture<JoinModelResponse>> joins = new ArrayList<>();
+    for (int process = 1; process <= RANKS + 1; process++) {
+      var request = JoinModelRequest.newBuilder().setModelId(model).setProcess(process);
+      if (oneNamesItsRank && process == 1) {
+        request.setRank(0);
+      }
+      joins.add(workers.join(request.build(), 1, ""));
+    }
+    int applied = 0;
+    while (applied < entries.size()) { // an answer may cause another entry
+      entries.get(applied++).complete(null);
+    }
+
+    assertThat(joins.stream().filter(one -> one.state() == Future.State.SUCCESS))
+        .extracting(one -> one.join().getRank())
+        .containsExactlyInAnyOrder(0, 1, 2);
+    assertThat(joins).allMatch(CompletableFuture::isDone);
+    assertThat(entries).hasSize(joins.size() + (oneNamesItsRank ? 1 : 0));
   }
 
   @Test
