@@ -156,7 +156,7 @@ final class Database implements AutoCloseable {
    * each attempt would fail at the same place.
    */
   @Nullable RocksDBException takeCorruption() {
-    RocksDBException found = corruption;
+    RocksDBException found = closed ? null : corruption; // the options are freed then
     if (found != null) {
       options.setDisableAutoCompactions(true);
       corruption = null;

@@ -2,6 +2,7 @@ package io.tensorhold.server.store;
 
 import io.tensorhold.server.base.IdRanges;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import org.rocksdb.FlushOptions;
 import org.rocksdb.Range;
@@ -28,29 +29,51 @@ record KeyRange(byte[] from, byte[] end) {
   static List<KeyRange> stored(RocksDB rocks, IdRanges parameters) {
     List<KeyRange> stored = new ArrayList<>();
     for (byte kind : KINDS) {
+      List<KeyRange> all = new ArrayList<>();
       parameters.forEach(
-          (first, last) -> {
-            KeyRange range = new KeyRange(StoreKeys.first(kind, first), StoreKeys.end(kind, last));
-            if (range.isStored(rocks)) {
-              stored.add(range);
-            }
-          });
+          (first, last) ->
+              all.add(new KeyRange(StoreKeys.first(kind, first), StoreKeys.end(kind, last))));
+      stored.addAll(storedAmong(rocks, all));
     }
     return stored;
   }
 
-  private boolean isStored(RocksDB rocks) {
-    try (Slice to = new Slice(end);
+  /**
+   * Of ranges in order, those that have keys. A seek reads the next block of each file, however far
+   * behind the range that is; one iterator for all reads each block once at most.
+   */
+  private static List<KeyRange> storedAmong(RocksDB rocks, List<KeyRange> ranges) {
+    if (ranges.isEmpty()) {
+      return ranges;
+    }
+    List<KeyRange> stored = new ArrayList<>();
+    try (Slice to = new Slice(ranges.getLast().end);
         ReadOptions read = new ReadOptions().setIterateUpperBound(to).setFillCache(false);
         RocksIterator at = rocks.newIterator(read)) {
-      at.seek(from);
-      if (!at.isValid()) {
-        at.status();
-        return false;
+      for (KeyRange range : ranges) {
+        if (!at.isValid() || Arrays.compareUnsigned(at.key(), range.from) < 0) {
+          at.seek(range.from);
+        }
+        if (at.isValid()) {
+          if (Arrays.compareUnsigned(at.key(), range.end) < 0) {
+            stored.add(range);
+          }
+        } else if (hasFailed(at)) {
+          stored.add(range); // deleting it does no harm
+        } else {
+          break;
+        }
       }
-      return true;
+    }
+    return stored;
+  }
+
+  private static boolean hasFailed(RocksIterator at) {
+    try {
+      at.status();
+      return false;
     } catch (RocksDBException damaged) {
-      return true; // deleting it does no harm
+      return true;
     }
   }
 
@@ -73,7 +96,7 @@ record KeyRange(byte[] from, byte[] end) {
     rocks.deleteFilesInRanges(rocks.getDefaultColumnFamily(), bounds, false);
     try (WriteOptions write = new WriteOptions().setDisableWAL(true);
         FlushOptions flush = new FlushOptions().setWaitForFlush(true)) {
-      List<KeyRange> left = ranges.stream().filter(range -> range.isStored(rocks)).toList();
+      List<KeyRange> left = storedAmong(rocks, ranges);
       for (int next = 0; next < left.size(); ) {
         KeyRange first = left.get(next);
         do {
