@@ -1,6 +1,6 @@
 /*
  * Preloaded into a server. BAD_FILE: its byte at BAD_OFFSET can't be read. BAD_FOLDER: no table file can be
- * created below it.
+ * created below it. BAD_WHILE: that byte is readable, but only while this file does not exist; a read waits for that.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -26,7 +26,12 @@ static int fail(void) {
 }
 
 ssize_t pread(int fd, void *into, size_t bytes, off_t from) {
-  return is_bad(fd, bytes, from) ? fail() : syscall(SYS_pread64, fd, into, bytes, from);
+  if (is_bad(fd, bytes, from)) {
+    const char *flag = getenv("BAD_WHILE");
+    if (!flag) return fail();
+    while (!access(flag, F_OK)) usleep(10000);
+  }
+  return syscall(SYS_pread64, fd, into, bytes, from);
 }
 
 int open(const char *path, int flags, ...) {

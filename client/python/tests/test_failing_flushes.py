@@ -1,4 +1,4 @@
-"""Servers whose databases take no files, while their logs work."""
+"""Servers with small heaps, whose databases fail or lag behind their logs."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from conftest import Server, until
+from test_damaged_neighbours import restart_on_bad_disk
 
 import tensorhold
 
@@ -46,6 +47,11 @@ def applied(server: Server, shard: int) -> list[int]:
     """The indexes that the replicas of a shard have come to, in order."""
     shards = json.loads(server.run(("status", "--json")).stdout)["shards"]
     return sorted(shards[shard]["applied"].values())
+
+
+def leader_of(client: tensorhold.Client, shard: int) -> str:
+    known = client.cluster_map()
+    return next(one.address for one in known.servers if one.id == known.shards[shard].leader)
 
 
 @contextlib.contextmanager
@@ -83,9 +89,8 @@ def test_a_leader_gives_way_and_takes_no_more_entries_until_it_can_flush(start: 
     first.command("status", "--wait")
     with tensorhold.connect(first.address, deadline=60) as client:
         model = client.create_model("m", ONE)
-        shard, known = model.shards()[0], client.cluster_map()
-        (leader,) = [one.address for one in known.servers if one.id == known.shards[shard].leader]
-        (failing,) = [one for one in servers if one.address == leader]
+        shard = model.shards()[0]
+        (failing,) = [one for one in servers if one.address == leader_of(client, shard)]
 
         with failing_flushes(failing):
             for _ in range(3 * ENTRIES + 200):
@@ -94,6 +99,62 @@ def test_a_leader_gives_way_and_takes_no_more_entries_until_it_can_flush(start: 
         first.command("status", "--wait")
         until(lambda: len(set(applied(first, shard))) == 1)
         assert client.pull(model)["w"] == 3 * ENTRIES + 201
+
+
+def follower_among(client: tensorhold.Client, servers: list[Server], shard: int) -> Server:
+    return next(one for one in reversed(servers) if one.address != leader_of(client, shard))
+
+
+def test_a_follower_whose_reads_hang_takes_no_more_entries(start: Start) -> None:
+    first = start(f"--shards={SHARDS}")
+    servers = [first, start("--join", first.address), start("--join", first.address)]
+    first.command("status", "--wait")
+    with tensorhold.connect(first.address, deadline=60) as client:
+        rare = np.full(1, 1234.567, np.float32)
+        model = client.create_model("m", {"w": rare})
+        shard = model.shards()[0]
+        first.command("status", "--checksums")  # flushes
+        slow = follower_among(client, servers, shard)
+        files = shard_of(slow, shard).glob("db/*.sst")
+        (file,) = [one for one in files if rare.tobytes() in one.read_bytes()]
+        restart_on_bad_disk(slow, BAD_FILE=file, BAD_OFFSET=0, BAD_WHILE=slow.folder / "hangs")
+        first.command("status", "--wait")
+        (slow.folder / "hangs").touch()
+        for _ in range(3 * ENTRIES + 800):
+            client.push(model, ONE, "add")
+        opened = slow.folder.glob("data/raft/*/current/log_inprogress_*")
+        assert 2 * ENTRIES < max(int(one.name.split("_")[-1]) for one in opened) < 3 * ENTRIES + 100
+        (slow.folder / "hangs").unlink()
+        first.command("status", "--wait")
+        until(lambda: len(set(applied(first, shard))) == 1)
+
+
+def test_a_follower_replays_more_than_its_heap_holds(start: Start) -> None:
+    flags = "--raft.payloads=inside", "--raft.flush-log-bytes=1GiB"
+    first = start("--shards=1", *flags)
+    servers = [first, *(start("--join", first.address, *flags) for _ in range(2))]
+    first.command("status", "--wait")
+    with tensorhold.connect(first.address, deadline=60) as client:
+        values = {"w": np.ones(1 << 16, np.float32)}
+        model = client.create_model("m", values)
+        for _ in range(400):
+            client.push(model, values, "add")
+        until(lambda: len(set(applied(first, 0))) == 1)
+        follower = follower_among(client, servers, 0)
+        follower.kill()
+        follower.start()
+        first.command("status", "--wait")
+        first.command("status", "--checksums")
+
+
+def test_the_open_segments_of_all_shards_fit_the_heap(start: Start) -> None:
+    server = start(f"--shards={SHARDS}", "--raft.payloads=inside")
+    with tensorhold.connect(server.address, deadline=20) as client:
+        values = {f"w{one}": np.ones(1 << 14, np.float32) for one in range(4 * SHARDS)}
+        model = client.create_model("m", values)
+        for _ in range(30):
+            client.push(model, values, "add")
+        assert (client.pull(model)["w0"] == 31).all()
 
 
 def test_a_missing_file_is_recognised_on_a_german_host(

@@ -110,9 +110,17 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
       throws IOException {
     this.clusterId = clusterId;
     this.me = me;
+    long heapBytes = Runtime.getRuntime().maxMemory();
     this.raft =
         new RaftNode(
-            settings, me.getId(), raftListen, files, this::machineOf, this::isOfCluster, tls);
+            settings,
+            me.getId(),
+            raftListen,
+            files,
+            LogHeap.segmentBytes(heapBytes, shardCount),
+            this::machineOf,
+            this::isOfCluster,
+            tls);
     this.catalog =
         new CatalogReplica(raft, RaftGroups.catalogId(clusterId), me.getId(), catalogMemory);
     this.catalogCache = new CatalogCache(catalog);
@@ -134,7 +142,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
             diskFull);
     this.memory =
         new MemoryBudget(memoryBudget - memoryBudget / HELD_SHARE, shardCount, this::memoryUsage);
-    LogHeap heap = new LogHeap(Runtime.getRuntime().maxMemory(), memory::shards);
+    LogHeap heap = new LogHeap(heapBytes, memory::shards);
     ShardResources resources =
         new ShardResources(
             rocks,

@@ -14,6 +14,7 @@ import io.tensorhold.server.raft.ratis.PauseMonitor;
 import io.tensorhold.server.raft.ratis.ReadConfirmation;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor.Misaddressed;
+import io.tensorhold.server.raft.ratis.ReplayEviction;
 import io.tensorhold.server.raft.ratis.SegmentMarking;
 import io.tensorhold.server.raft.ratis.TermRecovery;
 import io.tensorhold.server.raft.ratis.UnknownCandidates;
@@ -99,11 +100,12 @@ final class RaftNode implements AutoCloseable {
       String serverId,
       InetSocketAddress listen,
       DataFiles files,
+      long segmentHeap,
       StateMachine.Registry machines,
       Predicate<RaftGroupId> ofCluster,
       @Nullable TlsIdentity tls) {
     self = RaftPeerId.valueOf(serverId);
-    this.properties = settings.properties(files, listen);
+    this.properties = settings.properties(files, listen, segmentHeap);
     this.noLeader = settings.noLeader();
     this.purger = new LogPurger(() -> server, settings.keepEntries());
     this.machines = machines;
@@ -113,6 +115,7 @@ final class RaftNode implements AutoCloseable {
     SegmentMarking.correct();
     ReadConfirmation.correct();
     UnknownCandidates.correct();
+    ReplayEviction.correct(); // last
     recipients = new RecipientInterceptor(self, () -> server, ofCluster);
     detector = new LeaderFailureDetector(self, () -> server);
     List<GrpcServices.Customizer> parts =

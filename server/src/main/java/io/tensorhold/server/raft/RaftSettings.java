@@ -62,7 +62,13 @@ public record RaftSettings(
           true);
 
   /** Segments of Ratis's log: one has the references to about 64 MiB of external payloads. */
-  private static final SizeInBytes SEGMENT = SizeInBytes.valueOf("256KB");
+  private static final long SEGMENT_BYTES = 256 << 10;
+
+  /** Each segment costs some fsyncs: one of these has the references to 8 MiB. */
+  private static final long LEAST_SEGMENT_BYTES = 32 << 10;
+
+  /** Heap for a byte of a segment of short entries: as objects, and with the segment before. */
+  private static final int HEAP_PER_SEGMENT_BYTE = 16;
 
   /**
    * Length and checksum of a record in the log. Ratis counts them when it reads an entry, and not
@@ -131,8 +137,19 @@ public record RaftSettings(
     }
   }
 
-  RaftProperties properties(DataFiles files, InetSocketAddress listen) {
+  /**
+   * The same for Ratis.
+   *
+   * @param segmentHeap what the cached segments of one group may take; the open one always is
+   */
+  RaftProperties properties(DataFiles files, InetSocketAddress listen, long segmentHeap) {
     final SizeInBytes entry = SizeInBytes.valueOf(Limits.ENTRY_BYTES + (1L << 20));
+    final SizeInBytes segment =
+        SizeInBytes.valueOf(
+            externalPayloads
+                ? Math.clamp(
+                    segmentHeap / HEAP_PER_SEGMENT_BYTE, LEAST_SEGMENT_BYTES, SEGMENT_BYTES)
+                : Math.clamp(segmentHeap, SEGMENT_BYTES, entry.getSize()));
     RaftProperties p = new RaftProperties();
     RaftConfigKeys.Rpc.setType(p, new GrpcReplication());
     RaftServerConfigKeys.setCloseThreshold(p, CLOSING_PAUSE);
@@ -151,9 +168,9 @@ public record RaftSettings(
     // A follower that wakes up later than this does not stand for election, and sleeps again.
     RaftServerConfigKeys.setSleepDeviationThreshold(p, time(electionTimeoutMin));
     RaftServerConfigKeys.LeaderElection.setMemberMajorityAdd(p, true);
-    RaftServerConfigKeys.Log.setSegmentSizeMax(p, externalPayloads ? SEGMENT : entry);
+    RaftServerConfigKeys.Log.setSegmentSizeMax(p, segment);
     RaftServerConfigKeys.Log.setPreallocatedSize(
-        p, externalPayloads ? SEGMENT : SizeInBytes.valueOf("1MB"));
+        p, externalPayloads ? segment : SizeInBytes.valueOf("1MB"));
     // Without it Ratis truncates at offsets that count the payloads, which its files do not hold.
     RaftServerConfigKeys.Log.StateMachineData.setCachingEnabled(p, true);
     // Both fsyncs at once, that of the payload and that of its entry; with its unsafe flush Ratis
@@ -165,7 +182,7 @@ public record RaftSettings(
     RaftServerConfigKeys.Log.setWriteBufferSize(p, SizeInBytes.valueOf(entry.getSize() + 64));
     // A cached segment of short entries takes a MiB of the heap, in each group.
     RaftServerConfigKeys.Log.setSegmentCacheNumMax(p, 1);
-    RaftServerConfigKeys.Log.setSegmentCacheSizeMax(p, entry);
+    RaftServerConfigKeys.Log.setSegmentCacheSizeMax(p, externalPayloads ? entry : segment);
     RaftServerConfigKeys.Log.setQueueByteLimit(p, SizeInBytes.valueOf("64MB"));
     RaftServerConfigKeys.Log.setPurgeUptoSnapshotIndex(p, true);
     RaftServerConfigKeys.Log.setPurgeGap(p, 8);

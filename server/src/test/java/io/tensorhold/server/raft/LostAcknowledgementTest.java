@@ -76,7 +76,14 @@ class LostAcknowledgementTest {
   private RaftNode leader(InetSocketAddress address) {
     DataFiles files = new DataFiles(directory.resolve("first"));
     return new RaftNode(
-        LocalNodes.SETTINGS, "first", address, files, _ -> new BaseStateMachine(), _ -> true, null);
+        LocalNodes.SETTINGS,
+        "first",
+        address,
+        files,
+        Long.MAX_VALUE,
+        _ -> new BaseStateMachine(),
+        _ -> true,
+        null);
   }
 
   private RaftServer joiner(InetSocketAddress address, long entry) throws IOException {
@@ -86,7 +93,7 @@ class LostAcknowledgementTest {
     DataFiles files = new DataFiles(directory.resolve("second"));
     return RaftServer.newBuilder()
         .setServerId(RaftPeerId.valueOf("second"))
-        .setProperties(LocalNodes.SETTINGS.properties(files, address))
+        .setProperties(LocalNodes.SETTINGS.properties(files, address, Long.MAX_VALUE))
         .setParameters(parameters)
         .setStateMachineRegistry(_ -> new BaseStateMachine())
         .build();

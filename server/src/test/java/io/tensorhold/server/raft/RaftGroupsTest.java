@@ -55,6 +55,7 @@ class RaftGroupsTest {
             id,
             new InetSocketAddress(InetAddress.getLoopbackAddress(), port),
             new DataFiles(directory.resolve(id)),
+            Long.MAX_VALUE,
             group -> machine,
             group -> true,
             null);

@@ -37,7 +37,9 @@ class RaftSettingsTest {
             Duration.ofSeconds(1),
             true)
         .properties(
-            new DataFiles(Path.of("data")), InetSocketAddress.createUnresolved("localhost", 1));
+            new DataFiles(Path.of("data")),
+            InetSocketAddress.createUnresolved("localhost", 1),
+            Long.MAX_VALUE);
   }
 
   /** Otherwise a follower whose database is ahead of its log gets heartbeats only, for ever. */

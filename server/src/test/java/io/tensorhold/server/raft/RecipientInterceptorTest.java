@@ -101,6 +101,7 @@ class RecipientInterceptorTest {
             "self",
             new InetSocketAddress(InetAddress.getLoopbackAddress(), port),
             new DataFiles(directory),
+            Long.MAX_VALUE,
             group -> new SlowMachine(),
             GROUP::equals,
             null);

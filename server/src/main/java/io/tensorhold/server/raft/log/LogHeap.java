@@ -32,6 +32,14 @@ public final class LogHeap {
     this.shards = shards;
   }
 
+  /**
+   * What the segments that Ratis caches may take for each shard, of two further eighths. Their size
+   * is fixed at the start, so all shards of the cluster count.
+   */
+  public static long segmentBytes(long heapBytes, int shardCount) {
+    return 2 * (heapBytes / SHARE) / Math.max(1, shardCount);
+  }
+
   /** Entries that the log of one shard may have. */
   public long entries() {
     return share / ENTRY_BYTES / shards.getAsInt();

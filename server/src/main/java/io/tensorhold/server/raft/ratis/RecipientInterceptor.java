@@ -121,7 +121,7 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
           fault = "server " + self + " has restarted its replica of this group";
         }
         if (fault == null && message instanceof AppendEntriesRequestProto some && isFull(some)) {
-          fault = "server " + self + " can't flush its replica of this group, and its log is full";
+          fault = "server " + self + " can't flush or apply its log of this group, which is full";
         }
         if (fault == null && message instanceof RequestVoteRequestProto vote && isBlank(vote)) {
           fault = "server " + self + " has left this group, and has no copy of it again yet";

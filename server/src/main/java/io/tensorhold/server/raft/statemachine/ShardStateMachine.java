@@ -609,11 +609,14 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   }
 
   /**
-   * Whether a follower takes no further entries for that reason. Its limit is above the leader's,
-   * so that deletions and elections go on if all replicas have the fault.
+   * Whether a follower takes no further entries for that reason, or since it applies them too
+   * slowly. Its limit is above the leader's, so that deletions and elections go on if all replicas
+   * have the fault. Entries that are not committed don't make it slow: that may take another one.
    */
   public boolean refusesEntries(RaftServer.Division member) {
-    return flushes.isBehind(HANGING)
+    long unapplied =
+        member.getRaftLog().getLastCommittedIndex() - member.getInfo().getLastAppliedIndex();
+    return (flushes.isBehind(HANGING) || unapplied > heap.entries())
         && hasUnflushed(member.getRaftLog().getLastEntryTermIndex(), 3 * heap.entries());
   }
 
