@@ -285,3 +285,16 @@ def test_a_state_is_loaded_through_lightnings_wrapper(net, worker):
     optimizer.param_groups[0]["lr"] = 0.1
     wrapper(optimizer).load_state_dict(state)
     assert optimizer.param_groups[0]["lr"] == 0.5
+
+
+def test_what_a_hook_makes_of_a_state_dict_is_not_the_stores(client, name, net):
+    create_from_module(client, name, net, optimizer=torch.optim.Adam(net.parameters()))
+    with client.join(name) as joined:
+        optimizer = RemoteOptimizer(net, joined)
+        backward(net)
+        optimizer.step()
+        with optimizer.register_state_dict_post_hook(lambda _, state: {"inner": state}):
+            assert optimizer.state_dict()["inner"]["state"][0]["exp_avg"].any()
+        with optimizer.register_state_dict_post_hook(lambda _, state: state | {"state": {}}):
+            optimizer.load_state_dict(optimizer.state_dict())
+        assert not any(one["exp_avg"].any() for one in optimizer.state_dict()["state"].values())

@@ -319,6 +319,25 @@ def test_several_ranks_take_scaled_gradients_of_float16(client, name):
     assert (net[0].item(), scaler.get_scale()) == (-1, 2)
 
 
+@pytest.mark.parametrize("diloco", [False, True])
+def test_one_rank_takes_scaled_gradients_of_float16(client, name, diloco):
+    net = torch.nn.ParameterList([torch.zeros(1, dtype=torch.float16)])
+    create_from_module(client, name, net, optimizer=PLAIN, consistency="bsp", workers=1)
+    with client.join(name, 0, 1) as worker:
+        optimizer = (
+            DiLoCo(net, torch.optim.SGD(net.parameters(), 1, fused=True), worker, 1)
+            if diloco
+            else RemoteOptimizer(net, worker)
+        )
+        scaler = torch.amp.GradScaler("cpu", init_scale=4)
+        for factor in torch.inf, 1.0:
+            optimizer.zero_grad()
+            scaler.scale(net[0].float().sum() * factor).backward()
+            scaler.step(optimizer)
+            scaler.update()
+    assert (net[0].item(), scaler.get_scale()) == (-1, 2)
+
+
 @pytest.mark.parametrize("overflows", ["tensor", "rows"])
 def test_a_diloco_leaves_out_the_whole_step_under_accelerates_scaler(client, name, overflows):
     net = torch.nn.ParameterList([torch.zeros(1)])

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import dis
 import sys
+import threading
 import traceback
 from types import FrameType
 
-from tensorhold._loop import _bootstrap_frame, is_crash
+from tensorhold._loop import _bootstrap_frame, _uncaught, is_crash
 
 _JUMPS = frozenset(dis.hasjrel + dis.hasjabs)
 _RAISING = ("RERAISE", "RAISE_VARARGS")
@@ -25,6 +26,11 @@ def unwinding() -> bool:
     if trace is None or not is_crash(raised):
         return False
     return not _is_of_parent(trace.tb_frame) and _raises(trace.tb_frame)
+
+
+def exits_by_crash() -> bool:
+    """Whether the caller is an exit handler of a program that an exception has ended."""
+    return threading.current_thread() is threading.main_thread() and is_crash(_uncaught())
 
 
 def _is_of_parent(frame: FrameType) -> bool:

@@ -24,7 +24,7 @@ from tensorhold._session import SessionCore, nonce, operation_of, process_mark, 
 from tensorhold._steps import REFUSED_FOR_ALL, StepCore, StepRecord
 from tensorhold._tenure import Tenure
 from tensorhold._two_phase import is_two_phase
-from tensorhold._unwinding import unwinding
+from tensorhold._unwinding import exits_by_crash, unwinding
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
     DamagedError,
@@ -85,7 +85,7 @@ class WorkerCore:
         self.before_leaving: Callable[[], Awaitable[None]] | None = None
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
         self._on_close: Callable[[], None] = lambda: None
-        self._has_finished = self._unwinds = False
+        self._has_finished = self._unwinds = self._after_crash = False
         self._closes_with: dict[WorkerCore, asyncio.Task[None]] = {}
         """Workers that are being closed, whose last steps may wait until this one has left."""
         self._fate: Fate | None = None
@@ -552,6 +552,8 @@ class WorkerCore:
         if self.closed:
             return
         self._note_unwinding()
+        if self._after_crash:
+            finished, crashed = False, True
         self.closed = True
         LoopThread.to_close.pop(self, None)
         self._on_close()
@@ -563,7 +565,8 @@ class WorkerCore:
         await self._end_deferred(wait=self._has_finished)  # else the others may go on waiting
 
     def _note_unwinding(self) -> None:
-        """Has it leave as a missing rank if the caller closes it in the `finally` of a crash."""
+        """Notes whether the caller closes it in the `finally` of a crash, or in an exit handler."""
+        self._after_crash = self._after_crash or exits_by_crash()
         self._unwinds = self._unwinds or unwinding()
 
     async def _end_deferred(self, wait: bool) -> None:
@@ -583,6 +586,8 @@ class WorkerCore:
             elif self.edits is not None and self.edits.diloco is not None:
                 self.edits.diloco.log_dropped()
                 crashed = crashed or self.edits.diloco.have_unsent()  # buffers go with those steps
+            if leave and not crashed and (self._unwinds or not finished):
+                self._log_stored("a worker that has not finished is closed")
             if leave and send_local_state and (not crashed or await self.edits.survive_crash()):
                 await send_local_state()
         except ConnectionError:
@@ -605,14 +610,18 @@ class WorkerCore:
     async def _close_at_exit(self, finished: bool) -> None:
         fate = self._fate
         crashed = not finished or bool(fate and fate.crashed)
-        if not crashed and fate and fate.unknown and self.edits and (names := self.edits.changes()):
-            logger.warning(
-                'a task of a pool has left a worker of "%s" open: what it has set in %s is stored, '
-                "also if it has failed; use the worker in a with block",
-                self.model.name,
-                ", ".join(list(names)[:5]),
-            )
+        if not crashed and fate and fate.unknown:
+            self._log_stored("a task of a pool has left a worker open")
         await self.close(finished=finished, patient=False, crashed=crashed)
+
+    def _log_stored(self, why: str) -> None:
+        """Tells of edits that are stored although the program may have been interrupted."""
+        if self.edits and (names := self.edits.changes()):
+            logger.warning(
+                '%s: "%s" gets what was set in %s, be it an average for validation. A with block '
+                "that an exception passes through drops that",
+                why, self.model.name, ", ".join(list(names)[:5]),
+            )  # fmt: skip
 
     async def _end(self, leave: bool, finished: bool, patient: bool) -> None:
         await self._tenure.end(quietly=not leave)

@@ -20,6 +20,7 @@ from tensorhold.torch._conversion import (
     to_numpy,
     torch_dtype,
 )
+from tensorhold.torch._holders import holders_of_process
 from tensorhold.torch._loading import (
     load_copies,
     observer_buffers,
@@ -32,6 +33,9 @@ class Destination:
     """Tensors that take a model's values: of each parameter one for every name that it has.
 
     A tensor with several names takes the values of the last, as in `load_state_dict`.
+
+    In a process that trains, no tensor is pulled into: after a failure it would have a part of the
+    values, which a worker would send as the program's edit.
 
     Args:
         into: a module or state dict; None: new tensors.
@@ -79,6 +83,8 @@ class Destination:
                         f"{key}: value={list(one.shape)} of the target, "
                         f"{list(model[key].shape)} of the model",
                     )
+        apart = apart or are_writes_watched()
+        trains = bool(holders_of_process())
         for key in model:
             targets = self._targets(key)
             for one in targets:
@@ -86,9 +92,8 @@ class Destination:
                     one.materialize(model[key].shape)
             if targets or self._given is None:
                 first_of = next(iter(self._written(key)), None)
-                if (apart or are_writes_watched()) and first_of is not None:
-                    first_of = torch.empty_like(first_of, device="cpu")
-                self._made[key], self.arrays[key] = _place(model[key], first_of, dtype)
+                staged = apart or (trains and first_of is not None and not first_of.is_inference())
+                self._made[key], self.arrays[key] = _place(model[key], first_of, dtype, staged)
 
     def _targets(self, key: str) -> list[torch.Tensor]:
         given = self._given or {}
@@ -146,7 +151,7 @@ class Destination:
 
 
 def _place(
-    parameter: Parameter, target: torch.Tensor | None, dtype: torch.dtype | None
+    parameter: Parameter, target: torch.Tensor | None, dtype: torch.dtype | None, apart: bool
 ) -> tuple[torch.Tensor, Array]:
     """A tensor that can be pulled into, the target itself if it can, and its memory."""
     allowed = [torch.float32, torch.float16, torch.bfloat16]
@@ -164,7 +169,8 @@ def _place(
     )
     if direct:
         assert target is not None
-        return target, to_numpy(parameter.name, target)
+        own = torch.empty(target.shape, dtype=target.dtype, device="cpu") if apart else target
+        return own, to_numpy(parameter.name, own)
     wanted = torch_dtype(parameter)
     if dtype in allowed:
         wanted = dtype

@@ -15,6 +15,7 @@ from tensorhold.torch._scaling import (
     drop_rows_on_overflow,
     has_waiting_ranks,
     share_overflow_of_rows,
+    unscale,
 )
 from tensorhold.worker import Worker
 
@@ -80,7 +81,6 @@ def is_always_stepped(
     dense = any(one.grad is not None for group in outer.param_groups for one in group["params"])
     rows_alone = bool(worker.model.tables) and not dense  # a scaler would refuse it
     always = has_waiting_ranks(worker) or rows_alone
-    if always and states[id(outer)]["stage"] is OptState.READY:
-        scaler.unscale_(outer)
+    unscale(scaler, outer, only_half=not always)
     drop_rows_on_overflow(scaler, outer, worker)
     return always

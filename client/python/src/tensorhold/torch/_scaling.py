@@ -251,15 +251,22 @@ def has_waiting_ranks(worker: Worker) -> bool:
     return worker.model.consistency in ("bsp", "ssp") and worker.model.spec.workers > 1
 
 
-def _unscale(scaler: torch.amp.GradScaler, optimizer: Any) -> None:
-    """As the scaler's `unscale_`, but also for gradients of float16, as with fused optimizers."""
+def unscale(scaler: torch.amp.GradScaler, optimizer: Any, *, only_half: bool) -> None:
+    """As the scaler's `unscale_`, but also for gradients of float16, as with fused optimizers.
+
+    Args:
+        only_half: the scaler is about to unscale them itself, unless it would refuse to.
+    """
+    state = scaler._per_optimizer_states[id(optimizer)]
+    if state["stage"] is not OptState.READY:
+        return
     tensors = (one for group in optimizer.param_groups for one in group["params"])
     if scaler._scale is None or all(one.dtype != torch.float16 for one in tensors):
-        scaler.unscale_(optimizer)
+        if not only_half:
+            scaler.unscale_(optimizer)
         return
     inverse = scaler._scale.double().reciprocal().float()
     found = scaler._unscale_grads_(optimizer, inverse, torch.zeros_like(inverse), True)
-    state = scaler._per_optimizer_states[id(optimizer)]
     state.update(stage=OptState.UNSCALED, found_inf_per_device=found)
 
 
@@ -273,9 +280,8 @@ def leaves_step_to(optimizer: Any, scaler: torch.amp.GradScaler, worker: Worker)
     """
     share_overflow_of_rows(scaler, optimizer, worker)
     state = scaler._per_optimizer_states[id(optimizer)]
+    unscale(scaler, optimizer, only_half=not has_waiting_ranks(worker))
     if has_waiting_ranks(worker):
-        if state["stage"] is OptState.READY:
-            _unscale(scaler, optimizer)
         return True
     drop_rows_on_overflow(scaler, optimizer, worker)
     if any(state["found_inf_per_device"].values()):

@@ -499,18 +499,22 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     def state_dict(self) -> dict[str, Any]:
         """As torch.optim's optimizer of the model's kind has it, with the state in the store."""
+
+        def note_read(_: object, state: dict[str, Any]) -> None:
+            if self._optimizer_state_dict_pre_hooks:  # they may have changed `self.state`
+                self._exchange.edits.send_states()
+            self._loader.note_read(state, self.param_groups)
+
         self._follow_groups()
         with self.worker._turn():
             self._store_edited()
             self._stored_state.forget()  # an ASP model's steps are also those of others
             try:
-                state = super().state_dict()
-                if self._optimizer_state_dict_pre_hooks:  # they may have changed `self.state`
-                    self._exchange.edits.send_states()
+                # First: what the program's hooks make of the state is not the store's.
+                with self.register_state_dict_post_hook(note_read, prepend=True):
+                    return super().state_dict()
             finally:
                 self._stored_state.forget()
-            self._loader.note_read(state, self.param_groups)
-        return state
 
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         """Goes on from a state of this class, or of torch.optim's optimizer of the model's kind.

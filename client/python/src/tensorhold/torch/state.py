@@ -341,13 +341,23 @@ def pull_state_dict(
         before_pull(client, present, own, version=version is not None)
     for some in in_portions(values.arrays, f"from {known.name}", progress):
         client.pull(known, some, codec=codec, out=values.arrays, version=version)
-    values.fill(values.arrays)
-    if isinstance(into, torch.nn.Module):
-        note_filled(present, into, values.arrays)
-    for filled in own.copy, values.load:  # what loading code changes is the program's edit
-        tensors = filled()
+
+    def tell(tensors: list[torch.Tensor]) -> None:
         if version is None:
             tell_pulled(client.core.cluster, known, tensors)
+
+    def fill() -> None:
+        values.fill(values.arrays)
+        if isinstance(into, torch.nn.Module):
+            note_filled(present, into, values.arrays)
+        tell(own)
+
+    try:
+        fill()
+    except (KeyboardInterrupt, SystemExit):  # a part of the values would count as an edit
+        fill()
+        raise
+    tell(values.load())  # afterwards: what loading code changes is the program's edit
     return values.state_dict() | (_table_rows.pull(client, known, version) if rows else {})
 
 
