@@ -131,7 +131,8 @@ class ModelLoadersTest {
         CatalogCommand.Upgrade.newBuilder().setFormatLevel(FormatLevel.LATEST);
     var _ = catalog.append(CatalogCommand.newBuilder().setUpgrade(latest).build());
     long left = load(1);
-    var _ = create(CreateModelRequest.newBuilder().setResume(true));
+    assertThatThrownBy(() -> create(CreateModelRequest.newBuilder().setResume(true)))
+        .hasMessageContaining("is being loaded");
     assertThat(catalog.state().named("m").id()).as("while it is loaded").isEqualTo(left);
     seconds += 16;
     assertThat(create(CreateModelRequest.newBuilder())).isNotEqualTo(left);
