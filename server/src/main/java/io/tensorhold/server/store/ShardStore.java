@@ -15,6 +15,7 @@ import java.nio.file.Path;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BiConsumer;
 import java.util.function.BooleanSupplier;
@@ -57,6 +58,8 @@ public final class ShardStore implements AutoCloseable {
   private volatile boolean freed;
 
   private volatile boolean reclaiming;
+
+  private final AtomicInteger frees = new AtomicInteger();
 
   /** Locked during a flush, from its first file on; closing waits for it. */
   private final ReentrantLock flushing = new ReentrantLock();
@@ -414,6 +417,11 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
+  /** How often {@link #free} has begun to delete something. */
+  public int frees() {
+    return frees.get();
+  }
+
   /** As {@link #free}, but only logs a failure: the next call, or start, tries again. */
   public void freeIfPossible(IdRanges parameters) {
     flushing.lock();
@@ -442,6 +450,7 @@ public final class ShardStore implements AutoCloseable {
       deleted.forgetBlocks(parameters);
       List<KeyRange> stored = database.read(rocks -> KeyRange.stored(rocks, parameters));
       if (!stored.isEmpty()) {
+        frees.incrementAndGet();
         database.resume();
         database.write(
             rocks -> {

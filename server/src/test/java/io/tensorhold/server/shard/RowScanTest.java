@@ -12,8 +12,10 @@ import io.tensorhold.numerics.Schedule;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.OffHeap;
+import io.tensorhold.server.shard.command.Command.TakeRows;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
+import io.tensorhold.server.shard.command.ForkParent;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push.Operation;
@@ -235,5 +237,37 @@ class RowScanTest {
     List<Long> counted = new ArrayList<>();
     shard.state.rows().forEachOwn(TABLE, (key, _, _) -> counted.add(key));
     assertThat(counted).containsExactlyInAnyOrder(1L, 2L, 3L, 1L, 2L);
+  }
+
+  @Test
+  void scanOfAForkOutlastsTheFlushThatFreesItsDeletedBase() {
+    TableSettings settings = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 1);
+    var base = new ParameterRecord(1, DType.F32, Codec.F32, 0, 256, null, settings);
+    var parents = List.of(new ForkParent(1, 1, false));
+    var fork = new ParameterRecord(2, DType.F32, Codec.F32, 0, 256, null, settings, parents);
+    long[] keys = keys(0, 2000);
+    MemorySegment values = MemorySegment.ofArray(new float[keys.length]);
+    var assign = new RowPush(new Tag(2, 1, 1), Operation.ASSIGN, 1, Codec.F32, keys, values);
+    try (ReplayedShard own = new ReplayedShard(folder.resolve("b"), 64 << 20, rocks)) {
+      apply(own, EntryFormat.register(base));
+      apply(own, EntryFormat.step(null, assign));
+      apply(own, EntryFormat.version(VersionChange.seal(1, 1, 1)));
+      apply(own, EntryFormat.register(fork));
+      own.flush();
+      try (RowScan scan = own.state.rows().scan(fork, 0, Long.MIN_VALUE)) {
+        int seen = scan.next();
+        apply(own, EntryFormat.takeRows(new TakeRows(2, keys)));
+        apply(own, EntryFormat.take(2, 1, 0, 0));
+        apply(own, EntryFormat.drop(1, 1));
+        ShardFlush flush = own.state.beginFlush();
+        flush.run();
+        seen += scan.next();
+        own.state.endFlush(flush, true);
+        for (int page = scan.next(); page > 0; page = scan.next()) {
+          seen += page;
+        }
+        assertThat(seen).isEqualTo(keys.length);
+      }
+    }
   }
 }

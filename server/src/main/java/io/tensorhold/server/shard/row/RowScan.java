@@ -56,8 +56,8 @@ public final class RowScan implements AutoCloseable {
   /** The last key up to which all sources know their unflushed rows. */
   private long covered;
 
-  /** Flushes that had ended when the sources read what they have of the disk. */
-  private int flushesOfStored;
+  /** {@link #changesOfDisk} when the sources read what they have of it. */
+  private int changesOfStored;
 
   private boolean ended;
   private long sortedKeys;
@@ -140,10 +140,10 @@ public final class RowScan implements AutoCloseable {
   /** As {@link #next}, but visits no more than {@link #most} rows, and may skip them all. */
   public int nextPage() {
     while (!ended) {
-      int flushes = rows.caches.flushes();
-      if (flushes != flushesOfStored) {
+      int changes = changesOfDisk();
+      if (changes != changesOfStored) {
         sources.forEach(RowKeys::forgetStored);
-        flushesOfStored = flushes;
+        changesOfStored = changes;
       }
       // Parents first: the rows of a deleted one go only when the fork's copies are on disk.
       sources
@@ -153,7 +153,7 @@ public final class RowScan implements AutoCloseable {
       sources.getFirst().readStored(from, most);
       synchronized (rows.lock) {
         rows.lock.requireOpen();
-        if (flushes != rows.caches.flushes()) {
+        if (changes != changesOfDisk()) {
           continue;
         }
         if (since >= 0) {
@@ -177,6 +177,11 @@ public final class RowScan implements AutoCloseable {
       }
     }
     return 0;
+  }
+
+  /** A flush frees a deleted parent's rows before it ends, but after it has stored the fork's. */
+  private int changesOfDisk() {
+    return rows.caches.flushes() + rows.store.frees();
   }
 
   /**
