@@ -314,11 +314,19 @@ class SendWindowTest {
     }
     until("all memory to be taken", () -> memory.claimed() >= 12 * MIB);
     Reader reader = new Reader(client(), 20);
-    long given = 0;
-    while (reader.messages.get() == 0) { // each time one connection gives way, which is not its own
-      if (System.nanoTime() - given > TimeUnit.SECONDS.toNanos(2)) {
+    reader.call.request(Integer.MAX_VALUE);
+    int read = 0;
+    long since = System.nanoTime();
+    // Whenever it stands still, one connection gives way, which is not its own. It may do so again
+    // after its first message: the others take turns with it.
+    for (int passed = 0; passed < 30 && !reader.ended.isDone(); ) {
+      if (reader.messages.get() > read) {
+        read = reader.messages.get();
+        since = System.nanoTime();
+      } else if (System.nanoTime() - since > TimeUnit.SECONDS.toNanos(2)) {
         pass(Duration.ofSeconds(6));
-        given = System.nanoTime();
+        passed++;
+        since = System.nanoTime();
       }
       LockSupport.parkNanos(1_000_000);
     }
