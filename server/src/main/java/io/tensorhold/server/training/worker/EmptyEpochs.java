@@ -2,11 +2,17 @@ package io.tensorhold.server.training.worker;
 
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.catalog.RankRounds;
+import java.util.ArrayDeque;
+import java.util.ArrayList;
 import java.util.Collection;
+import java.util.Deque;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.OptionalInt;
+import java.util.function.Predicate;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -22,50 +28,98 @@ import org.jspecify.annotations.Nullable;
  * while the ranks of a job start.
  */
 final class EmptyEpochs {
-  /** So many closes of a process; the last was that of a session, and left it with some epochs. */
-  private record Closes(long process, int count, long session, int epochs) {}
-
-  /** The closes after one step of a model, by rank. */
-  private record AtStep(long step, Map<Integer, Closes> byRank) {}
+  /**
+   * So many closes of a process after one step. The last was that of a session, and left it with
+   * some epochs.
+   *
+   * @param rank that it had last, as far as is known
+   */
+  private record Closes(long process, int rank, long step, int count, long session, int epochs) {
+    Closes under(int other) {
+      return new Closes(process, other, step, count, session, epochs);
+    }
+  }
 
   /** By model, the latest last. */
-  private final LinkedHashMap<Long, AtStep> models = new LinkedHashMap<>();
+  private final LinkedHashMap<Long, List<Closes>> models = new LinkedHashMap<>();
 
-  private int ranks;
+  private int records;
 
   /**
    * Notes that a worker finishes without having made a step.
    *
+   * @param lockstep whether all ranks of its model have the same last step
    * @param job the ranks of its model that the catalog knows, with or without a worker
    * @return the epochs that its rank has ended then
    */
-  synchronized int close(RankRounds worker, long step, Collection<RankRounds> job) {
-    Map<Integer, Closes> closes = takeCloses(worker.model(), step);
-    for (RankRounds rank : job) { // another process has the rank now
-      closes.computeIfPresent(rank.rank(), (_, one) -> one.process == rank.process() ? one : null);
-    }
+  synchronized int close(
+      RankRounds worker, long step, boolean lockstep, Collection<RankRounds> job) {
+    List<Closes> displaced = new ArrayList<>();
+    Map<Integer, Closes> closes = byRank(take(worker.model()), job, displaced);
     Closes own = closes.get(worker.rank());
+    Predicate<Closes> outdated = one -> one.step != step;
+    if (own != null
+        ? outdated.test(own)
+        : lockstep && closes.values().stream().anyMatch(outdated)) {
+      closes.clear();
+      displaced.clear();
+      own = null;
+    }
     if (own == null || own.session != worker.session()) { // otherwise a retry
       int count = own == null ? 1 : own.count + 1;
-      own =
-          new Closes(worker.process(), count, worker.session(), epochs(worker, count, job, closes));
+      int epochs = epochs(worker, count, job, closes);
+      own = new Closes(worker.process(), worker.rank(), step, count, worker.session(), epochs);
       closes.put(worker.rank(), own);
     }
-    models.put(worker.model(), new AtStep(step, closes));
-    ranks += closes.size();
-    while (ranks > Limits.WORKER_SESSIONS) {
-      ranks -= models.pollFirstEntry().getValue().byRank.size();
+    List<Closes> kept = new ArrayList<>(closes.values());
+    displaced.stream()
+        .filter(one -> !lockstep || one.step == step)
+        .limit(Limits.WORKERS)
+        .forEach(kept::add);
+    models.put(worker.model(), kept);
+    records += kept.size();
+    while (records > Limits.WORKER_SESSIONS) {
+      records -= models.pollFirstEntry().getValue().size();
     }
     return own.epochs;
   }
 
-  private Map<Integer, Closes> takeCloses(long model, long step) {
-    AtStep former = models.remove(model);
-    if (former == null) {
-      return new HashMap<>();
+  /** Removes the closes of a model, as when a worker has finished an epoch with steps. */
+  synchronized void forget(long model) {
+    var _ = take(model);
+  }
+
+  private List<Closes> take(long model) {
+    List<Closes> former = Objects.requireNonNullElse(models.remove(model), List.of());
+    records -= former.size();
+    return former;
+  }
+
+  /**
+   * The closes by the ranks that their processes have now: those that name none exchange them.
+   *
+   * @param displaced takes those whose process has lost its rank to another, and has none yet
+   */
+  private static Map<Integer, Closes> byRank(
+      List<Closes> all, Collection<RankRounds> job, List<Closes> displaced) {
+    Map<Integer, Long> processes = new HashMap<>();
+    job.forEach(rank -> processes.put(rank.rank(), rank.process()));
+    Map<Integer, Closes> byRank = new HashMap<>();
+    Map<Long, Deque<Closes>> byProcess = new LinkedHashMap<>();
+    for (Closes one : all) {
+      boolean stays = processes.getOrDefault(one.rank, one.process) == one.process;
+      if (!stays || byRank.putIfAbsent(one.rank, one) != null) {
+        byProcess.computeIfAbsent(one.process, _ -> new ArrayDeque<>()).add(one);
+      }
     }
-    ranks -= former.byRank.size();
-    return former.step == step ? former.byRank : new HashMap<>();
+    for (RankRounds rank : job) {
+      Deque<Closes> moved = byProcess.get(rank.process());
+      if (moved != null && !moved.isEmpty()) {
+        byRank.computeIfAbsent(rank.rank(), now -> moved.remove().under(now));
+      }
+    }
+    byProcess.values().forEach(displaced::addAll);
+    return byRank;
   }
 
   private static int epochs(

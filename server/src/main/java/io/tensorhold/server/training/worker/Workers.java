@@ -1,5 +1,6 @@
 package io.tensorhold.server.training.worker;
 
+import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.HeartbeatResponse;
 import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinModelResponse;
@@ -361,6 +362,10 @@ public final class Workers implements Roster {
    */
   public CompletableFuture<?> end(long session, boolean finished, long lastStep) {
     EndSession.Builder end = EndSession.newBuilder().setFinished(finished).setLastStep(lastStep);
+    WorkerSession worker = catalog.state().worker(session);
+    if (finished && worker != null && !worker.getAlone()) {
+      emptyEpochs.forget(worker.getModelId());
+    }
     CompletableFuture<?> ended = endLive(session, end);
     return finished ? ended.thenCompose(_ -> finishLost(session, end)) : ended;
   }
@@ -371,7 +376,11 @@ public final class Workers implements Roster {
     List<RankRounds> job = catalog.state().ranksBeside(session);
     for (RankRounds rank : job) {
       if (rank.session() == session && rank.process() != 0) {
-        end.setRounds(emptyEpochs.close(rank, lastStep, job) - 1);
+        StoredModel model = catalog.state().byId(rank.model());
+        boolean lockstep =
+            model == null
+                || model.inspect(one -> one.getSpec().getConsistency() == Consistency.BSP);
+        end.setRounds(emptyEpochs.close(rank, lastStep, lockstep, job) - 1);
       }
     }
     return endLive(session, end).thenCompose(_ -> finishLost(session, end));

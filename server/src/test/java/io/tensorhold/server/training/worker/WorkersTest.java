@@ -23,7 +23,9 @@ import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Random;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -60,12 +62,17 @@ class WorkersTest {
   }
 
   private long create(String name) {
+    return create(name, Consistency.BSP);
+  }
+
+  private long create(String name, Consistency consistency) {
     CatalogCommand.Builder create = CatalogCommand.newBuilder();
     create
         .getCreateBuilder()
         .getSpecBuilder()
         .setName(name)
-        .setConsistency(Consistency.BSP)
+        .setConsistency(consistency)
+        .setStaleness(consistency == Consistency.SSP ? 2 : 0)
         .setWorkers(RANKS);
     return apply(create).getModel().getId();
   }
@@ -167,12 +174,13 @@ class WorkersTest {
     return apply(command).getJoined().getSession();
   }
 
-  /** As in a job that is resumed, or whose ranks first read the last step. */
-  @Test
-  void ranksThatPassTheSameEmptyEpochsAreLevelInAnyOrder() {
+  /** As in a job that is resumed, or whose ranks first read the last step; under SSP their own. */
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void ranksThatPassTheSameEmptyEpochsAreLevelInAnyOrder(boolean ssp) {
     for (int seed = 0; seed < 500; seed++) {
       Random random = new Random(seed);
-      model = create("m" + seed);
+      model = create("m" + seed, ssp ? Consistency.SSP : Consistency.BSP);
       long[] sessions = new long[RANKS];
       int[] movesLeft = new int[RANKS];
       Arrays.fill(movesLeft, 2 * random.nextInt(1, 5) + 1);
@@ -182,7 +190,7 @@ class WorkersTest {
           if (movesLeft[rank]-- % 2 == 1) {
             sessions[rank] = joinOwnProcess(rank);
           } else {
-            workers.finishWithoutSteps(sessions[rank], 7).join();
+            workers.finishWithoutSteps(sessions[rank], ssp ? 7 + rank : 7).join();
           }
           if (random.nextInt(8) == 0) {
             catalog.state().restore(catalog.state().snapshot());
@@ -203,6 +211,23 @@ class WorkersTest {
       assertThat(finished()).as("seed %d, between epochs", seed).isEmpty();
       end(first, true);
     }
+  }
+
+  /** Each letter is a process that names no rank: it joins, or closes if it has joined. */
+  @ParameterizedTest
+  @ValueSource(strings = {"aabab", "ababbacc", "aabbacc"})
+  void processesThatExchangeRanksAfterAnEmptyEpochAreLevel(String order) {
+    Map<Character, Long> open = new HashMap<>();
+    for (char process : order.toCharArray()) {
+      Long session = open.remove(process);
+      if (session == null) {
+        open.put(process, joinAnyRank(process).getSession());
+      } else {
+        workers.finishWithoutSteps(session, 7).join();
+      }
+    }
+    pass(2);
+    assertThat(finished()).isEmpty();
   }
 
   @Test
