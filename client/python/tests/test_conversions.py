@@ -117,6 +117,13 @@ def test_habits_of_numpy_and_torch_optim_are_taken_or_named(client, name):
     assert model.table("t").optimizer == "adagrad"
     with pytest.warns(UserWarning, match="masked values of w"):
         client.push(model, {"w": np.ma.array(np.ones(2, np.float32), mask=[0, 1])})
+    ones = np.ones((2, 1), np.float32)
+    with pytest.warns(UserWarning, match="masked rows of t"):
+        client.push_rows(model.table("t"), [1, 2], np.ma.array(ones, mask=[0, 1]))
+    with pytest.warns(UserWarning, match="masked keys of t"):
+        client.push_rows(model.table("t"), np.ma.array([1, 2], mask=[0, 1]), ones)
+    with pytest.warns(UserWarning, match="filled as a flat array"):
+        client.push_pull(model, {"w": ones[:, 0]}, out={"w": np.empty((2, 2), np.float32)})
     with pytest.raises(InvalidError, match="beta1 and beta2"):
         tensorhold.Optimizer("adam", {"betas": (0.9, 0.99)}).to_proto()
 

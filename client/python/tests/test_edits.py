@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import os
+import shelve
 import subprocess
 import sys
 
@@ -298,3 +299,10 @@ def test_what_a_hook_makes_of_a_state_dict_is_not_the_stores(client, name, net):
         with optimizer.register_state_dict_post_hook(lambda _, state: state | {"state": {}}):
             optimizer.load_state_dict(optimizer.state_dict())
         assert not any(one["exp_avg"].any() for one in optimizer.state_dict()["state"].values())
+
+
+def test_a_mapping_that_loads_its_tensors_anew_has_no_ties(client, name, tmp_path):
+    with shelve.open(str(tmp_path / "weights")) as state:
+        state.update({str(one): torch.full((64, 64), float(one)) for one in range(12)})
+        assert not push_state_dict(client, name, state).aliases
+    assert all((values == int(key)).all() for key, values in client.pull(name).items())

@@ -169,10 +169,15 @@ def whole_targets(
     return into, targets, copies
 
 
+def warn_if_masked(values: Any, what: str) -> None:
+    """Tells of an array with a mask, which NumPy's conversions drop."""
+    if hasattr(values, "recordmask") and np.any(values.mask):
+        warnings.warn(f"masked {what} are sent, too", stacklevel=1)
+
+
 def as_array(parameter: Parameter, values: Any) -> Array:
     """An array as it is; numbers, lists and tensors in a dtype that the parameter takes."""
-    if hasattr(values, "recordmask") and np.any(values.mask):
-        warnings.warn(f"masked values of {parameter.name} are sent, too", stacklevel=1)
+    warn_if_masked(values, f"values of {parameter.name}")
     if not isinstance(values, np.ndarray):
         given = values
         dtype = np.float32 if parameter.computable else parameter.numpy_dtype

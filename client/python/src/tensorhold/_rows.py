@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from tensorhold._arrays import memory
+from tensorhold._arrays import memory, warn_if_masked
 from tensorhold._calls import Call, Fill, crc32c, put_keys
 from tensorhold._cluster import Attempts, Cluster
 from tensorhold._layout import shards_of_rows
@@ -347,6 +347,8 @@ def checked_rows(table: Table, keys: object, values: Any) -> tuple[Keys, Values]
         InvalidError: KEYS_INVALID, DTYPE_INVALID, SHAPE_INVALID.
     """
     asked = table.checked_keys(keys)
+    warn_if_masked(keys, f"keys of {table.name}")
+    warn_if_masked(values, f"rows of {table.name}")
     try:
         given = np.asarray(values, np.float32 if isinstance(values, list | tuple) else None)
     except (TypeError, ValueError, RuntimeError) as failure:

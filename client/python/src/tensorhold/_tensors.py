@@ -89,6 +89,12 @@ def updated_arrays(
                 f"out of {name}: value={access} {list(into[name].shape)} "
                 f"allowed=writable {list(model[name].shape)}",
             )
+        if into[name].ndim > 1 and into[name].shape != model[name].shape:
+            warnings.warn(
+                f"out of {name} is filled as a flat array: value={list(into[name].shape)} "
+                f"expected={list(model[name].shape)}",
+                stacklevel=1,
+            )
     _warn_of_unfilled(model, into, out)
     return into
 

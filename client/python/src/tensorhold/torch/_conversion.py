@@ -122,7 +122,7 @@ def tied_names(state: Mapping[str, torch.Tensor]) -> dict[str, str]:
     """For every tensor that is another one too, the first name of that one."""
     first: dict[tuple[Any, ...], str] = {}
     tied = {}
-    for name, tensor in state.items():
+    for name, tensor in list(state.items()):  # all alive: the next one would get a freed address
         if isinstance(tensor, LAZY):
             continue
         if tensor.layout != torch.strided or tensor.numel() == 0 or tensor.is_meta:

@@ -253,6 +253,7 @@ def push_state_dict(
         except LookupError:
             if not create:
                 raise
+            state = dict(state.items())  # once: a mapping may load a tensor at each access
             _require_tensors(state)
             tied = tied_names(state)
             return _create(
