@@ -218,7 +218,8 @@ class WorkersTest {
   @ValueSource(strings = {"aabab", "ababbacc", "aabbacc"})
   void processesThatExchangeRanksAfterAnEmptyEpochAreLevel(String order) {
     Map<Character, Long> open = new HashMap<>();
-    for (char process : order.toCharArray()) {
+    for (int move = 0; move < order.length(); move++) {
+      char process = order.charAt(move);
       Long session = open.remove(process);
       if (session == null) {
         open.put(process, joinAnyRank(process).getSession());
