@@ -5,6 +5,8 @@ import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.SortedMap;
+import java.util.TreeMap;
 
 /** Groups of a model's parameters that have the same hyper-parameters, as messages have them. */
 public final class HyperGroups {
@@ -16,12 +18,19 @@ public final class HyperGroups {
    * @param hyper by the parameter's position in the model; parameters without any are left out
    */
   public static List<HyperGroup> of(List<Map<String, Double>> hyper) {
-    Map<Map<String, Double>, List<Integer>> positions = new LinkedHashMap<>();
+    SortedMap<Integer, Map<String, Double>> named = new TreeMap<>();
     for (int i = 0; i < hyper.size(); i++) {
       if (!hyper.get(i).isEmpty()) {
-        positions.computeIfAbsent(hyper.get(i), values -> new ArrayList<>()).add(i);
+        named.put(i, hyper.get(i));
       }
     }
+    return of(named);
+  }
+
+  /** The groups of some parameters, by position. An empty group has the model's values. */
+  public static List<HyperGroup> of(SortedMap<Integer, Map<String, Double>> hyper) {
+    Map<Map<String, Double>, List<Integer>> positions = new LinkedHashMap<>();
+    hyper.forEach((i, values) -> positions.computeIfAbsent(values, _ -> new ArrayList<>()).add(i));
     List<HyperGroup> groups = new ArrayList<>();
     positions.forEach(
         (values, members) ->

@@ -87,6 +87,24 @@ class HyperTest {
   }
 
   @Test
+  void anEmptyEntryKeepsTheValuesOfTheModel() {
+    TensorholdClient client = SharedServer.client();
+    Map<String, Map<String, Double>> empty = Map.of("", Map.of("lr", 0.5), "half", Map.of());
+    Map<String, Map<String, Double>> spelled =
+        Map.of("", Map.of("lr", 0.5), "half", Map.of("lr", 0.01));
+    for (String name : List.of("spelled", "empty in steps", "empty for good")) {
+      client.create(spec(name, "adam", Durability.LOGGED).build());
+    }
+    train(client, "spelled", _ -> spelled, _ -> {});
+    train(client, "empty in steps", _ -> empty, _ -> {});
+    client.setOptimizer("empty for good", empty);
+    train(client, "empty for good", _ -> Map.of(), _ -> {});
+    assertThat(TrainedModel.stored(client, "spelled"))
+        .isEqualTo(TrainedModel.stored(client, "empty in steps"))
+        .isEqualTo(TrainedModel.stored(client, "empty for good"));
+  }
+
+  @Test
   void ranksThatDisagreeAreAllRefusedAndMayTryAgain() {
     TensorholdClient client = SharedServer.client();
     client.create(spec("disagreeing", "adam", Durability.LOGGED).build());

@@ -3,9 +3,10 @@ package io.tensorhold.client;
 import io.tensorhold.proto.v1.HyperGroup;
 import io.tensorhold.wire.HyperGroups;
 import java.util.ArrayList;
-import java.util.Collections;
 import java.util.List;
 import java.util.Map;
+import java.util.SortedMap;
+import java.util.TreeMap;
 
 /** Hyper-parameters by the names of a model's tensors and tables, as messages have them. */
 final class NamedHyper {
@@ -19,15 +20,14 @@ final class NamedHyper {
    *     have different ones
    */
   static List<HyperGroup> groups(ModelHandle model, Map<String, Map<String, Double>> hyper) {
-    int count = model.model().getSpec().getParametersCount();
-    List<Map<String, Double>> byPosition = new ArrayList<>(Collections.nCopies(count, Map.of()));
+    SortedMap<Integer, Map<String, Double>> byPosition = new TreeMap<>();
     hyper.forEach(
         (name, values) -> {
           if (!name.isEmpty()) {
             long first = model.model().getSpec().getParameters(0).getId();
             int position = (int) (model.parameter(name).id() - first);
-            Map<String, Double> former = byPosition.set(position, values);
-            if (!former.isEmpty() && !former.equals(values)) {
+            Map<String, Double> former = byPosition.put(position, values);
+            if (former != null && !former.equals(values)) {
               throw new TensorholdException(
                   "OPTIMIZER_INVALID",
                   "two names of one tensor have different hyper-parameters: %s value=%s, and %s"
