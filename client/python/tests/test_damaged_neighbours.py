@@ -65,6 +65,30 @@ def test_a_damaged_row_of_another_version_loses_no_rows_of_a_fork(lone):
         assert (client.pull_rows(fork, keys) == 2).all()
 
 
+def test_a_step_that_is_refused_for_a_damaged_block_counts_once_when_it_is_repeated(lone):
+    kinds, sgd = ("asp", "ssp", "bsp"), tensorhold.Optimizer("sgd", {"lr": 1})
+    values = {"good": np.tile(100 * MIB, 4), "bad": 777 * MIB}
+    gradients = {name: np.ones_like(one) for name, one in values.items()}
+    with tensorhold.connect(lone.address, deadline=120) as client:
+        for kind in kinds:
+            bound = {"staleness": 1} if kind == "ssp" else {}
+            client.create_model(kind, values, optimizer=sgd, consistency=kind, workers=1, **bound)
+        files = flushed(lone)
+        lone.kill()
+        kept = values["bad"][:1024].tobytes()
+        for file in files:
+            file.write_bytes(file.read_bytes().replace(kept, bytes(len(kept))))
+        lone.start()
+        for kind in kinds:
+            with client.join(kind, 0) as worker:
+                with pytest.raises(tensorhold.DamagedError):
+                    worker.step(gradients)
+                client.push(kind, {"bad": values["bad"]})
+                assert (worker.step_and_pull(gradients)["good"] == 99).all()
+                assert worker.last_step == 1
+                assert (worker.step_and_pull(gradients)["good"] == 98).all()
+
+
 def test_an_unreadable_block_of_another_model_stops_no_flush(lone):
     values = {"w": np.tile(MIB, 8)}
     with tensorhold.connect(lone.address, deadline=60) as client:

@@ -21,8 +21,7 @@ def weights(value: float) -> dict[str, np.ndarray]:
     return {"w": np.full(3, value, np.float32)}
 
 
-def test_damaged_answer_is_asked_for_again_and_each_gradient_counts_once(client, name, monkeypatch):
-    model = client.create_model(name, weights(0), optimizer=SGD)
+def damage_next_answer(monkeypatch) -> None:
     fill_block = _push.fill_block
 
     def damaged_once(block, target, fill) -> None:
@@ -32,9 +31,29 @@ def test_damaged_answer_is_asked_for_again_and_each_gradient_counts_once(client,
         raise error("CHECKSUM", "a block arrived damaged")
 
     monkeypatch.setattr(_push, "fill_block", damaged_once)
+
+
+def test_damaged_answer_is_asked_for_again_and_each_gradient_counts_once(client, name, monkeypatch):
+    model = client.create_model(name, weights(0), optimizer=SGD)
+    damage_next_answer(monkeypatch)
     with client.join(model, lease=600) as worker:
         assert worker.step_and_pull(weights(-1))["w"].tolist() == [1, 1, 1]
         assert worker.step_and_pull(weights(-10))["w"].tolist() == [11, 11, 11]
+
+
+@pytest.mark.parametrize("shift", [0, 1, 2])
+@pytest.mark.parametrize("call", ["step_and_pull", "push_pull"])
+def test_answer_may_be_received_into_what_was_sent(client, name, monkeypatch, call, shift):
+    model = client.create_model(name, weights(100), optimizer=SGD)
+    memory = np.ones(5, np.float32)
+    sent, out = {"w": memory[1:4]}, {"w": memory[shift : shift + 3]}
+    damage_next_answer(monkeypatch)
+    if call == "push_pull":
+        client.push_pull(model, sent, "gradient", out=out)
+    else:
+        with client.join(model, lease=600) as worker:
+            worker.step_and_pull(sent, out=out)
+    assert out["w"].tolist() == client.pull(model)["w"].tolist() == [99, 99, 99]
 
 
 def test_step_waits_on_however_close_to_its_next_deadline_it_is_looked_at(monkeypatch):

@@ -19,6 +19,7 @@ from tensorhold._blocks import BlockPart, BlockPush, Message
 from tensorhold._hyper import Hyper, hyper_groups
 from tensorhold._loop import first_ended, in_thread, together, uninterrupted
 from tensorhold._model import Model, Table
+from tensorhold._overwritten import Overwritten
 from tensorhold._push import Push, Updated
 from tensorhold._push_check import check_rows, require_optimizer
 from tensorhold._rows import RowMessage, RowPush, row_messages, step_grid
@@ -176,6 +177,8 @@ class StepCore:
         self._announced: dict[int, int] | None = None
         """The same, as its first messages have told the shards."""
         self._told_partial = False
+        self._to_repeat = False
+        """Whether it was refused for a cause that the program can remove, and then repeats it."""
         self._used = False
         """Whether it was given anything, or was to be made."""
         self._clips = clips_alone(model)
@@ -200,6 +203,7 @@ class StepCore:
             places = {model[name].id: memory(array) for name, array in self._receivers.items()}
             self._header.pull_codec = codec  # type: ignore[assignment]
             self._updated = session.updated_into(model, places, codec)
+        self._overwritten = Overwritten(self._receivers.values())
 
     def skip(self) -> None:
         """Has a BSP step change nothing, whatever other ranks send; before anything is added."""
@@ -293,7 +297,8 @@ class StepCore:
         flat = {}
         for parameter in self._plan.buckets[bucket]:
             if (gradient := named.get(parameter.name)) is not None:
-                flat[parameter.id] = self._encoder.check(parameter, gradient)
+                values = self._encoder.check(parameter, gradient)
+                flat[parameter.id] = self._overwritten.apart(values)
             require_optimizer(parameter)
         return flat
 
@@ -452,7 +457,7 @@ class StepCore:
                 self._targets[name][...] = received
 
     async def _own_factors(self, messages: Sequence[Message]) -> data_pb2.StepFactors:
-        """Computed once: before a retry, updated values may have replaced some gradients."""
+        """Computed once: a retry is made with the same."""
         if not self._header.HasField("factors"):
             blocks = (block for message in messages for block in message.blocks)
             factors = partial(own_factors, self._model, blocks, self._rows)

@@ -27,6 +27,7 @@ from tensorhold._hyper import Hyper
 from tensorhold._implicit import Implicit, RowStreams
 from tensorhold._loop import is_crash
 from tensorhold._map import MAP_SECONDS
+from tensorhold._overwritten import Overwritten
 from tensorhold._rows import Keys, pull_rows, row_of
 from tensorhold._scan import RowScan, export
 from tensorhold._sharing import stored_bytes
@@ -365,6 +366,7 @@ class AsyncClient:
         parts = session.parts(known, values, {}, asked)
         into = updated_arrays(known, values, out or {})
         places = {known[name].id: memory_of(array) for name, array in into.items()}
+        parts = list(map(Overwritten(into.values() if out else ()).part_apart, parts))
         await before_push(self.cluster, known, values)
         await session.push(known, operation, parts, session.updated_into(known, places))
         await after_push(self.cluster, known, values, operation)

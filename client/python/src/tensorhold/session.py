@@ -252,7 +252,7 @@ class WorkerCore:
     async def _make_way(self) -> None:
         """Breaks off a step before the next one; logs it if `last_step` was behind until now."""
         known = self.last_step
-        await self.break_off()
+        await self.break_off(repeats=self._begun is not None and self._begun._to_repeat)
         if self.last_step > known:
             logger.warning(
                 "rank %d of %s: step %d was not finished here, but is made; the next gradients "
@@ -263,10 +263,14 @@ class WorkerCore:
                 self.last_step + 1,
             )
 
-    async def break_off(self) -> None:
+    async def break_off(self, repeats: bool = False) -> None:
         """Withdraws an unfinished step, so that the next can take its number.
 
         Every step begins with this, and counts as failed from here until it is made.
+
+        Args:
+            repeats: the next step takes its number even if the shards have all of it, as they do
+                when they refuse it for a damaged block.
         """
         self.failed, self._only_begun = True, False
         self._postponed = None
@@ -278,6 +282,8 @@ class WorkerCore:
             self.encoder._count(begun._applied_blocks())
             if begun.taken:
                 await self._join_again()
+            if repeats and begun.number == self.last_step:
+                self.last_step -= 1
             if begun.number <= self.last_step:
                 self.encoder.made()
             elif any(begun._applied_pushes()):
@@ -460,6 +466,7 @@ class WorkerCore:
             elif isinstance(failure, TensorholdError) and failure.reason in REFUSED_FOR_ALL:
                 await self._withdraw()  # before other ranks' next gradients complete the step
             elif isinstance(failure, LimitError | DamagedError):
+                step._to_repeat = step.number > self.last_step
                 step._log_if_partial(f"refused ({failure.reason})")
             raise
         replaced = step.number <= self.last_step
