@@ -150,9 +150,11 @@ def test_a_state_that_was_just_read_replaces_one_that_was_stored_since(client, n
         torch.testing.assert_close(optimizer.state_dict()["state"], saved["state"])
 
 
-def test_adam_with_decoupled_weight_decay_is_adamw(client, name):
+@pytest.mark.parametrize("everywhere", [True, False], ids=["all groups", "the group that decays"])
+def test_adam_with_decoupled_weight_decay_is_adamw(client, name, everywhere):
     def make(net: nn.Module) -> Adam:
-        return Adam(net[3].parameters(), lr=0.01, weight_decay=0.5, decoupled_weight_decay=True)
+        decays = {"params": [net[3].weight], "weight_decay": 0.5, "decoupled_weight_decay": True}
+        return Adam([decays, {"params": [net[3].bias]}], lr=0.01, decoupled_weight_decay=everywhere)
 
     ours, theirs = network(), network()
     train(theirs, make(theirs))

@@ -132,3 +132,33 @@ def test_an_outer_step_tells_of_layers_that_were_thawed_behind_it(client, name):
         train(net, momentum(net))  # which the DiLoCo does not know
         with pytest.warns(UserWarning, match="leaves out 0.weight"):
             outer.sync()
+
+
+@pytest.mark.parametrize("late", ["1.running_mean", "3.bias"], ids=["buffer", "frozen"])
+def test_a_resume_warns_if_the_store_replaces_only_what_is_not_trained(client, name, late):
+    net = network()
+    net[3].bias.requires_grad_(False)
+    create_from_module(client, name, net, optimizer=momentum(net), **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        train(net, optimizer)
+        saved = optimizer.state_dict()
+    resumed = network()
+    resumed[3].bias.requires_grad_(False)
+    resumed.load_state_dict(net.state_dict())
+    resumed.state_dict()[late].add_(1)  # the file has what the killed worker had not sent
+    with client.join(name, 0, 1) as worker, pytest.warns(UserWarning, match=f"{late}; 1 in all"):
+        RemoteOptimizer(resumed, worker).load_state_dict(saved)
+
+
+def test_a_wrapper_that_is_not_complete_yet_stops_no_optimizer(client, name):
+    class Wrapper(nn.Module):
+        def state_dict(self, **_: object) -> dict:
+            return {"epoch": self.epoch}
+
+    create_from_module(client, name, network(), optimizer=PLAIN, **BSP)
+    wrapper = Wrapper()
+    wrapper.net = net = network()
+    with client.join(name, 0, 1) as worker:
+        train(net, RemoteOptimizer(net, worker))
+    assert_stored(client, name, net)

@@ -218,14 +218,14 @@ class AsyncVersions:
     async def _log_if_replaced(self) -> None:
         self._named = await log_if_replaced(self._cluster, self.model, self._named)
 
-    async def diff(self, old: str, new: str) -> builtins.list[BlockChange]:
+    async def diff(self, old: Version | str, new: Version | str) -> builtins.list[BlockChange]:
         """The blocks that differ; see `Versions.diff`."""
         first_version, last_version = await self.get(old), await self.get(new)
         if first_version.model_id != last_version.model_id:
             raise error(
                 "REQUEST_INVALID",
-                f'"{old}" and "{new}" have tensors and files of their own, from a load or an '
-                "upload: compare them with tensorhold diff",
+                f'"{first_version.name}" and "{last_version.name}" have tensors and files of '
+                "their own, from a load or an upload: compare them with tensorhold diff",
             )
         if last_version.model_id != self.model.id:
             edition = await self.model_of(last_version)
@@ -507,7 +507,7 @@ class Versions:
         """
         return self._loop.iterate(self.core.watch(after, tag, latest=latest))
 
-    def diff(self, old: str, new: str) -> builtins.list[BlockChange]:
+    def diff(self, old: Version | str, new: Version | str) -> builtins.list[BlockChange]:
         """The blocks that differ between two versions; `tensorhold diff` also counts rows."""
         return self._loop.run(self.core.diff(old, new))
 

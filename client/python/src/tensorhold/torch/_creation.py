@@ -129,7 +129,9 @@ def optimizers(
                 f"optimizer: value={type(optimizer).__name__} of PyTorch allowed={allowed}; "
                 f"tensorhold.Optimizer has more",
             )
-        decoupled = (one.get("decoupled_weight_decay") for one in optimizer.param_groups)
+        every = optimizer.param_groups
+        decaying = [one for one in every if one.get("weight_decay")] or every
+        decoupled = (one.get("decoupled_weight_decay") for one in decaying)
         if kind == "adam" and all(decoupled):
             kind = "adamw"
         _warn_of_differences(optimizer)

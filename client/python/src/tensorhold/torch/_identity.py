@@ -193,7 +193,12 @@ def whole_module(
         if all(id(one) in known for one in wanted):
             own = [names.get(known[id(one)], known[id(one)]) for one in wanted]
             found = [_Holder(module, *one) for one in _places(own, wanted, model)]
-            has = {names.get(key, key) for key in held_by(module, model, names)}
+            try:
+                has = {names.get(key, key) for key in held_by(module, model, names)}
+            except Exception:
+                if module is given or module is made_of:
+                    raise
+                continue  # a wrapper that was only found, and may not be complete yet
             is_whole = set(model) <= has and any(not one.prefix for one in found)
             whole += [one for one in found if is_whole and not one.prefix]
             parts += found

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import traceback
 import warnings
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 import torch
@@ -35,10 +35,15 @@ class StateLoader:
         self._overwritten: dict[str, int] = {}
         """Until the first step: autograd's counters of tensors that took the model's values."""
 
-    def note_overwritten(self, names: Iterable[str]) -> None:
+    def note_overwritten(self, names: Collection[str]) -> None:
         """Notes which tensors took the model's values when the optimizer was made."""
-        tensors = self._exchange.tensors
-        self._overwritten = {name: tensors[name]._version for name in names if name in tensors}
+        held = self._held() if names else {}
+        self._overwritten = {name: _counter(held[name]) for name in names if name in held}
+
+    def _held(self) -> dict[str, torch.Tensor]:
+        """The trained tensors, with the buffers and frozen parameters."""
+        edits = self._exchange.edits
+        return {**(edits.buffers.held() if edits.buffers else {}), **edits.tensors}
 
     def note_read(self, state_dict: Mapping[str, Any], groups: Iterable[Group]) -> None:
         """Notes what `state_dict` gives, so that loading it at once stores nothing."""
@@ -84,17 +89,16 @@ class StateLoader:
 
     def _warn_of_overwritten(self) -> None:
         """Tells of a state that is loaded without the weights that were loaded for it before."""
-        tensors, counters = self._exchange.edits.tensors, self._overwritten
-        if (
-            counters
-            and self._worker.rank == 0
-            and all(tensors[name]._version == one for name, one in counters.items())
-        ):
+        if not self._overwritten or self._worker.rank != 0:
+            return
+        held, trained = self._held(), self._exchange.edits.tensors
+        names = [name for name in self._overwritten if name in trained] or [*self._overwritten]
+        if all(name in held and _counter(held[name]) == self._overwritten[name] for name in names):
             warnings.warn(
                 f"a state is loaded, and the module has the weights of model "
-                f'"{self._worker.model.name}": they replaced its own when the RemoteOptimizer was '
-                f"made. To go on from files, load the module's after that, or create the model of "
-                f"the loaded module",
+                f'"{self._worker.model.name}" ({", ".join(names[:5])}; {len(names)} in all): they '
+                f"replaced its own when the RemoteOptimizer was made. To go on from files, load "
+                f"the module's after that, or create the model of the loaded module",
                 stacklevel=1,
             )
 
@@ -139,6 +143,11 @@ class StateLoader:
         self._read = None
         self._stored_state.forget()
         self._exchange.edits.forget_states(of=self._exchange.tensors.keys())
+
+
+def _counter(tensor: torch.Tensor) -> int:
+    """Autograd's count of the changes in place; a tensor of inference mode has none."""
+    return 0 if tensor.is_inference() else tensor._version
 
 
 def _order(groups: Iterable[Group]) -> list[int]:
