@@ -70,6 +70,41 @@ def test_overwritten_blocks_do_not_keep_a_disk_full(start: Start) -> None:
         assert (client.pull(model)["w"] == 4).all()
 
 
+def test_small_pushes_to_many_blocks_stop_at_the_reserve(start: Start) -> None:
+    server = start("--disk.reserve=256MiB", mebibytes=400)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        model = client.create_model("m", {"w": [2400, ROW.size]}, optimizer="adam")
+        with pytest.raises(tensorhold.LimitError, match="DISK_FULL"):
+            client.push(model, {"w": np.ones(2400, "f4")}, "add", index={"w": np.s_[:, 0]})
+        client.delete_model("m")
+    until(lambda: free(server) > 300)
+    assert "No space left" not in (server.folder / "log").read_text()
+
+
+def test_checkpointed_pushes_are_refused_while_their_checkpoint_still_fits(start: Start) -> None:
+    server = start("--shards=1", "--memory.budget=1GiB", "--disk.reserve=128MiB", mebibytes=300)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        model = client.create_model("m", {"w": [400, ROW.size]}, durability="checkpointed")
+        taken = 0
+
+        def is_refused() -> bool:
+            nonlocal taken
+            row = min(taken, 99)  # 100 MiB, and twice that is more than the reserve leaves
+            try:
+                client.push(model, {"w": ROW}, index={"w": np.s_[row : row + 1, :]})
+            except tensorhold.LimitError:
+                return True
+            taken = row + 1
+            return False
+
+        until(is_refused)
+        assert taken > 40
+        client.checkpoint(model)
+        server.kill()
+        server.start()
+        assert (client.pull_slice(model["w"], np.s_[:taken, :]) == 1).all()
+
+
 def test_follower_whose_disk_has_filled_comes_back_after_a_deletion(start: Start) -> None:
     timeouts = ("--raft.election-timeout-min=1500", "--raft.election-timeout-max=3000")
     first = start("--shards=1", *timeouts)

@@ -56,6 +56,15 @@ public final class FullDisk {
     return survey.diskFull() || !fullVoters.isEmpty();
   }
 
+  /**
+   * Whether checkpoints go on while writes are refused: their pushes were acknowledged, and their
+   * space is counted as taken already.
+   */
+  public boolean takesCheckpoints() {
+    return fullVoters.isEmpty()
+        && node.checkpointBytes() + node.unwrittenBytes() <= flattenSpace.getAsLong();
+  }
+
   /** Whose disks make it refuse writes, as the start of a message. */
   public String cause() {
     Set<String> others = fullVoters;

@@ -163,6 +163,7 @@ public final class TensorholdServer implements AutoCloseable {
                   free.getAsLong()
                       - node.unwrittenBytes()
                       - Math.max(0, node.spaceForRewrite() - reserve.bytes()),
+              node::checkpointBytes,
               reserve.bytes());
       secret.follow(node.catalog().state());
       if (identity.founded()) {
@@ -186,7 +187,7 @@ public final class TensorholdServer implements AutoCloseable {
                 .formatted(me.getId(), clusterId));
       }
       node.awaitLeadingAlone();
-      WritePath writePath = add(new WritePath(node, bspBuffer.bytes()));
+      WritePath writePath = add(new WritePath(node, bspBuffer.bytes(), disk));
       add(new DeadlockDetector(node, writePath, others::steps));
       finalCheckpoint = new FinalCheckpoint(node, writePath);
       traffic.watchMemory("gradients", bspBuffer.bytes(), writePath::waitingBytes);

@@ -39,6 +39,11 @@ public interface ClusterLogs {
     return IntStream.range(0, shardCount()).mapToLong(i -> shard(i).unwrittenBytes()).sum();
   }
 
+  /** Disk space that checkpoints of all overlays would need: for the log, and for the flush. */
+  default long checkpointBytes() {
+    return 2 * IntStream.range(0, shardCount()).mapToLong(i -> shard(i).overlayBytes()).sum();
+  }
+
   /** The shards whose replicas here wait for a repair or for disk space, outside their groups. */
   default List<Integer> stopped() {
     return List.of();

@@ -70,6 +70,11 @@ public interface ShardLog {
     return 0;
   }
 
+  /** Size of what CHECKPOINTED models have here since their checkpoints. Takes no lock. */
+  default long overlayBytes() {
+    return 0;
+  }
+
   /** How long to wait after an entry before the next, because the log has too many. */
   default long pauseNanos() {
     return 0;

@@ -139,6 +139,12 @@ final class ShardReplica implements ShardLog {
   }
 
   @Override
+  public long overlayBytes() {
+    ShardState own = stateMachine.state();
+    return own == null ? 0 : own.overlay().bytes();
+  }
+
+  @Override
   public long pauseNanos() {
     return stateMachine().pauseNanos();
   }

@@ -98,7 +98,9 @@ final class BlocksService implements BindableService {
         reply,
         () -> {
           server.checkShard(request.getShard());
-          server.requireDiskSpace(server.node().shard(request.getShard()).leadership());
+          if (server.disk().refusesWrites() && !server.disk().takesCheckpoints()) {
+            server.requireDiskSpace(server.node().shard(request.getShard()).leadership());
+          }
           CachedModel cached =
               server
                   .node()

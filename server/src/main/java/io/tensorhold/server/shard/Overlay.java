@@ -28,6 +28,7 @@ import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.wire.RowRange;
 import java.util.ArrayList;
 import java.util.BitSet;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableMap;
@@ -59,6 +60,12 @@ public final class Overlay {
   private final StepTable steps = new StepTable();
   private volatile long term;
   private long pushes;
+  private volatile long bytes;
+
+  /** By model with pushes that no checkpoint has logged, a number that each of them changes. */
+  private final Map<Long, Long> changes = new HashMap<>();
+
+  private long changesOfAll;
   private volatile LongConsumer lost = _ -> {};
 
   Overlay(ShardState state, ShardMetadata logged, BlockOverlay blocks, RowOverlay rows) {
@@ -77,6 +84,32 @@ public final class Overlay {
     synchronized (state) {
       state.requireOpen();
       return reading.get();
+    }
+  }
+
+  /** Size of its blocks and rows; needs no lock. */
+  public long bytes() {
+    return bytes;
+  }
+
+  void count() {
+    bytes = blocks.bytes() + rows.bytes();
+  }
+
+  /** Whether a model has pushes that no checkpoint has logged. */
+  public boolean isChanged(long model) {
+    return lastChange(model) != 0;
+  }
+
+  /** Names the latest push to a model for {@link #loggedUpTo}; 0 if all are logged. */
+  public long lastChange(long model) {
+    return read(() -> changes.getOrDefault(model, 0L));
+  }
+
+  /** Notes that a checkpoint has logged all that a model had at a {@link #lastChange}. */
+  public void loggedUpTo(long model, long change) {
+    synchronized (state) {
+      changes.remove(model, change);
     }
   }
 
@@ -100,13 +133,14 @@ public final class Overlay {
               .formatted(newTerm, term));
     }
     if (newTerm != term) {
-      long bytes = blocks.bytes() + rows.bytes();
+      long dropped = blocks.bytes() + rows.bytes();
       clear();
       sessions.clear();
       steps.clear();
+      changes.clear();
       term = newTerm;
-      if (bytes > 0) {
-        lost.accept(bytes);
+      if (dropped > 0) {
+        lost.accept(dropped);
       }
     }
   }
@@ -131,12 +165,14 @@ public final class Overlay {
         return rejection;
       }
       Push rest = step == null ? push : steps.remaining(step, push);
+      changes.put(model, ++changesOfAll); // before: a push may fail when it has changed something
       switch (rest) {
         case BlockPush ofBlocks -> blocks.apply(ofBlocks, parameters, pushes);
         case RowPush ofRows ->
             rows.apply(ofRows, Objects.requireNonNull(parameters.get(ofRows.table())), pushes);
       }
       applied(model, push, step);
+      count();
       return Outcome.APPLIED;
     }
   }
@@ -311,6 +347,7 @@ public final class Overlay {
   public void blocksLogged(Map<BlockKey, BlockBuffer> checkpointed) {
     synchronized (state) {
       blocks.logged(checkpointed);
+      count();
     }
   }
 
@@ -339,6 +376,7 @@ public final class Overlay {
       state.requireOpen();
       if (leaderTerm == term) {
         rows.logged(table);
+        count();
       }
     }
   }
@@ -355,13 +393,16 @@ public final class Overlay {
   void drop(long first, long last) {
     steps.drop(first, last);
     sessions.keySet().removeIf(model -> IdRanges.between(first, model, last));
+    changes.keySet().removeIf(model -> IdRanges.between(first, model, last));
     blocks.drop(first, last);
     rows.drop(first, last);
+    count();
   }
 
   /** Frees the memory. */
   void clear() {
     blocks.clear();
     rows.clear();
+    count();
   }
 }

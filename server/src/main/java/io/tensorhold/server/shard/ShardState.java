@@ -184,6 +184,7 @@ public final class ShardState implements ShardLock, AutoCloseable {
 
   private void countDirty() {
     dirtyBytes = closed ? 0 : blocks.cache().unflushedBytes() + rows.unflushedBytes();
+    overlay.count();
   }
 
   private Outcome apply(long index, Command command) {

@@ -27,6 +27,7 @@ import io.tensorhold.server.training.bsp.BspBarrier;
 import io.tensorhold.server.training.bsp.GradientBuffer;
 import io.tensorhold.server.training.quorum.QuorumBarrier;
 import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.DiskClaims;
 import io.tensorhold.server.training.sink.OverlayWriter;
 import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushQueue;
@@ -78,13 +79,14 @@ final class PushPipeline {
    */
   PushPipeline(
       ShardLog log,
+      DiskClaims disk,
       GradientBuffer buffer,
       Roster roster,
       LongSupplier nanos,
       BooleanSupplier numbered,
       Runnable checkpointAll) {
     this.log = log;
-    this.queue = new PushQueue(log, nanos);
+    this.queue = new PushQueue(log, disk, nanos);
     this.overlay = new OverlayWriter(log, queue, nanos, checkpointAll);
     this.roster = roster;
     this.nanos = nanos;

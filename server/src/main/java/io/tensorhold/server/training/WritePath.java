@@ -25,6 +25,7 @@ import io.tensorhold.server.training.bsp.GradientBuffer;
 import io.tensorhold.server.training.quorum.Deadlock;
 import io.tensorhold.server.training.sink.Checkpointed;
 import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.DiskClaims;
 import io.tensorhold.server.training.sink.OverlayWriter;
 import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushRefusals;
@@ -83,7 +84,7 @@ public final class WritePath implements AutoCloseable {
    *
    * @param bspBufferBytes that gradients waiting for other ranks may take, all shards together
    */
-  public WritePath(ClusterLogs node, long bspBufferBytes) {
+  public WritePath(ClusterLogs node, long bspBufferBytes, DiskClaims disk) {
     this.node = node;
     LongSupplier nanos = new AwakeClock(System::nanoTime);
     this.workers = new Workers(node.catalog(), nanos);
@@ -93,7 +94,8 @@ public final class WritePath implements AutoCloseable {
       int number = shard;
       Runnable checkpointAll = () -> checkpointAll(number, false);
       shards.add(
-          new PushPipeline(node.shard(shard), buffer, workers, nanos, numbered, checkpointAll));
+          new PushPipeline(
+              node.shard(shard), disk, buffer, workers, nanos, numbered, checkpointAll));
     }
   }
 
@@ -365,6 +367,9 @@ public final class WritePath implements AutoCloseable {
         try {
           if (stored.state() == ModelState.DELETING) { // for hours, if its forks are flattened
             node.shard(shard).state().overlay().discard(stored.ids().first(), stored.ids().last());
+            continue;
+          }
+          if (!node.shard(shard).state().overlay().isChanged(stored.ids().first())) {
             continue;
           }
           CachedModel model = node.catalogCache().model(stored.id(), true);

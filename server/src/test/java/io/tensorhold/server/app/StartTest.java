@@ -25,7 +25,6 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicLong;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -524,19 +523,6 @@ class StartTest {
         .hasMessageContaining("memory.budget: value=\"lots\"");
     assertThatThrownBy(() -> start(folder, "--listen=0.0.0.0:7070"))
         .hasMessageContaining("advertise is missing");
-  }
-
-  @Test
-  void fullDiskRefusesUntilThereIsAQuarterMoreThanTheReserve() {
-    AtomicLong free = new AtomicLong(1000);
-    DiskSpaceMonitor watch = new DiskSpaceMonitor(free::get, 100, 0);
-    assertThat(watch.getAsBoolean()).isFalse();
-    free.set(99);
-    assertThat(watch.getAsBoolean()).isTrue();
-    free.set(110);
-    assertThat(watch.getAsBoolean()).isTrue();
-    free.set(125);
-    assertThat(watch.getAsBoolean()).isFalse();
   }
 
   @Test

@@ -39,6 +39,8 @@ final class OverlayCheckpoint {
   private final NavigableMap<BlockKey, BlockBuffer> blocks;
   private final List<byte[]> pushes;
   private final List<ParameterRecord> tables;
+  private final long model;
+  private final long change;
   private long lastIndex;
   private long bytes;
 
@@ -55,11 +57,13 @@ final class OverlayCheckpoint {
     this.queue = queue;
     this.term = term;
     this.parameters = parameters;
+    this.model = first;
     this.tables = new TreeMap<>(parameters).values().stream().filter(one -> one.isTable()).toList();
     synchronized (state) {
       state.overlay().freezeRows(term, first, last);
       blocks = state.overlay().blocks(term, first, last);
       pushes = state.overlay().checkpoint(first);
+      change = state.overlay().lastChange(first);
     }
   }
 
@@ -76,6 +80,7 @@ final class OverlayCheckpoint {
       queue.requireLead(term); // frozen rows end with the term: their pushes must not count
       pushes.forEach(entry -> await(queue.command(term, LogEntry.of(entry), Set.of(), 0)));
       state.overlay().blocksLogged(blocks);
+      state.overlay().loggedUpTo(model, change);
       return new Checkpointed(lastIndex, blocks.size(), bytes);
     } finally {
       blocks.values().forEach(BlockBuffer::release);

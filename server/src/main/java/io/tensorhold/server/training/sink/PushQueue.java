@@ -59,6 +59,7 @@ public final class PushQueue implements PushSink {
   private static final long ANY_TERM = -1;
 
   private final ShardLog log;
+  private final DiskClaims disk;
 
   /** Its lock guards the queue. */
   private final VersionGate gate;
@@ -84,6 +85,7 @@ public final class PushQueue implements PushSink {
    *
    * @param term the only one in which it may be appended, or {@link #ANY_TERM}
    * @param stepPart the part of a step that the push is; null: none
+   * @param tags of the pushes that it stands for
    */
   private record Waiting(
       PushQueue queue,
@@ -92,6 +94,7 @@ public final class PushQueue implements PushSink {
       Set<ParameterRecord> parameters,
       long touched,
       @Nullable StepPart stepPart,
+      List<Push.Tag> tags,
       CompletableFuture<PushAck> done)
       implements VersionGate.Turn {
     @Override
@@ -101,6 +104,11 @@ public final class PushQueue implements PushSink {
       }
       queue.waiting.add(this);
       queue.patience = isFollowed() ? queue.patience - command.size() : 0;
+    }
+
+    private boolean isRepeated(ShardState state) {
+      return !tags.isEmpty()
+          && tags.stream().allMatch(tag -> state.applied(tag.session(), tag.seq()));
     }
 
     /** Whether it has rows of a step whose ranks send more without waiting for its answer. */
@@ -114,8 +122,9 @@ public final class PushQueue implements PushSink {
   }
 
   /** The queue of a shard, with a clock by which holds for a version end. */
-  public PushQueue(ShardLog log, LongSupplier nanos) {
+  public PushQueue(ShardLog log, DiskClaims disk, LongSupplier nanos) {
     this.log = log;
+    this.disk = disk;
     this.gate = new VersionGate(log, nanos, () -> true);
   }
 
@@ -157,8 +166,8 @@ public final class PushQueue implements PushSink {
         };
     // Another leader may have made the step since, and a mean that ends no message can't tell.
     boolean mean = stepPart != null && stepPart.together();
-    return command(
-        mean ? term : ANY_TERM, LogEntry.of(stepPart, push), parameters, touched, stepPart);
+    LogEntry entry = LogEntry.of(stepPart, push);
+    return command(mean ? term : ANY_TERM, entry, parameters, touched, stepPart, push.tags());
   }
 
   private static long touched(BlockPush push, Set<ParameterRecord> parameters) {
@@ -185,7 +194,7 @@ public final class PushQueue implements PushSink {
    */
   public CompletableFuture<PushAck> command(
       long term, LogEntry command, Set<ParameterRecord> parameters, long touched) {
-    return command(term, command, parameters, touched, null);
+    return command(term, command, parameters, touched, null, List.of());
   }
 
   private CompletableFuture<PushAck> command(
@@ -193,9 +202,11 @@ public final class PushQueue implements PushSink {
       LogEntry command,
       Set<ParameterRecord> parameters,
       long touched,
-      @Nullable StepPart stepPart) {
+      @Nullable StepPart stepPart,
+      List<Push.Tag> tags) {
     Waiting push =
-        new Waiting(this, term, command, parameters, touched, stepPart, new CompletableFuture<>());
+        new Waiting(
+            this, term, command, parameters, touched, stepPart, tags, new CompletableFuture<>());
     if (command.size() > Limits.ENTRY_BYTES) { // here, where it fails alone
       command.release();
       push.done.completeExceptionally(tooLarge(command.size()));
@@ -226,7 +237,7 @@ public final class PushQueue implements PushSink {
   public long hold(VersionChange version, boolean together) {
     LogEntry command = LogEntry.of(EntryFormat.version(version));
     CompletableFuture<PushAck> sealed = new CompletableFuture<>();
-    Waiting seal = new Waiting(this, ANY_TERM, command, Set.of(), 0, null, sealed);
+    Waiting seal = new Waiting(this, ANY_TERM, command, Set.of(), 0, null, List.of(), sealed);
     synchronized (gate) {
       long begun = together ? latestStep(version.first()) : 0;
       gate.hold(version, together, begun, seal, sealed);
@@ -348,6 +359,7 @@ public final class PushQueue implements PushSink {
       commands.addFirst(LogEntry.of(EntryFormat.register(parameter)));
     }
     LogEntry entry = LogEntry.join(commands);
+    long space;
     try {
       if (entry.size() > Limits.ENTRY_BYTES) {
         throw tooLarge(entry.size());
@@ -357,12 +369,40 @@ public final class PushQueue implements PushSink {
           requireLead(push.term);
         }
       }
-    } catch (Refusal refused) {
+      space = claimSpace(batch, entry.size());
+    } catch (RuntimeException refused) {
       entry.release();
       throw refused;
     }
     int registers = unknown.size();
-    return log.append(entry).thenApply(done -> skip(done, registers));
+    CompletableFuture<AppendResult> appended;
+    try {
+      appended = log.append(entry);
+    } catch (RuntimeException | OutOfMemoryError e) {
+      disk.release(space);
+      throw e;
+    }
+    return appended
+        .whenComplete((_, _) -> disk.release(space))
+        .thenApply(done -> skip(done, registers));
+  }
+
+  /** Claims disk space for an entry; returns how much. */
+  private long claimSpace(List<Waiting> batch, int entryBytes) {
+    long touched = batch.stream().mapToLong(Waiting::touched).sum();
+    if (touched == 0) {
+      return 0;
+    }
+    long space = entryBytes + 2 * touched; // a version may keep the old blocks
+    try {
+      disk.claim(space);
+      return space;
+    } catch (Refusal full) { // which would say of pushes that were applied that they were not
+      if (batch.stream().allMatch(push -> push.isRepeated(log.state()))) {
+        return 0;
+      }
+      throw full;
+    }
   }
 
   private static Refusal tooLarge(int bytes) {

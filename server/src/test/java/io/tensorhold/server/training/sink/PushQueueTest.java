@@ -21,6 +21,7 @@ import io.tensorhold.server.raft.statemachine.ReplicaChecksum;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.Command.VersionChange;
+import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -78,16 +79,45 @@ class PushQueueTest {
   private PushQueue queue;
   private boolean memoryIsShort;
   private long pauseNanos;
+  private long unclaimed = 1L << 40;
 
   @BeforeEach
   void start(@TempDir Path folder) {
     shard = new SimulatedShard(folder, (stepPart, push) -> {});
-    queue = new PushQueue(new Log(), () -> shard.nanos);
+    queue = new PushQueue(new Log(), new Disk(), () -> shard.nanos);
   }
 
   @AfterEach
   void stop() {
     shard.close();
+  }
+
+  private final class Disk implements DiskClaims {
+    @Override
+    public void claim(long bytes) {
+      if (bytes > unclaimed) {
+        throw new Refusal(Reason.DISK_FULL, "no space");
+      }
+      unclaimed -= bytes;
+    }
+
+    @Override
+    public void release(long bytes) {
+      unclaimed += bytes;
+    }
+  }
+
+  @Test
+  void entriesClaimTheSpaceThatTheyTouchUntilTheyEnd() {
+    unclaimed = 5000;
+    byte[] small = EntryFormat.claim(1, 0, 7, false, 0);
+    var _ = queue.command(small, Set.of(), 1000);
+    var _ = queue.command(small, Set.of(), 1000);
+    assertThat(queue.command(small, Set.of(), 1000)).isCompletedExceptionally();
+    assertThat(queue.command(small, Set.of(), 0)).isNotDone();
+    entries.remove().complete(new AppendResult(1, new byte[1]));
+    entries.remove().completeExceptionally(new IllegalStateException("no leader"));
+    assertThat(unclaimed).isEqualTo(5000);
   }
 
   private final class Log implements ShardLog {
@@ -358,6 +388,18 @@ class PushQueueTest {
     List<Long> rows = new ArrayList<>();
     shard.state.rows().forEach(TABLE, (key, row) -> rows.add(key.key()));
     assertThat(rows).containsExactlyInAnyOrder(1L, 2L);
+  }
+
+  @Test
+  void aModelIsChangedUntilACheckpointHasLoggedItsLastPush() {
+    assertThat(shard.state.overlay().isChanged(1)).isFalse();
+    addRow(1);
+    OverlayCheckpoint early = new OverlayCheckpoint(queue, 1, RECORDS, 1, 2);
+    addRow(2);
+    applyAll(early.log());
+    assertThat(shard.state.overlay().isChanged(1)).isTrue();
+    applyAll(new OverlayCheckpoint(queue, 1, RECORDS, 1, 2).log());
+    assertThat(shard.state.overlay().isChanged(1)).isFalse();
   }
 
   @Test
