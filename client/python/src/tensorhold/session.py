@@ -252,7 +252,7 @@ class WorkerCore:
     async def _make_way(self) -> None:
         """Breaks off a step before the next one; logs it if `last_step` was behind until now."""
         known = self.last_step
-        await self.break_off(repeats=self._begun is not None and self._begun._to_repeat)
+        await self._break_off(repeats=self._begun is not None and self._begun._to_repeat)
         if self.last_step > known:
             logger.warning(
                 "rank %d of %s: step %d was not finished here, but is made; the next gradients "
@@ -263,14 +263,17 @@ class WorkerCore:
                 self.last_step + 1,
             )
 
-    async def break_off(self, repeats: bool = False) -> None:
+    async def break_off(self) -> None:
         """Withdraws an unfinished step, so that the next can take its number.
 
         Every step begins with this, and counts as failed from here until it is made.
+        """
+        await self._break_off(repeats=False)
 
-        Args:
-            repeats: the next step takes its number even if the shards have all of it, as they do
-                when they refuse it for a damaged block.
+    async def _break_off(self, repeats: bool) -> None:
+        """With `repeats`, the next step takes the number even if the shards have all of this one.
+
+        They do when they refuse it for a damaged block.
         """
         self.failed, self._only_begun = True, False
         self._postponed = None
