@@ -76,6 +76,8 @@ def test_an_optimizer_is_copied_with_what_holds_it_but_not_pickled(client, name)
     assert agent["optimizer"].state_dict().keys() == pair.remote.state_dict().keys()
     with pytest.raises(TypeError, match=r"save its state_dict\(\)"):
         torch.save(agent, io.BytesIO())
+    with pytest.raises(TypeError, match="a Worker of tensorhold can't be pickled"):
+        torch.save({"worker": pair.remote.worker}, io.BytesIO())
 
 
 def test_hooks_can_change_what_is_loaded(client, name):

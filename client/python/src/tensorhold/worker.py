@@ -71,6 +71,15 @@ class Worker(Closing):
         self._stepping = threading.RLock()
         loop.close_at_exit(core)
 
+    def __copy__(self) -> Worker:
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        raise TypeError(
+            "a Worker of tensorhold can't be pickled, since this process holds its rank: of a "
+            "module that has one as an attribute, save the state_dict()"
+        )
+
     def __enter__(self) -> Worker:
         return self
 
