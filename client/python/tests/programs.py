@@ -65,6 +65,15 @@ class Block(nn.Module):
         return x + self.norm(self.inner(x))  # type: ignore[no-any-return]
 
 
+class Metric(nn.Module):
+    """As those of torchmetrics, for which `==` makes a new metric, and so is always true."""
+
+    def __eq__(self, _: object) -> bool:
+        return True
+
+    __hash__ = nn.Module.__hash__
+
+
 class Program:
     """What a seed stands for: a module, its optimizer, and what is done with them in turn."""
 
@@ -90,6 +99,8 @@ class Program:
         self.created_with = rng.choice(["optimizer", "options"])
         self.set_to_none = rng.random() < 0.7
         self.actions = [self._action(rng) for _ in range(rng.randint(4, 9))]
+        if rng.random() < 0.3:
+            rng.choice(linear).metric = Metric()
 
     def _action(self, rng: random.Random) -> tuple[str, int, float]:
         names = [

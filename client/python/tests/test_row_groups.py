@@ -8,6 +8,7 @@ import weakref
 
 import pytest
 import torch
+from programs import Metric
 from torch.optim import lr_scheduler
 
 from tensorhold import InvalidError, Optimizer, TableSpec
@@ -341,6 +342,17 @@ def test_asp_workers_of_one_process_keep_the_rates_of_their_rows(client, name):
             second = RemoteOptimizer([{"params": theirs.parameters(), "lr": 0.5}], other)
             assert (rate_of_rows(ours, first), rate_of_rows(theirs, second)) == (0.25, 0.5)
         assert rate_of_rows(ours, first) == 0.25
+
+
+def test_a_metric_is_not_taken_for_the_embedding_of_another_worker(client, name):
+    model = client.create_model(name, {"t": TableSpec(1)}, optimizer=Optimizer("sgd", {"lr": 1}))
+    nets = [
+        torch.nn.ModuleList([RemoteEmbedding(client, model.table("t")), Metric()]) for _ in range(2)
+    ]
+    with client.join(name, 0) as worker, client.join(name, 1) as other:
+        first, second = RemoteOptimizer(nets[0], worker), RemoteOptimizer(nets[1], other)
+        first.param_groups[0]["lr"], second.param_groups[0]["lr"] = 0.25, 0.5
+        assert (rate_of_rows(nets[0][0], first), rate_of_rows(nets[1][0], second)) == (0.25, 0.5)
 
 
 def test_row_wise_tables_of_different_dims_share_a_group(client, name):

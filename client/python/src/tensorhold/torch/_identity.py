@@ -98,6 +98,11 @@ def names_given(parameters: Any, module: Any, members: Sequence[Any]) -> dict[to
     return {tensor: name for name, tensor in members} if named_all else {}
 
 
+def contains(module: torch.nn.Module, part: torch.nn.Module) -> bool:
+    """Whether a module is another, or has it. Not by `in`: a metric of torchmetrics equals all."""
+    return any(one is part for one in torch.nn.Module.modules(module))
+
+
 def _all_modules() -> list[Any]:
     """The modules that the garbage collector knows.
 
@@ -218,10 +223,11 @@ def whole_module(
     )
     if at_word:
         holders = [one for one in parts if one.called == said]
+    modules = [one.module for one in holders]
     outer = [
         one
         for one in holders
-        if not any(one.module in [*torch.nn.Module.modules(other.module)][1:] for other in holders)
+        if not any(other is not one.module and contains(other, one.module) for other in modules)
     ]
     if at_word and len({id(one.module) for one in outer}) > 1:
         return None, names

@@ -6,9 +6,8 @@ import itertools
 import weakref
 from typing import TYPE_CHECKING
 
-import torch
-
 from tensorhold._hyper import Hyper
+from tensorhold.torch._identity import contains
 from tensorhold.worker import Worker
 
 if TYPE_CHECKING:
@@ -46,6 +45,6 @@ def present(embedding: _Rows) -> Hyper | None:
 def _affinity(optimizer: RemoteOptimizer, embedding: _Rows) -> tuple[bool, bool]:
     """Whether an optimizer was given a module with the embedding, and whether it has its client."""
     return (
-        any(embedding in torch.nn.Module.modules(module) for module in optimizer._given_modules),
+        any(contains(module, embedding) for module in optimizer._given_modules),
         optimizer.worker.core.cluster is embedding.client.core.cluster,
     )
