@@ -2,7 +2,10 @@ package io.tensorhold.server.shard.row;
 
 import io.tensorhold.server.base.OffHeap;
 import java.lang.foreign.MemorySegment;
+import java.lang.foreign.ValueLayout;
+import java.util.List;
 import java.util.function.LongConsumer;
+import java.util.stream.IntStream;
 
 /**
  * Cache of one table's rows: slots, their flags and an index over them, all outside the heap. Runs
@@ -234,31 +237,61 @@ final class RowCache {
     return false;
   }
 
-  /** Frees a page without dirty rows, and evicts its rows; false if there is none. */
+  /**
+   * Frees a page and evicts its clean rows; false if none can be spared. Rows that are not flushed
+   * get other slots, since a table that is being trained has some in every page.
+   */
   boolean dropPage() {
+    int last = RowPages.NONE;
     for (int page = 0; page < pages.end(); page++) {
-      if (pages.contains(page) && isClean(page)) {
-        for (int slot = pages.firstSlot(page); slot < pages.endSlot(page); slot++) {
-          if ((flags.get(slot) & USED) != 0) {
-            remove(slot);
-          }
+      if (pages.contains(page)) {
+        if (unflushedSlots(page).findAny().isEmpty()) {
+          drop(page);
+          return true;
         }
-        pages.drop(page);
-        index.shrink();
-        measure();
-        return true;
+        last = page;
       }
     }
-    return false;
+    // With less room than twice what they take, the table would soon want the page back.
+    if (last == RowPages.NONE || 2 * unflushedRows() > pages.slotsWithoutOnePage()) {
+      return false;
+    }
+    drop(last);
+    return true;
   }
 
-  private boolean isClean(int page) {
+  /** An unflushed row between two slots. */
+  private record Moved(long key, int flag, MemorySegment row) {}
+
+  private void drop(int page) {
+    List<Moved> moved = unflushedSlots(page).mapToObj(this::copyOf).toList();
     for (int slot = pages.firstSlot(page); slot < pages.endSlot(page); slot++) {
-      if ((flags.get(slot) & (DIRTY | FLUSHING)) != 0) {
-        return false;
+      if ((flags.get(slot) & USED) != 0) {
+        remove(slot);
       }
     }
-    return true;
+    pages.drop(page);
+    for (Moved one : moved) {
+      if (full()) {
+        evict();
+      }
+      int slot = append(one.key);
+      MemorySegment.copy(one.row, 0, page(slot), offset(slot), rowBytes);
+      flags.set(slot, one.flag);
+      count((one.flag & DIRTY) != 0 ? 1 : 0, (one.flag & FLUSHING) != 0 ? 1 : 0);
+    }
+    index.shrink();
+    measure();
+  }
+
+  private Moved copyOf(int slot) {
+    byte[] row = page(slot).asSlice(offset(slot), rowBytes).toArray(ValueLayout.JAVA_BYTE);
+    return new Moved(pages.key(slot), flags.get(slot), MemorySegment.ofArray(row));
+  }
+
+  private IntStream unflushedSlots(int page) {
+    return IntStream.range(pages.firstSlot(page), pages.endSlot(page))
+        .filter(slot -> (flags.get(slot) & (DIRTY | FLUSHING)) != 0);
   }
 
   int pages() {

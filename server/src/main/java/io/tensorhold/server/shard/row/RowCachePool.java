@@ -62,7 +62,7 @@ final class RowCachePool {
   /** Flushes that have ended: until the next one does, rows that are not cached are as on disk. */
   private volatile int flushes;
 
-  /** {@link #flushes} when the largest table had no clean page: only a flush gives it one. */
+  /** {@link #flushes} when the largest table had no page to spare: only a flush gives it one. */
   private int searchedInVain = -1;
 
   private long misses;

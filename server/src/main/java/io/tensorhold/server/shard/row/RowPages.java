@@ -75,6 +75,11 @@ final class RowPages {
     return pages.length <= 1 ? firstSlots : Math.multiplyExact(pages.length, pageSlots);
   }
 
+  /** Number of slots that are left if a page is dropped. */
+  long slotsWithoutOnePage() {
+    return (pageCount - 1L) * pageSlots;
+  }
+
   int firstSlot(int page) {
     return page * pageSlots;
   }

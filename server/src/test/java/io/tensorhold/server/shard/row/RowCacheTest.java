@@ -13,6 +13,7 @@ import java.util.Map;
 import java.util.Random;
 import java.util.Set;
 import java.util.TreeSet;
+import java.util.stream.LongStream;
 import org.junit.jupiter.api.Test;
 
 /** The rows of one table in memory. */
@@ -63,6 +64,41 @@ class RowCacheTest {
       assertThat(left).isNotEmpty();
       for (long key : left) {
         assertThat(cache.find(key)).isNotEqualTo(RowCache.ABSENT);
+      }
+    } finally {
+      cache.close();
+    }
+  }
+
+  @Test
+  void pagesAreGivenBackThoughEachHasRowsThatAreNotFlushed() {
+    RowCache cache = new RowCache(40, 1 << 20, total);
+    try {
+      for (long key = 0; key < 50_000; key++) {
+        int slot = cache.append(key);
+        cache.page(slot).set(ValueLayout.JAVA_LONG_UNALIGNED, cache.offset(slot) + 32, ~key);
+      }
+      long[] flushing = LongStream.range(0, 1000).map(i -> 50 * i).toArray();
+      long[] dirty = LongStream.range(0, 2000).map(i -> 25 * i + i % 4).toArray();
+      Arrays.stream(flushing).forEach(key -> cache.markDirty(cache.find(key)));
+      cache.beginFlush();
+      Arrays.stream(dirty).forEach(key -> cache.markDirty(cache.find(key)));
+      cache.markAhead(cache.find(49_950));
+      long before = cache.bytes();
+      while (cache.dropPage()) {
+        // Down to twice the rows that are not flushed.
+      }
+      assertThat(cache.bytes()).isLessThan(before / 5).isEqualTo(total.bytes);
+      assertThat(cache.flushingKeys(Long.MIN_VALUE, 50_000).keys()).isEqualTo(flushing);
+      assertThat(cache.ahead(cache.find(49_950))).isTrue();
+      cache.endFlush(true);
+      cache.beginFlush();
+      assertThat(cache.flushingKeys(Long.MIN_VALUE, 50_000).keys()).isEqualTo(dirty);
+      assertThat(total.flushingBytes).isEqualTo(48L * dirty.length);
+      for (long key : cache.keys(Long.MIN_VALUE, 50_000).keys()) {
+        int slot = cache.find(key);
+        assertThat(cache.page(slot).get(ValueLayout.JAVA_LONG_UNALIGNED, cache.offset(slot) + 32))
+            .isEqualTo(~key);
       }
     } finally {
       cache.close();
