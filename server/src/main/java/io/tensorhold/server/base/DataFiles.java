@@ -264,6 +264,10 @@ public record DataFiles(Path directory) {
       return segments().resolve("log_inprogress_" + first);
     }
 
+    public Path closedSegment(long first, long last) {
+      return segments().resolve("log_" + first + "-" + last);
+    }
+
     public Path segmentMark() {
       return directory.resolve("SYNCED");
     }

@@ -147,10 +147,16 @@ public record GroupLogs(DataFiles files) {
   }
 
   private static void recover(GroupLog log) throws IOException {
-    for (RatisSegment segment : RatisSegment.list(log)) {
+    List<RatisSegment> segments = RatisSegment.list(log);
+    for (RatisSegment segment : segments) {
       if (segment.last() == null) {
         segment.truncateTornRecord();
         segment.sync();
+        long last = segment.lastIndex();
+        if (last >= segment.first() && segments.stream().anyMatch(one -> one.first() == last + 1)) {
+          // A loss of power has kept the name of the next segment, and not the renaming before it.
+          FileUtil.move(segment.file(), log.closedSegment(segment.first(), last));
+        }
         FileUtil.force(log.segments());
       }
     }

@@ -106,6 +106,17 @@ class GroupLogsTest {
     assertThat(current.resolve("log_inprogress_10")).exists();
   }
 
+  /** Else it would look like the rest of a purge, and its entries would go. */
+  @Test
+  void aSegmentWhoseRenamingALossOfPowerHasUndoneIsClosed() throws IOException {
+    Files.move(current.resolve("log_5-9"), current.resolve("log_inprogress_5"));
+    Files.write(current.resolve("log_inprogress_10"), segment(0));
+    logs.recover();
+    assertThat(logs.firstIndex(group)).isEqualTo(5);
+    assertThat(current.resolve("log_5-9")).hasBinaryContent(segment(5));
+    assertThat(current.resolve("log_inprogress_5")).doesNotExist();
+  }
+
   /** With former members a server could elect itself. */
   @Test
   void membersThatOnlyADeletedLogNamesStay() throws IOException {
