@@ -3,13 +3,16 @@ package io.tensorhold.server.store;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.IdRanges;
 import java.nio.file.Path;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.Deque;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.SequencedSet;
 import java.util.TreeSet;
+import java.util.stream.Stream;
 import org.rocksdb.LiveFileMetaData;
 import org.rocksdb.RocksDB;
 import org.rocksdb.RocksDBException;
@@ -21,16 +24,16 @@ import org.rocksdb.RocksIterator;
  * <p>RocksDB compacts those files after further flushes, which a full disk does not get. So the
  * database is rewritten if that frees a quarter of it or more. Blocks of deleted versions count
  * only while the disk is full: a job that keeps its last versions would have it rewritten at each
- * seal.
+ * seal. So do small ranges, which are too many to be measured at each flush.
  */
 final class DeletedRanges {
   private static final int LEAST_SHARE = 4;
 
-  /** Smaller ranges are left to RocksDB. */
+  /** Ranges below this are small. */
   private static final long LEAST_BYTES = 256 << 10;
 
-  /** The latest so many deleted blocks are remembered. */
-  private static final int MOST_BLOCKS = 8192;
+  /** The latest so many deleted blocks are remembered, and as many small ranges. */
+  private static final int REMEMBERED = 8192;
 
   /** Least time between two measurements of them. */
   private static final long MEASURE_NANOS = 2_000_000_000L;
@@ -38,7 +41,8 @@ final class DeletedRanges {
   private final Path directory;
   private final List<KeyRange> ranges = new ArrayList<>();
   private final SequencedSet<BlockKey> blocks = new LinkedHashSet<>();
-  private boolean blocksWanted;
+  private final Deque<KeyRange> small = new ArrayDeque<>();
+  private boolean spaceWanted;
   private long nextMeasure = System.nanoTime();
 
   /** Of the database in a directory. */
@@ -52,7 +56,7 @@ final class DeletedRanges {
 
   synchronized void add(BlockKey deleted) {
     blocks.add(deleted);
-    if (blocks.size() > MOST_BLOCKS) {
+    if (blocks.size() > REMEMBERED) {
       blocks.removeFirst();
     }
   }
@@ -62,21 +66,24 @@ final class DeletedRanges {
     blocks.removeIf(block -> parameters.contains(block.parameter()));
   }
 
-  /** Has the next {@link #compact} count blocks too; returns whether one is due. */
+  /**
+   * Has the next {@link #compact} count blocks and small ranges too; returns whether one is due.
+   */
   synchronized boolean wantSpace() {
     long now = System.nanoTime();
-    if (now - nextMeasure < 0 || (blocks.isEmpty() && ranges.isEmpty())) {
+    if (now - nextMeasure < 0 || (blocks.isEmpty() && ranges.isEmpty() && small.isEmpty())) {
       return false;
     }
     nextMeasure = now + MEASURE_NANOS;
-    blocksWanted = true;
+    spaceWanted = true;
     return true;
   }
 
-  private synchronized List<BlockKey> wantedBlocks() {
-    List<BlockKey> wanted = blocksWanted ? List.copyOf(blocks) : List.of();
-    blocksWanted = false;
-    return wanted;
+  private synchronized void addSmall(KeyRange deleted) {
+    small.add(deleted);
+    if (small.size() > REMEMBERED) {
+      small.removeFirst();
+    }
   }
 
   private synchronized List<KeyRange> take() {
@@ -87,16 +94,31 @@ final class DeletedRanges {
 
   /** Rewrites the database on this thread, if that is worth it and the disk has the space. */
   void compact(RocksDB rocks) throws RocksDBException {
-    List<KeyRange> deleted =
-        take().stream().filter(range -> range.bytes(rocks) >= LEAST_BYTES).toList();
-    List<BlockKey> counted = wantedBlocks();
-    if (deleted.isEmpty() && counted.isEmpty()) {
+    List<KeyRange> deleted = new ArrayList<>();
+    for (KeyRange range : take()) {
+      if (range.bytes(rocks) >= LEAST_BYTES) {
+        deleted.add(range);
+      } else {
+        addSmall(range);
+      }
+    }
+    List<BlockKey> counted;
+    List<KeyRange> countedSmall;
+    synchronized (this) {
+      counted = spaceWanted ? List.copyOf(blocks) : List.of();
+      countedSmall = spaceWanted ? List.copyOf(small) : List.of();
+      spaceWanted = false;
+    }
+    if (deleted.isEmpty() && counted.isEmpty() && countedSmall.isEmpty()) {
       return;
     }
     List<LiveFileMetaData> files = rocks.getLiveFilesMetaData();
     long all = files.stream().mapToLong(LiveFileMetaData::size).sum();
-    long garbage = deleted.stream().mapToLong(range -> range.bytes(rocks)).sum();
-    garbage += rangesOf(rocks, counted).stream().mapToLong(range -> range.bytes(rocks)).sum();
+    long garbage =
+        Stream.of(deleted, countedSmall, rangesOf(rocks, counted))
+            .flatMap(List::stream)
+            .mapToLong(range -> range.bytes(rocks))
+            .sum();
     if (garbage < all / LEAST_SHARE
         || all - garbage > directory.toFile().getUsableSpace() / 2
         || files.stream().anyMatch(LiveFileMetaData::beingCompacted)) {
@@ -105,6 +127,7 @@ final class DeletedRanges {
     }
     synchronized (this) {
       counted.forEach(blocks::remove);
+      small.clear();
     }
     FlushMerge.rewrite(rocks, files);
   }

@@ -26,6 +26,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.stream.LongStream;
 import java.util.stream.Stream;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.jspecify.annotations.Nullable;
@@ -279,9 +280,9 @@ class ShardStoreTest {
     rows.close();
   }
 
-  private static IdRanges ids(long id) {
+  private static IdRanges ids(long... each) {
     IdRanges ids = new IdRanges();
-    ids.add(id, id);
+    LongStream.of(each).forEach(id -> ids.add(id, id));
     return ids;
   }
 
@@ -484,6 +485,21 @@ class ShardStoreTest {
     store.mergeFlushes();
     assertThat(store.bytes()).isLessThan(3 * BLOCKS * WEIGHT_BYTES / 2);
     assertThat(value(7, 0)).isEqualTo(2);
+  }
+
+  @Test
+  void spaceOfManySmallModelsIsFreedOnceTheDiskIsFull() {
+    TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
+    for (int number = 0; number < 40 * BLOCKS; number++) {
+      blocks.put(new BlockKey(1 + number / BLOCKS, number % BLOCKS), block(2));
+    }
+    store.flush(new FlushBatch(blocks, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
+    store.free(ids(LongStream.rangeClosed(1, 40).filter(id -> id % 3 != 0).toArray()));
+    store.mergeFlushes();
+    assertThat(store.wantSpace()).isTrue();
+    store.mergeFlushes();
+    assertThat(store.bytes()).isLessThan(20L * BLOCKS * WEIGHT_BYTES);
+    assertThat(value(39, 0)).isEqualTo(2);
   }
 
   /** Leaves a wrong bit in a deleted parameter, in a file that stays for the sake of others. */
