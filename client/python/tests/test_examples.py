@@ -77,6 +77,16 @@ def test_launched_processes_import_what_they_run(capfd):
     assert capfd.readouterr().out == "0 1 is launched\n"
 
 
+def test_a_rank_that_torchrun_has_not_set_is_told(capsys, monkeypatch):
+    monkeypatch.setenv("RANK", "0")
+    with pytest.raises(tensorhold.InvalidError, match="WORLD_SIZE is not"):
+        tensorhold.torch.launch(print, 4)
+    monkeypatch.setenv("WORLD_SIZE", "1")
+    with pytest.warns(UserWarning, match="4 that were asked for are not started"):
+        tensorhold.torch.launch(print, 4)
+    assert capsys.readouterr().out == "0 1\n"
+
+
 def test_the_readmes_workers_print_what_it_says_and_go_on(address):
     readme = HERE.parents[1] / "README.md"
     command = [sys.executable, HERE / "examples" / "workers.py", address]

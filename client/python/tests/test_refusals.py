@@ -227,6 +227,26 @@ def test_a_synchronous_call_in_the_loops_own_thread_is_refused(client):
 # PyTorch
 
 
+def test_a_state_dict_without_any_name_of_the_model_is_told(client, name):
+    push_state_dict(client, name, nn.Linear(4, 3).state_dict())
+    wrapped = nn.ModuleDict({"module": nn.Linear(4, 3)})
+    with pytest.warns(UserWarning, match="nothing is transferred: value=module.weight"):
+        push_state_dict(client, name, wrapped.state_dict(), strict=False)
+    with pytest.warns(UserWarning, match="nothing is transferred: value=module.weight"):
+        pull_state_dict(client, name, wrapped, strict=False)
+
+
+def test_arguments_of_a_related_kind_are_named(client, name):
+    net = nn.Linear(4, 3)
+    with pytest.raises(tensorhold.InvalidError, match="the class Adam"):
+        create_from_module(client, name, net, optimizer=torch.optim.Adam)
+    with pytest.raises(tensorhold.InvalidError, match=r"allowed=its state_dict\(\)"):
+        push_state_dict(client, name, net)
+    create_from_module(client, name, net, optimizer="sgd")
+    with pytest.raises(tensorhold.InvalidError, match=r"given as \{'': \{'lr': 0.1\}\}"):
+        client.set_optimizer(name, {"lr": 0.1})
+
+
 def test_state_dicts_are_compared(client, name):
     net = nn.Linear(4, 3)
     push_state_dict(client, name, net.state_dict())

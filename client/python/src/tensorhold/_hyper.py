@@ -24,6 +24,12 @@ def hyper_groups(model: Model, hyper: Hyper | None) -> list[types_pb2.HyperGroup
     by_id: dict[int, Values] = {}
     rest: Values = ()
     for name, given in (hyper or {}).items():
+        if not hasattr(given, "items"):
+            raise error(
+                "OPTIMIZER_INVALID",
+                f"hyper-parameters of {name!r}: value={given!r} allowed=a dict; those of all "
+                f"tensors are given as {{'': {{{name!r}: {given!r}}}}}",
+            )
         values = tuple(sorted((key, float(value)) for key, value in given.items()))
         if not name:
             rest = values

@@ -153,6 +153,11 @@ def optimizers(
         whole = Optimizer(kind, _hyper(kept[0], kind))
     elif optimizer is None:
         whole = None
+    elif isinstance(optimizer, type):
+        raise error(
+            "OPTIMIZER_INVALID",
+            f"optimizer: value=the class {optimizer.__name__} allowed=an object of it, or a name",
+        )
     else:
         whole = Optimizer(optimizer) if isinstance(optimizer, str) else optimizer
     tensors = dict(parameters_of(module, remove_duplicate=False))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import warnings
 from collections.abc import Callable
 from typing import Any
 
@@ -16,9 +17,9 @@ def launch(
 ) -> None:
     """Runs `work(rank, workers, *arguments)` on so many processes of this machine.
 
-    In a process that torchrun has started it is run here, with that process's rank, and workers are
-    those that torchrun started, on all machines. Otherwise the processors are shared between the
-    processes. Call it below `if __name__ == "__main__":`, since each process imports the script.
+    Where RANK and WORLD_SIZE are set, as by torchrun, it is run here, with that rank, and workers
+    are those of all machines. Otherwise the processors are shared between the processes. Call it
+    below `if __name__ == "__main__":`, since each process imports the script.
 
     Raises:
         torch.multiprocessing.ProcessRaisedException: what a process raised; the others are ended.
@@ -26,7 +27,16 @@ def launch(
     if workers < 1:
         raise error("REQUEST_INVALID", f"workers: value={workers} allowed=from 1")
     if "RANK" in os.environ:
-        work(int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"]), *arguments)
+        if "WORLD_SIZE" not in os.environ:
+            raise error("REQUEST_INVALID", "RANK is set and WORLD_SIZE is not: set both or neither")
+        started = int(os.environ["WORLD_SIZE"])
+        if started != workers and "TORCHELASTIC_RUN_ID" not in os.environ:
+            warnings.warn(
+                f"RANK is set, so this process is one of WORLD_SIZE={started} workers, and the "
+                f"{workers} that were asked for are not started: unset both to start them",
+                stacklevel=2,
+            )
+        work(int(os.environ["RANK"]), started, *arguments)
         return
     from torch.multiprocessing.spawn import spawn
 

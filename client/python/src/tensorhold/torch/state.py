@@ -8,6 +8,7 @@ the first of their names; the others are its aliases, and a pull gives all of th
 from __future__ import annotations
 
 import contextlib
+import itertools
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
@@ -69,6 +70,17 @@ def _require_tensors(state: Mapping[str, Any]) -> None:
                 f"{name} of the state dict: value={type(one).__name__} allowed=a tensor; "
                 f"torch.distributed.checkpoint with a StoreWriter stores plain values, too",
             )
+
+
+def _warn_of_no_match(model: Model, names: Iterable[str]) -> None:
+    """Warns that a state dict, of which a model has no name, is not pushed or pulled at all."""
+    if given := ", ".join(itertools.islice(names, 3)):
+        warnings.warn(
+            f'model "{model.name}" has no name of the state dict, so nothing is transferred: '
+            f"value={given} allowed={', '.join(itertools.islice(model, 3))}, …; give the module "
+            f"without wrappers such as torch.compile's",
+            stacklevel=3,
+        )
 
 
 def _tied_parameters(module: torch.nn.Module) -> dict[str, str]:
@@ -247,6 +259,10 @@ def push_state_dict(
         UnknownError: PARAMETER_UNKNOWN, listing what is missing and what is too much.
         InvalidError: DTYPE_INVALID, SHAPE_INVALID, NONFINITE; nothing was pushed.
     """
+    if isinstance(state, torch.nn.Module) and not hasattr(state, "items"):
+        raise error(
+            "REQUEST_INVALID", f"state: value={type(state).__name__} allowed=its state_dict()"
+        )
     if isinstance(model, str):
         try:
             model = client.model(model)
@@ -262,7 +278,10 @@ def push_state_dict(
             )  # fmt: skip
     if not strict:
         of_rows = {f"{name}.{part}" for name in model.tables for part in ("keys", "values")}
-        state = {key: one for key, one in state.items() if key in model or key in of_rows}
+        common = {key: one for key, one in state.items() if key in model or key in of_rows}
+        if not common:
+            _warn_of_no_match(model, state)
+        state = common
     _require_tensors(state)
     rows = _table_rows.rows_of(model, state)
     state = {key: one for key, one in state.items() if key not in rows}
@@ -335,6 +354,8 @@ def pull_state_dict(
         _table_rows.warn_left_out(known, into)
     _table_rows.warn_of_related(known, into)
     values = Destination(known, into, strict, dtype)
+    if into is not None and not values.arrays and not rows and len(known):
+        _warn_of_no_match(known, into if isinstance(into, Mapping) else state_of(into))
     own = under_own_names(client.core.cluster, present, values.named())
     if version is None and into is None:
         client._loop.run(before_saving(client.core.cluster, known.id))
