@@ -238,6 +238,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     logs.requireSegments(catalog.group(), "the catalog", me.getId());
     for (ShardReplica shard : shards) {
       logs.requireSegments(shard.group(), "shard " + shard.shard(), me.getId());
+      logs.requireReplica(shard.group(), shard.shard(), me.getId());
     }
     repair.inspect();
     reopener.inspect();

@@ -78,6 +78,20 @@ class LostFilesTest {
     }
   }
 
+  /** As when the disk of the shards is not mounted. */
+  @Test
+  void anOnlyReplicaIsMadeAnewFromItsLogOnlyIfItsLossIsAccepted() throws IOException {
+    Path replica = new DataFiles(directory).shard(0).directory();
+    FileUtil.delete(replica);
+    assertThatThrownBy(() -> start().close()).hasMessageContainingAll("mount", replica.toString());
+    assertThat(replica).doesNotExist();
+
+    Files.createDirectory(replica);
+    try (SingleServerNode server = start()) {
+      assertThat(server.append(0, 1).join()).isPositive();
+    }
+  }
+
   /** Ratis would wait for the purged entries for ever, also as the leader. */
   @Test
   void catalogWhoseSnapshotEndsBeforeItsLogIsRefused() throws IOException {

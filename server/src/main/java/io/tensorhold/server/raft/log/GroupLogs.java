@@ -275,6 +275,26 @@ public record GroupLogs(DataFiles files) {
         log.segments());
   }
 
+  /**
+   * Checks before a start that an only replica with a whole log has its directory. It could be made
+   * anew from the log, but would be hidden with all later writes once its disk is mounted.
+   *
+   * @throws IOException if it is gone
+   */
+  public void requireReplica(RaftGroupId group, int shard, String server) throws IOException {
+    GroupLog log = files.log(group.getUuid());
+    Path replica = files.shard(shard).directory();
+    if (Files.exists(replica) || RatisSegment.list(log).isEmpty() || firstIndex(log) > 0) {
+      return;
+    }
+    MembershipFile members = MembershipFile.last(log);
+    if (members != null && members.hasOnlyVoter(server)) {
+      throw new IOException(
+          "the only replica of shard %d is gone from %s: mount its disk. If that is lost, create the empty folder %s, and the replica is made anew from its log"
+              .formatted(shard, files.shards(), replica));
+    }
+  }
+
   /** Checks that a log has not lost its last segment, of which entries were synced. */
   private static void requireMarkedSegment(GroupLog log, String name, String server)
       throws IOException {
