@@ -420,7 +420,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
    */
   public Map<String, String> align(Predicate<Server> isReachable, Predicate<String> hasSpace) {
     memory.divide();
-    shards.forEach(shard -> shard.stateMachine().giveMemoryBack());
+    shards.forEach(shard -> shard.stateMachine().tend());
     try {
       left.delete();
     } catch (IOException e) {

@@ -63,7 +63,7 @@ final class Database implements AutoCloseable {
   private final DiskFaults faults;
   private final ReadWriteLock lock = new ReentrantReadWriteLock();
   private final Set<StoreScan> scans = ConcurrentHashMap.newKeySet();
-  private @Nullable RocksDB open;
+  private volatile @Nullable RocksDB open;
   private ManifestEnd end = new ManifestEnd(-1);
   private volatile boolean closed;
   private volatile boolean failed;
@@ -122,6 +122,11 @@ final class Database implements AutoCloseable {
     } finally {
       lock.readLock().unlock();
     }
+  }
+
+  /** Whether the disk has refused to let it be opened again; does not wait. */
+  boolean needsOpening() {
+    return open == null && failed && !closed;
   }
 
   /** Whether it keeps an error that {@link #resume} clears. */

@@ -344,6 +344,23 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
+  /**
+   * Opens the database if a fault has left it closed. To be called regularly: a shard that is only
+   * read gets no flush that would do so.
+   */
+  public void openIfClosed() {
+    if (database.needsOpening() && flushing.tryLock()) {
+      try {
+        database.resume();
+        log.info("the database in {} is open again", directory);
+      } catch (RocksDBException e) {
+        log.debug("the database in {} can't be opened yet: {}", directory, e.getMessage());
+      } finally {
+        flushing.unlock();
+      }
+    }
+  }
+
   private void resumeUnlessFlushing() throws RocksDBException {
     if (flushing.tryLock()) {
       try {

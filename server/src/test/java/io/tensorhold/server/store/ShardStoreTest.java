@@ -470,6 +470,21 @@ class ShardStoreTest {
   }
 
   @Test
+  void aDatabaseThatAFaultHasClosedOpensWithoutAFlush() throws IOException {
+    flush(7, 0, 2);
+    Path current = folder.resolve("db/CURRENT");
+    Path aside = Files.move(current, folder.resolve("aside"));
+    for (int i = 0; i < 2; i++) { // the first failure has the second call open the database again
+      assertThatThrownBy(() -> store.checkpoint(folder)).isInstanceOf(StoreException.class);
+    }
+    store.openIfClosed();
+    assertThatThrownBy(() -> value(7, 0)).hasMessageContaining("is closed");
+    Files.move(aside, current);
+    store.openIfClosed();
+    assertThat(value(7, 0)).isEqualTo(2);
+  }
+
+  @Test
   void spaceOfDeletedVersionsIsFreedOnceTheDiskIsFull() {
     flush(7, 0, 2);
     TreeMap<BlockKey, @Nullable MemorySegment> kept = new TreeMap<>();

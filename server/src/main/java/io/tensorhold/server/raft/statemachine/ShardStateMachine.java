@@ -527,8 +527,15 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     return own == null ? 0 : own.memoryBytes();
   }
 
-  /** Frees what exceeds the shard's share of the memory, as far as it is flushed. */
-  public void giveMemoryBack() {
+  /**
+   * Opens a database that a fault has closed, and frees what exceeds the shard's share of the
+   * memory, as far as it is flushed.
+   */
+  public void tend() {
+    ShardStore database = store;
+    if (database != null) {
+      database.openIfClosed();
+    }
     ShardState own = state;
     if (own != null && own.memoryBytes() > memory.of(shard())) {
       own.giveMemoryBack();
