@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import copy
 import gc
+import weakref
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 import torch
+from conftest import until
 from test_training import RULES, backward, data, difference, network
 from torch import nn
 
@@ -203,6 +205,24 @@ def test_a_cell_that_joins_can_be_run_again(client, name, overlap):
         pair.worker = client.join(name, 0, 1)
         pair.remote = RemoteOptimizer(pair.ours, pair.worker, overlap=overlap)
         earlier.append(pair.remote)
+
+
+@pytest.mark.long
+def test_a_cell_that_is_run_again_frees_the_module_of_its_last_run(client, name):
+    modules = []
+    for _ in range(3):
+        net = nn.Linear(2, 2)
+        modules.append(weakref.ref(net))
+        create_from_module(client, name, net, optimizer="sgd", exist_ok=True)
+        optimizer = RemoteOptimizer(net, client.join(name, 0, lease=6))
+        net(torch.ones(2)).sum().backward()
+        optimizer.step()
+
+    def alive() -> list[bool]:
+        gc.collect()
+        return [one() is not None for one in modules]
+
+    until(lambda: alive() == [False, False, True])
 
 
 @pytest.mark.parametrize("overlap", [False, True])

@@ -35,7 +35,7 @@ def trainers(cluster: Cluster, model_id: int) -> list[WorkerCore]:
 
 def has_ended(worker: WorkerCore) -> bool:
     """Whether it is closed, or another worker of this process has taken its rank."""
-    return worker.closed or any(
+    return (worker.closed or worker._is_replaced) or any(
         one.joined.rank == worker.joined.rank
         and one.joined.catalog_index > worker.joined.catalog_index
         for one in trainers(worker.cluster, worker.model.id)

@@ -533,7 +533,7 @@ class AsyncClient:
         return worker
 
     def _forget_closed(self) -> None:
-        self._workers = [one for one in self._workers if not one.closed]
+        self._workers = [one for one in self._workers if not (one.closed or one._is_replaced)]
 
 
 __all__ = ["AsyncClient", "connect"]

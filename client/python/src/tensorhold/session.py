@@ -85,6 +85,7 @@ class WorkerCore:
         self.before_leaving: Callable[[], Awaitable[None]] | None = None
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
         self._on_close: Callable[[], None] = lambda: None
+        self._is_replaced = False
         self._has_finished = self._unwinds = self._after_crash = False
         self._closes_with: dict[WorkerCore, asyncio.Task[None]] = {}
         """Workers that are being closed, whose last steps may wait until this one has left."""
@@ -573,6 +574,13 @@ class WorkerCore:
             await self._end_deferred(wait=self._has_finished and isinstance(failure, Exception))
             raise
         await self._end_deferred(wait=self._has_finished)  # else the others may go on waiting
+
+    def _note_replaced(self) -> None:
+        """Has only the program keep a worker whose rank a later one of this process has taken."""
+        self._is_replaced = True
+        self.cluster.local_state.pop(self, None)
+        LoopThread.to_close.pop(self, None)
+        self._tenure.session.loop.call_soon_threadsafe(self._on_close)
 
     def _note_unwinding(self) -> None:
         """Notes whether the caller closes it in the `finally` of a crash, or in an exit handler."""

@@ -178,7 +178,7 @@ class Edits:
                     core.joined.rank == joined.rank
                     and core.joined.catalog_index < joined.catalog_index
                 ):
-                    core.cluster.local_state.pop(core, None)
+                    core._note_replaced()
                     if other.diloco is not None and not core.closed:
                         other.diloco.abandon(set(core.model))
 
@@ -281,7 +281,8 @@ class Edits:
     def tell_peers(self, name: str, tensor: torch.Tensor) -> None:
         """Tells other workers of a tensor that it has the values of a step."""
         for peer in list(self._peers) if self._peers else ():
-            if not peer._core.closed and peer.tensors.get(name) is tensor:
+            ended = peer._core.closed or peer._core._is_replaced
+            if not ended and peer.tensors.get(name) is tensor:
                 peer.watch(name, tensor)
 
     def begin_step(self, tensors: Mapping[str, torch.Tensor]) -> None:

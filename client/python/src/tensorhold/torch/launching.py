@@ -47,5 +47,6 @@ def _process(
     rank: int, work: Callable[..., None], workers: int, arguments: tuple[Any, ...]
 ) -> None:
     usable = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
-    torch.set_num_threads(max(1, (usable or 1) // workers))
+    if "OMP_NUM_THREADS" not in os.environ:
+        torch.set_num_threads(max(1, (usable or 1) // workers))
     work(rank, workers, *arguments)
