@@ -178,7 +178,7 @@ class StepCore:
         """The same, as its first messages have told the shards."""
         self._told_partial = False
         self._to_repeat = False
-        """Whether it was refused for a cause that the program can remove, and then repeats it."""
+        """Whether it was refused for a damaged block; the program mends that, and repeats it."""
         self._used = False
         """Whether it was given anything, or was to be made."""
         self._clips = clips_alone(model)

@@ -470,7 +470,8 @@ class WorkerCore:
             elif isinstance(failure, TensorholdError) and failure.reason in REFUSED_FOR_ALL:
                 await self._withdraw()  # before other ranks' next gradients complete the step
             elif isinstance(failure, LimitError | DamagedError):
-                step._to_repeat = step.number > self.last_step
+                is_damaged = isinstance(failure, DamagedError)
+                step._to_repeat = is_damaged and step.number > self.last_step
                 step._log_if_partial(f"refused ({failure.reason})")
             raise
         replaced = step.number <= self.last_step
