@@ -269,6 +269,64 @@ def test_a_retry_of_a_step_that_had_not_begun_can_be_interrupted(client, name, m
     assert client.pull(name)["w"] == -1
 
 
+@pytest.mark.parametrize("loads", [False, True])
+def test_weights_are_put_back_after_a_step_that_the_module_has_missed(
+    client, name, interrupt, loads
+):
+    def ctrl_c():
+        raise KeyboardInterrupt
+
+    net = torch.nn.ParameterList([torch.zeros(2)])
+    create_from_module(client, name, net, optimizer=torch.optim.SGD(net.parameters(), 1), **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker)
+        net[0].sum().backward()
+        interrupt(tensorhold.Worker, "complete", ctrl_c)
+        with pytest.raises(KeyboardInterrupt):
+            optimizer.step()
+        if loads:
+            net.load_state_dict({"0": torch.tensor([0.0, 7.0])})
+    assert client.pull(name)["0"].tolist() == ([0, 7] if loads else [-1, -1])
+
+
+def test_a_half_made_step_is_told_when_it_is_interrupted_and_after_a_load(
+    client, name, interrupt, monkeypatch, caplog
+):
+    def ctrl_c():
+        raise KeyboardInterrupt
+
+    net = torch.nn.ParameterList([torch.zeros(1), torch.zeros(1)])
+    create_from_module(client, name, net, optimizer=torch.optim.SGD(net.parameters(), 1), **BSP)
+    with client.join(name, 0, 1) as worker:
+        step = worker.begin(worker.plan([[worker.model["0"]], [worker.model["1"]]]))
+        worker.send(step, 0, {"0": torch.ones(1).numpy()})
+        until(lambda: client.pull(name)["0"] == -1)
+        monkeypatch.setattr(step, "_applied_pushes", lambda: iter(()))  # no answer has come yet
+        interrupt(LoopThread, "run", ctrl_c)
+        with pytest.raises(KeyboardInterrupt):
+            worker._run(asyncio.sleep(0))
+        assert "interrupted, and parts of it may be applied" in caplog.text
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, bucket_bytes=4)
+        net.load_state_dict({"0": torch.ones(1), "1": torch.ones(1)})
+        optimizer.load_state_dict(torch.optim.SGD(net.parameters(), 1).state_dict())
+        sum(net).backward()
+        optimizer.step()
+    assert "may have left out step 1" in caplog.text
+
+
+def test_ctrl_c_finds_no_moment_to_leak_the_turn_of_a_worker(client, name):
+    client.create_model(name, {"w": (1,)}, optimizer="sgd")
+    called = []
+    with client.join(name, 0) as worker:
+        turn = worker._turn()
+        sys.setprofile(lambda _, event, __: called.append(event))
+        with turn:
+            pass
+        sys.setprofile(None)
+    assert "call" not in called
+
+
 def test_a_rank_finishes_whose_last_step_was_interrupted_when_it_was_made(client, name):
     ones = {"w": torch.ones(1).numpy()}
     client.create_model(name, ones, optimizer="sgd", consistency="bsp", workers=1)

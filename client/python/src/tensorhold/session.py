@@ -78,6 +78,8 @@ class WorkerCore:
         """The latest step, until it is made."""
         self._withdrawn = 0
         """Number of the latest step that was withdrawn before any part seemed to be applied."""
+        self._after_load = 0
+        """Number of the first step after the program has loaded an optimizer's state."""
         self.failed = False
         """Whether the last step is not made: the others wait until the rank has joined again."""
         self.edits: Any = None
@@ -476,7 +478,14 @@ class WorkerCore:
             raise
         replaced = step.number <= self.last_step
         self.made(step)
-        if step.number == self._withdrawn and step._has_duplicates():
+        if step.number == self._after_load and step._has_duplicates():
+            logger.warning(
+                'blocks of model "%s" may have left out step %d: an earlier attempt had made it '
+                "there, and a state was loaded since. To have it in all, load module and state "
+                "again",
+                self.model.name, step.number,
+            )  # fmt: skip
+        elif step.number == self._withdrawn and step._has_duplicates():
             logger.warning(
                 'step %d of model "%s" may have gradients of its earlier attempt, in parts that '
                 "were made before that was withdrawn",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
-from collections.abc import Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from types import TracebackType
 from typing import Any, TypeVar, overload
 
@@ -217,12 +217,13 @@ class Worker(Closing):
             self._require_finished()
             self._run(self.core._make(gradients, targets, rows, hyper))
 
-    @contextlib.contextmanager
-    def _turn(self) -> Iterator[None]:
-        """Keeps other threads out until a step has ended or is withdrawn."""
+    def _turn(self) -> contextlib.AbstractContextManager[object]:
+        """Keeps other threads out until a step has ended or is withdrawn.
+
+        It is the lock itself: Ctrl-C within a wrapper would leave it held.
+        """
         self._loop.require_process()  # a fork may have copied the lock while it was held
-        with self._stepping:
-            yield
+        return self._stepping
 
     def _require_finished(self) -> None:
         if self.unfinished is not None:
@@ -240,8 +241,12 @@ class Worker(Closing):
         except BaseException as raised:
             if interrupted.is_set() or not isinstance(raised, Exception):
                 # Now, before the other ranks complete the step with these gradients.
+                begun, model = self.core._begun, self.model
                 with contextlib.suppress(Exception):
                     self._loop.run(self.core._withdraw())
+                waits = model.consistency == "bsp" and model.spec.workers > 1
+                if begun is not None and begun.number > self.last_step and not waits:
+                    begun._log_if_partial("interrupted")  # its answers may have been on their way
             raise
 
     def plan(self, buckets: Sequence[Sequence[Parameter]]) -> StepPlan:

@@ -152,6 +152,8 @@ class Edits:
         self._received: dict[str, tuple[torch.Tensor, torch.dtype]] = {}
         """The values of each tensor's last step, and the dtype in which it got them."""
         self._pushed = Pushed()
+        self._interrupted = Pushed()
+        """Tensors of a step that the store may have made, and whose values they did not get."""
         self._unparametrized = Unparametrized()
         self._stamps: dict[str, object] = {}
         """By name: `_WRITING` while a step writes to the tensor, and a new object after that."""
@@ -211,6 +213,7 @@ class Edits:
         self.tensors[name] = tensor
         self._of_last_step.pop(name, None)
         self._pushed.forget(name)
+        self._interrupted.forget(name)
         if self._counts:
             self._latest[name] = tensor.detach().to("cpu", copy=True)
 
@@ -328,6 +331,16 @@ class Edits:
         """Whether some memory has what the store gave last, so that no step may write to it."""
         return self._latest.get(name) is memory
 
+    def note_interrupt(self, tensors: Mapping[str, torch.Tensor]) -> None:
+        """Has tensors of an interrupted BSP step be sent whole, once the program writes to them.
+
+        Elements that it sets to the values from before the step would look like no edit.
+        """
+        if self._counts and self._core.model.consistency == "bsp":
+            for name, one in tensors.items():
+                if one is self.tensors.get(name) and has_elements(one):
+                    self._interrupted.note_unknown(name, one)
+
     def changed_in_step(self) -> set[str]:
         """Names of the tensors that the program has changed since the latest step began."""
         return {*self.changes(), *self._sent}
@@ -352,6 +365,7 @@ class Edits:
                 own = self._counts and tensor is self.tensors[name]
                 if own:
                     self._pushed.forget(name)  # the step has gone on from those values
+                    self._interrupted.forget(name)
                 # Autograd refuses a graph whose tensors were written to, even with the same values.
                 if name not in kept:
                     new = values.to(tensor) if tensor.grad is None else values
@@ -493,7 +507,7 @@ class Edits:
 
     def changes(self, of: Set[str] | None = None) -> dict[str, torch.Tensor]:
         """Copies of the values that have changed, by name; of all tensors, or of some."""
-        self._latest.update(self._pushed.take_written())
+        self._latest.update(self._pushed.take_written() | self._interrupted.take_written())
         # A peer that is being closed sends its inner steps before its heartbeats end.
         live = [one for one in list(self._peers) if one._core._tenure.is_beating]
         outer = [self.outer, self.unparametrized(self.tensors), *(one.outer for one in live)]

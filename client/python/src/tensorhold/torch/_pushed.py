@@ -33,6 +33,11 @@ class Pushed:
         if name not in self._noted:
             self._watch(name, tensor, None)
 
+    def note_unknown(self, name: str, tensor: torch.Tensor) -> None:
+        """Notes that the store may have any values: NaN stands for them, which equals none."""
+        unknown = torch.tensor(torch.nan, dtype=tensor.dtype, device="cpu")
+        self._watch(name, tensor, unknown.expand(tensor.shape))
+
     def _watch(self, name: str, tensor: torch.Tensor, values: torch.Tensor | None) -> None:
         original = ORIGINALS.get(tensor)
         watched = original if isinstance(original, torch.Tensor) else tensor
@@ -56,7 +61,7 @@ class Pushed:
             if writes(tensor) == before or self._noted.pop(name, None) is None:
                 continue
             if values is not None:
-                written[name] = values
+                written[name] = values.contiguous() if 0 in values.stride() else values
                 continue
             if not tensor.requires_grad:  # it is sent whole if it has changed
                 continue

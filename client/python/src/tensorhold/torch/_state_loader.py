@@ -137,6 +137,8 @@ class StateLoader:
             for name, tensor in own.items():
                 edits.watch(name, tensor)
         model = self._worker.model
+        if model.consistency != "quorum":  # there, late gradients are sent twice anyway
+            self._worker.core._after_load = self._worker.last_step + 1
         for name in self._exchange.tensors:  # the state's step count is no number of missed steps
             model._renew_pulls(model[name])
             self._worker.core.encoder._forget(model[name])

@@ -417,7 +417,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 made = self._exchange.retry()
             elif self._overlap is None or not self._overlap.finish():
                 step = self._send(overflow)
-        except BaseException:
+        except BaseException as failure:
+            if not isinstance(failure, Exception):
+                self._exchange.edits.note_interrupt(self._exchange.tensors)
             if scaled is not None:
                 scaled.failed(self._exchange.tensors.values())
             for attempt in self._attempts:
