@@ -19,6 +19,7 @@ import tensorhold
 from tensorhold import _push
 from tensorhold._catalog import Catalog
 from tensorhold._loop import LoopThread, Started
+from tensorhold._steps import StepCore
 from tensorhold._waits import training_status
 from tensorhold.errors import error
 from tensorhold.torch import (
@@ -30,6 +31,7 @@ from tensorhold.torch import (
     create_from_module,
     pull_state_dict,
 )
+from tensorhold.torch._exchange import Exchange
 
 pytestmark = pytest.mark.long
 
@@ -269,13 +271,56 @@ def test_a_retry_of_a_step_that_had_not_begun_can_be_interrupted(client, name, m
     assert client.pull(name)["w"] == -1
 
 
+@pytest.fixture
+def ctrl_c_after_a_bucket(monkeypatch):
+    """Interrupts the main thread when a first bucket is applied, before the second leaves."""
+    encode, handled = StepCore._encode, threading.Event()
+
+    def handler(*_):
+        handled.set()
+        raise KeyboardInterrupt
+
+    async def interrupting(step, bucket, flat):
+        if bucket == 1 and not handled.is_set():
+            await asyncio.wait(step._sends)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+            await asyncio.to_thread(handled.wait)
+        await encode(step, bucket, flat)
+
+    monkeypatch.setattr(StepCore, "_encode", interrupting)
+    former = signal.signal(signal.SIGUSR1, handler)
+    yield
+    signal.signal(signal.SIGUSR1, former)
+
+
+@pytest.mark.usefixtures("ctrl_c_after_a_bucket")
+@pytest.mark.parametrize(("consistency", "ranks"), [("bsp", 1), ("asp", 1), ("bsp", 2)])
+def test_a_step_is_completed_once_a_part_of_it_is_applied(client, name, consistency, ranks):
+    net = torch.nn.ParameterList([torch.zeros(1) for _ in range(64)])
+    sgd = torch.optim.SGD(net.parameters(), 1)
+    create_from_module(client, name, net, optimizer=sgd, consistency=consistency, workers=ranks)
+    with ThreadPoolExecutor() as pool, client.join(name, 0, ranks) as worker:
+        optimizer = RemoteOptimizer(net, worker, bucket_bytes=4)
+        for rank in range(1, ranks):
+            ones = {key: torch.ones(1).numpy() for key in net.state_dict()}
+            pool.submit(client.join(name, rank, ranks).step, ones)
+        sum(net).backward()
+        with pytest.raises(KeyboardInterrupt):
+            optimizer.step()
+        assert worker.last_step == 1
+        assert {(one.item(), one.grad) for one in net} == {(-1, None)}
+        client.versions(name).seal("after")
+    assert {one.item() for one in pull_state_dict(client, name, version="after").values()} == {-1}
+
+
 @pytest.mark.parametrize("loads", [False, True])
 def test_weights_are_put_back_after_a_step_that_the_module_has_missed(
-    client, name, interrupt, loads
+    client, name, interrupt, monkeypatch, loads
 ):
     def ctrl_c():
         raise KeyboardInterrupt
 
+    monkeypatch.setattr(Exchange, "has_values_after", lambda *_: False)  # answers were lost
     net = torch.nn.ParameterList([torch.zeros(2)])
     create_from_module(client, name, net, optimizer=torch.optim.SGD(net.parameters(), 1), **BSP)
     with client.join(name, 0, 1) as worker:

@@ -24,6 +24,9 @@ from tensorhold._threads import IoThread, WorkThread, in_io_thread, require_free
 
 T = TypeVar("T")
 
+Interrupted = Callable[[Callable[[float], bool]], None]
+"""Takes a function that waits some seconds for the coroutine, and says whether it has ended."""
+
 _LISTING: dict[int, threading.RLock] = {}
 """By process, held while garbage is not collected; a parent's may be held for ever in a fork."""
 
@@ -59,20 +62,25 @@ class Started(concurrent.futures.Future[T]):
         """Held until it is done. Ctrl-C in a condition's `wait` can become a RuntimeError."""
         self._running.acquire()
 
-    def _submit(self, wait: bool, interrupted: threading.Event | None = None) -> None:
+    def _submit(self, wait: bool, interrupted: Interrupted | None = None) -> None:
         """Hands the coroutine to the loop. It has returned if this raises, wherever that was."""
         try:
             self._thread.loop.call_soon_threadsafe(self._begin)
             if wait:
                 self._running.acquire()
         except BaseException:
-            if interrupted is not None and not self.done():
-                interrupted.set()
-            if not self._thread.loop.is_closed():
-                self.cancel()
-            elif self._task is None:
-                self._work.close()
+            try:
+                if interrupted is not None and not self.done():
+                    interrupted(self._ends_within)
+            finally:
+                if not self._thread.loop.is_closed():
+                    self.cancel()
+                elif self._task is None:
+                    self._work.close()
             raise
+
+    def _ends_within(self, seconds: float) -> bool:
+        return self.done() or self._running.acquire(timeout=seconds)
 
     def _begin(self) -> asyncio.Task[T]:
         if self._task is None:
@@ -292,14 +300,15 @@ class LoopThread:
         push.add_done_callback(end)
         return push
 
-    def run(self, work: Coroutine[Any, Any, T], interrupted: threading.Event | None = None) -> T:
+    def run(self, work: Coroutine[Any, Any, T], interrupted: Interrupted | None = None) -> T:
         """Runs a coroutine in the loop and waits for it.
 
         When the caller is interrupted, the coroutine is cancelled, and has returned before the
         exception goes on.
 
         Args:
-            interrupted: is set then. The exception can't tell: a signal handler may raise any.
+            interrupted: is called before that. The exception can't tell of an interrupt: a signal
+                handler may raise any.
         """
         try:
             require_free_to_wait()

@@ -136,6 +136,8 @@ class StepCore:
         work: tuple[int, int] = (0, 0),
     ) -> None:
         self.number = number
+        self.answered = False
+        """Whether all shards have made it, and its targets have the updated values."""
         self._session, self._plan, self._encoder = session, plan, encoder
         self._model = model = plan.model
         self._began = time.monotonic()
@@ -586,6 +588,11 @@ class StepCore:
     def taken(self) -> bool:
         """Whether a shard may have a part of it."""
         return any(push.taken for push in self._pushes)
+
+    @property
+    def progress(self) -> int:
+        """Grows with each bucket that is encoded, and each message that is answered."""
+        return len(self._buckets) + sum(push.answer is not None for push in self._pushes)
 
     def _has_duplicates(self) -> bool:
         """Not counting the second phase, in which all ranks but the first bring duplicates."""

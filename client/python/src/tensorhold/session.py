@@ -478,6 +478,7 @@ class WorkerCore:
             raise
         replaced = step.number <= self.last_step
         self.made(step)
+        step.answered = True
         if step.number == self._after_load and step._has_duplicates():
             logger.warning(
                 'blocks of model "%s" may have left out step %d: an earlier attempt had made it '

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import TracebackType
 from typing import Any, TypeVar, overload
 
@@ -16,6 +16,7 @@ from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, closing_after, is_crash
 from tensorhold._steps import StepCore, StepRecord
 from tensorhold._threads import closes
+from tensorhold._waits import logger
 from tensorhold.errors import error
 from tensorhold.gradients import GradientCodec, StepPlan
 from tensorhold.model import Model, Parameter
@@ -27,6 +28,8 @@ T = TypeVar("T")
 
 REPORTED_VALUES = 16
 REPORTED_NAME_BYTES = 64
+STALL_SECONDS = 1.0
+"""An interrupted step that gets no further for so long is withdrawn."""
 
 
 class Closing:
@@ -233,21 +236,44 @@ class Worker(Closing):
             )
 
     def _run(self, step: Coroutine[Any, Any, T]) -> T:
-        """Runs a step, or its end. When a signal interrupts it (Ctrl-C), it is withdrawn."""
+        """Runs a step, or its end. After a signal (Ctrl-C), it is completed or withdrawn."""
         self.core._fate = Fate.here()
-        interrupted = threading.Event()
+        interrupted = False
+
+        def complete(ends_within: Callable[[float], bool]) -> None:
+            nonlocal interrupted
+            interrupted = True
+            self._complete_interrupted(ends_within)
+
         try:
-            return self._loop.run(step, interrupted)
+            return self._loop.run(step, complete)
         except BaseException as raised:
-            if interrupted.is_set() or not isinstance(raised, Exception):
+            if interrupted or not isinstance(raised, Exception):
                 # Now, before the other ranks complete the step with these gradients.
-                begun, model = self.core._begun, self.model
+                begun = self.core._begun
                 with contextlib.suppress(Exception):
                     self._loop.run(self.core._withdraw())
-                waits = model.consistency == "bsp" and model.spec.workers > 1
-                if begun is not None and begun.number > self.last_step and not waits:
+                if begun is not None and begun.number > self.last_step and not self._has_peers():
                     begun._log_if_partial("interrupted")  # its answers may have been on their way
             raise
+
+    def _has_peers(self) -> bool:
+        """Whether its gradients are applied only together with those of other ranks."""
+        return self.model.consistency == "bsp" and self.model.spec.workers > 1
+
+    def _complete_interrupted(self, ends_within: Callable[[float], bool]) -> None:
+        """Lets a step go on while it gets answers: applied parts can't be taken back."""
+        step = self.core._begun
+        if step is None or (self._has_peers() and not any(step._applied_pushes())):
+            return
+        first = before = step.progress
+        while not ends_within(STALL_SECONDS) and step.progress > before:
+            if before == first:
+                logger.warning(
+                    'step %d of model "%s" is being completed; interrupt again to give it up',
+                    step.number, self.model.name,
+                )  # fmt: skip
+            before = step.progress
 
     def plan(self, buckets: Sequence[Sequence[Parameter]]) -> StepPlan:
         """A step in several buckets, in the order their gradients become ready."""
@@ -308,9 +334,9 @@ class Worker(Closing):
     def unfinished(self) -> StepCore | None:
         """The step that failed for want of an answer, and that `retry` sends again.
 
-        An interrupted one (Ctrl-C) is withdrawn: unless it is made already, as `last_step` says
-        then, the next gradients take its place. It is None, too, if no server answered before the
-        step could begin; `retry` makes that one all the same.
+        An interrupted one (Ctrl-C) is completed or withdrawn: unless it is made, as `last_step`
+        says then, the next gradients take its place. It is None, too, if no server answered before
+        the step could begin; `retry` makes that one all the same.
         """
         return self.core.unfinished
 

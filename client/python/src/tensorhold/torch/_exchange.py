@@ -192,6 +192,11 @@ class Exchange:
             owner._kept = self.edits.changed_in_step()
         return owner
 
+    def has_values_after(self, step: int) -> bool:
+        """Whether it has got all values of a step that is later than this one."""
+        latest = None if self._begun is None else self._begun()
+        return latest is not None and latest.answered and step < latest.number
+
     def take_over(self) -> None:
         """Gives the tensors the values that the latest step has made."""
         updated = {name: self._updated[name] for name in self._names if name in self.tensors}

@@ -411,13 +411,16 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if overflow:
             self.worker.core.forget_rows()
         made: Exchange | None = self._exchange
-        step = self.worker.unfinished
+        step, before = self.worker.unfinished, self.worker.last_step
         try:
             if step is not None:
                 made = self._exchange.retry()
             elif self._overlap is None or not self._overlap.finish():
                 step = self._send(overflow)
         except BaseException as failure:
+            if step is None and self._exchange.has_values_after(before):  # despite an interrupt
+                self._take_over(self._exchange, had)
+                raise
             if not isinstance(failure, Exception):
                 self._exchange.edits.note_interrupt(self._exchange.tensors)
             if scaled is not None:
@@ -425,9 +428,19 @@ class RemoteOptimizer(torch.optim.Optimizer):
             for attempt in self._attempts:
                 attempt.refused()
             raise
-        self._attempts.clear()
         if scaled is not None and step is not None and step.skipped:
             scaled.report_overflow()  # all ranks lower their scales
+        self._take_over(made, had)
+
+    def _take_over(
+        self, made: Exchange | None, had: dict[torch.Tensor, torch.Tensor | None]
+    ) -> None:
+        """Gives the tensors the values of a step that is made, and frees their gradients.
+
+        Args:
+            had: the tensors that had gradients, each with its gradient if that was a view.
+        """
+        self._attempts.clear()
         if made is not None:
             try:
                 made.take_over()
