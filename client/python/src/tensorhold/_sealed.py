@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import struct
 import warnings
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from tensorhold._cluster import Cluster
 from tensorhold._loop import all_ended
@@ -18,23 +20,30 @@ RANK = struct.Struct(">IQQQ")
 CALL_SECONDS = 5.0
 
 
-def clocks(steps: bytes) -> dict[int, int]:
-    """The last complete step of each rank in a shard's record of a model (docs/formats.md)."""
+class Clock(NamedTuple):
+    """A rank's last complete step on a shard, and the latest of which the shard has anything."""
+
+    whole: int
+    begun: int
+
+
+def clocks(steps: bytes) -> dict[int, Clock]:
+    """Those of each rank in a shard's record of a model (docs/formats.md)."""
     if not steps:
         return {}
-    found: dict[int, int] = {}
+    found: dict[int, Clock] = {}
 
-    def counter(at: int) -> tuple[int, int]:
-        whole, _, _, parts = COUNTER.unpack_from(steps, at)
-        return whole, at + COUNTER.size + parts * PART.size
+    def counter(at: int) -> tuple[int, int, int]:
+        whole, latest, _, parts = COUNTER.unpack_from(steps, at)
+        return whole, latest, at + COUNTER.size + parts * PART.size
 
-    _, at = counter(0)
+    *_, at = counter(0)
     ranks = int.from_bytes(steps[at : at + 4], "big")
     at += 4
     for _ in range(ranks):
         rank, _, _, base = RANK.unpack_from(steps, at)
-        whole, at = counter(at + RANK.size)
-        found[rank] = max(whole, base)
+        whole, latest, at = counter(at + RANK.size)
+        found[rank] = Clock(max(whole, base), max(latest, base))
     return found
 
 
@@ -50,7 +59,7 @@ async def made_steps(cluster: Cluster, model: Model, version: int, step: int) ->
     begun = list(model.spec.made_steps)
     bsp, together = model.consistency == "bsp", max(step, *begun, 0)
 
-    async def sealed(shard: int) -> dict[int, int]:
+    async def sealed(shard: int) -> dict[int, Clock]:
         request = versions_pb2.GetSealedStepsRequest(
             model_id=model.id, version=version, shard=shard, catalog_index=model.catalog_index
         )
@@ -62,18 +71,24 @@ async def made_steps(cluster: Cluster, model: Model, version: int, step: int) ->
     shards = await all_ended(*map(sealed, model.shards()))
     ranks = max([len(begun), *(1 + rank for one in shards for rank in one)])
     begun += [0] * (ranks - len(begun))
-    steps = [
-        together if bsp else min((one.get(rank, before) for one in shards), default=before)
-        for rank, before in enumerate(begun)
-    ]
-    twice = max((made - steps[rank] for one in shards for rank, made in one.items()), default=0)
-    if twice > 1:
+    steps = [together if bsp else _least(shards, rank, before) for rank, before in enumerate(begun)]
+    ahead = [(clock, clock.begun - steps[rank]) for one in shards for rank, clock in one.items()]
+    # A shard of an ASP fork leaves out the step that it has whole.
+    asp = model.consistency == "asp"
+    counts = [by for clock, by in ahead if by > 1 or not asp or clock.begun > clock.whole]
+    if (twice := max(counts, default=0)) > 0:
+        some = "parts of a step" if twice == 1 else f"up to {twice} steps"
         warnings.warn(
-            f'the version of "{model.name}" has up to {twice} steps on some shards that others '
-            f"lack. A fork or rollback may give their blocks these steps twice: complete them "
-            f'in "{model.name}" first, and seal it again',
+            f'the version of "{model.name}" has {some} on some shards that others lack, so a fork '
+            f"or rollback may give some blocks those gradients twice. For an exact one, seal when "
+            f"every rank has completed its steps",
             stacklevel=1,
         )
     if bsp:
         return [together] if together else []
     return steps
+
+
+def _least(shards: Sequence[Mapping[int, Clock]], rank: int, before: int) -> int:
+    """The step of a rank that all shards have; `before` where one does not know the rank."""
+    return min((one[rank].whole if rank in one else before for one in shards), default=before)

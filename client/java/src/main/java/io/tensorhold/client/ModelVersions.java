@@ -460,7 +460,7 @@ public final class ModelVersions {
               .formatted(model.name()));
     }
     ModelSpec.Builder spec = present.model().getSpec().toBuilder().setName(name).clearMadeSteps();
-    List<Long> steps = madeSteps(base);
+    List<Long> steps = SealedRanks.ask(cluster, model(base), base, true);
     if (workers != null) {
       spec.setWorkers(workers);
       if (0 < workers && workers < spec.getQuorum().getSize()) {
@@ -572,6 +572,6 @@ public final class ModelVersions {
    * the model is BSP. Empty if there was no step.
    */
   public List<Long> madeSteps(Version version) {
-    return SealedRanks.ask(cluster, model(version), version);
+    return SealedRanks.ask(cluster, model(version), version, false);
   }
 }

@@ -1,0 +1,33 @@
+"""Forks and backups of a version that has a part of a step."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+from conftest import until
+
+pytestmark = pytest.mark.long
+
+ONES = {f"w{i}": np.ones(1, np.float32) for i in range(16)}
+
+
+@pytest.mark.parametrize(
+    "options", [{"consistency": "asp"}, {"consistency": "ssp", "staleness": 1}], ids=["asp", "ssp"]
+)
+def test_whoever_forks_a_part_of_a_step_is_told(server, client, name, tmp_path, options):
+    client.create_model(name, ONES, optimizer="sgd", workers=1, **options)
+    versions = client.versions(name)
+    with client.join(name, 0, 1) as worker:
+        step = worker.begin(worker.plan([[worker.model[one]] for one in ONES]))
+        worker.send(step, 0, {"w0": ONES["w0"]})
+        until(lambda: client.pull(name)["w0"] != 1)
+        versions.seal("part")
+        with pytest.warns(UserWarning, match="parts of a step on some shards"):
+            versions.fork("part", f"{name}-part")
+        for command in ("fork", f"{name}@part", f"{name}-java"), ("checkpoint", name, tmp_path):
+            done = server.run(tuple(map(str, command)))
+            assert (done.returncode, "parts of a step" in done.stderr) == (0, True), done.stderr
+        worker.finish(step)
+    versions.seal("whole")
+    versions.fork("whole", f"{name}-whole")  # a warning would be an error
+    assert "step" not in server.run(("fork", f"{name}@whole", f"{name}-exact")).stderr
