@@ -208,9 +208,12 @@ def test_a_cell_that_joins_can_be_run_again(client, name, overlap):
 
 
 @pytest.mark.long
-def test_a_cell_that_is_run_again_frees_the_module_of_its_last_run(client, name):
+@pytest.mark.parametrize("deletes", [False, True])
+def test_a_cell_that_is_run_again_frees_the_module_of_its_last_run(client, name, deletes):
     modules = []
     for _ in range(3):
+        if deletes and modules:
+            client.delete_model(name)
         net = nn.Linear(2, 2)
         modules.append(weakref.ref(net))
         create_from_module(client, name, net, optimizer="sgd", exist_ok=True)

@@ -179,12 +179,13 @@ class Catalog:
             more = page.more
         return found
 
-    async def delete_model(self, name: str, loading: bool, flatten: bool = False) -> None:
-        """Deletes a model."""
+    async def delete_model(self, name: str, loading: bool, flatten: bool = False) -> int:
+        """Deletes a model, and returns its id."""
         request = catalog_pb2.DeleteModelRequest(
             name=name, loading=loading, flatten=flatten, nonce=nonce()
         )
-        await self._cluster.catalog("Catalog/DeleteModel", request, catalog_pb2.DeleteModelResponse)
+        answer = catalog_pb2.DeleteModelResponse
+        return (await self._cluster.catalog("Catalog/DeleteModel", request, answer)).model_id
 
     async def pause_eviction(self, name: str, paused: bool) -> Model:
         """Pauses or resumes the eviction of a model's rows."""

@@ -35,7 +35,14 @@ from tensorhold._specs import enum_of, parameter_specs
 from tensorhold._successor import Successor
 from tensorhold._tensors import pull_slice, pull_tensors, updated_arrays
 from tensorhold._token import Token
-from tensorhold._trainers import REPLACEABLE, after_backward, after_push, before_push, send_unsent
+from tensorhold._trainers import (
+    REPLACEABLE,
+    after_backward,
+    after_push,
+    before_push,
+    send_unsent,
+    trainers,
+)
 from tensorhold.errors import ExistsError, TensorholdError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor, codec_of
 from tensorhold.serving import ModelSnapshot, ServingCopy
@@ -249,7 +256,9 @@ class AsyncClient:
         self, name: str, loading: bool = False, *, flatten: bool = False
     ) -> None:
         """Deletes a model; see `tensorhold.Client.delete_model`."""
-        await self._catalog.delete_model(name, loading, flatten)
+        deleted = await self._catalog.delete_model(name, loading, flatten)
+        for worker in trainers(self.cluster, deleted):
+            worker._note_replaced()
 
     async def rename_model(self, model: ModelOrName, name: str, aside: str = "") -> Model:
         """Renames a model; see `tensorhold.Client.rename_model`."""

@@ -587,7 +587,7 @@ class WorkerCore:
         await self._end_deferred(wait=self._has_finished)  # else the others may go on waiting
 
     def _note_replaced(self) -> None:
-        """Has only the program keep a worker whose rank a later one of this process has taken."""
+        """Has only the program keep a worker whose rank this process has taken over, or deleted."""
         self._is_replaced = True
         self.cluster.local_state.pop(self, None)
         LoopThread.to_close.pop(self, None)
