@@ -7,7 +7,6 @@ import ch.qos.logback.classic.Logger;
 import ch.qos.logback.classic.spi.ILoggingEvent;
 import ch.qos.logback.core.read.ListAppender;
 import io.tensorhold.proto.v1.ClusterMap;
-import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.admin.Readiness;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DataFiles.GroupLog;
@@ -18,83 +17,37 @@ import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.raft.log.LogRecords;
-import io.tensorhold.server.raft.ratis.GrpcReplication;
 import io.tensorhold.server.raft.ratis.LogPurger;
-import io.tensorhold.server.raft.ratis.TermRecovery;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
 import java.io.IOException;
-import java.io.UncheckedIOException;
 import java.lang.management.BufferPoolMXBean;
 import java.lang.management.ManagementFactory;
-import java.lang.reflect.Proxy;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Map;
 import java.util.OptionalLong;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Exchanger;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.locks.LockSupport;
-import java.util.function.Function;
 import java.util.stream.IntStream;
-import org.apache.ratis.conf.Parameters;
-import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.protocol.ClientId;
 import org.apache.ratis.protocol.GroupManagementRequest;
 import org.apache.ratis.protocol.RaftGroup;
 import org.apache.ratis.protocol.RaftGroupId;
-import org.apache.ratis.protocol.RaftPeerId;
 import org.apache.ratis.server.RaftServer;
-import org.apache.ratis.server.ServerFactory;
-import org.apache.ratis.server.leader.FollowerInfo;
-import org.apache.ratis.server.leader.LeaderState;
-import org.apache.ratis.server.leader.LogAppender;
-import org.apache.ratis.util.AtomicFileOutputStream;
-import org.jspecify.annotations.Nullable;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
-import org.junit.jupiter.api.io.TempDir;
 import org.slf4j.LoggerFactory;
 
 /** The only server of a cluster, over Apache Ratis and RocksDB. */
 @Timeout(120)
 @Tag("long")
-class ClusterNodeTest {
-  /** More than Ratis puts in one segment of a log, which it deletes as a whole. */
-  private static final int ENTRIES = 300;
-
-  @TempDir private Path directory;
-
-  /** The file with the members of the first shard's group. */
-  private Path members() {
-    RaftGroupId group = RaftGroups.shardId(SingleServerNode.CLUSTER, 0);
-    return new DataFiles(directory).log(group.getUuid()).members();
-  }
-
-  /** The file with this server's votes in that group. */
-  private Path votes() {
-    RaftGroupId group = RaftGroups.shardId(SingleServerNode.CLUSTER, 0);
-    return new DataFiles(directory).log(group.getUuid()).vote();
-  }
-
-  /** Has Ratis fail to replace a file, until the directory that this creates is deleted. */
-  private static Path keepFromReplacing(Path file) throws IOException {
-    return Files.createDirectory(file.resolveSibling(file.getFileName() + ".tmp"));
-  }
-
-  private static long firstIndex(SingleServerNode server, RaftGroupId group) {
-    try {
-      return server.logs().firstIndex(group);
-    } catch (IOException e) {
-      throw new UncheckedIOException(e);
-    }
-  }
-
+class ClusterNodeTest extends NodeFixture {
   /** Ratis closes a group after any failure that it does not expect. */
   @Test
   void closedGroupIsRestarted() throws IOException {
@@ -345,13 +298,6 @@ class ClusterNodeTest {
     return later.getIndex();
   }
 
-  /** Index of a new entry of the catalog. */
-  private static long appendToCatalog(SingleServerNode server) {
-    CatalogLog catalog = server.node().catalog();
-    catalog.append(CatalogCommand.newBuilder().setJoin(server.me()).build()).join();
-    return catalog.state().appliedIndex();
-  }
-
   private static boolean isClosed(RaftServer.Division member) {
     return member.getInfo().getLifeCycleState().isClosingOrClosed();
   }
@@ -429,10 +375,6 @@ class ClusterNodeTest {
     assertThat(first.getFound().getUpgrade().getFormatLevel()).isEqualTo(FormatLevel.LATEST);
   }
 
-  private GroupLog catalogLog() {
-    return new DataFiles(directory).log(RaftGroups.catalogId(SingleServerNode.CLUSTER).getUuid());
-  }
-
   /** Names of almost 8 MiB were refused, and logged nevertheless. */
   @Test
   void longestEntryOfAnEarlierReleaseIsRead() throws IOException {
@@ -487,16 +429,6 @@ class ClusterNodeTest {
     }
   }
 
-  private static void fillLogOfTheCatalog(SingleServerNode server) {
-    Server longName = server.me().toBuilder().setAddress("a".repeat(500)).build();
-    CatalogCommand join = CatalogCommand.newBuilder().setJoin(longName).build();
-    IntStream.range(0, 4 * ENTRIES)
-        .mapToObj(entry -> server.node().catalog().append(join))
-        .toList()
-        .getLast()
-        .join();
-  }
-
   @Test
   void logOfTheCatalogIsPurged() throws IOException {
     try (SingleServerNode server = new SingleServerNode(directory, 1)) {
@@ -520,162 +452,6 @@ class ClusterNodeTest {
 
       assertThat(server.node().shard(0).state().flushedIndex()).isLessThan(0);
       assertThat(server.node().shard(1).state().flushedIndex()).isEqualTo(index);
-    }
-  }
-
-  /** Without its votes a server can't start. */
-  @Test
-  void votesOutliveAFailedWrite() throws IOException {
-    Path votes = votes();
-    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
-      server.append(0, 1).join();
-      String before = Files.readString(votes);
-
-      assertThatThrownBy(
-          () -> {
-            try (var out = new AtomicFileOutputStream(votes.toFile())) {
-              out.write(new byte[0], 0, 1); // fails, as on a full disk
-            }
-          });
-
-      assertThat(votes).hasContent(before);
-    }
-    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
-      assertThat(server.append(0, 1).join()).isPositive();
-    }
-  }
-
-  /** Releases before 0.3 emptied the file if the disk was full during an election. */
-  @Test
-  void serverWhoseVotesWereEmptiedStartsAgain() throws IOException {
-    long before;
-    long votedIn;
-    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
-      before = server.append(0, 1).join();
-      votedIn = server.node().member(0).getInfo().getCurrentTerm();
-    }
-    Files.write(votes(), new byte[0]);
-    Files.write(catalogLog().vote(), new byte[0]);
-
-    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
-      assertThat(server.append(0, 1).join()).isGreaterThan(before);
-      assertThat(appendToCatalog(server)).isPositive();
-      assertThat(server.node().member(0).getInfo().getCurrentTerm())
-          .as("later than any term in which it can have voted")
-          .isGreaterThan(votedIn + 1_000_000_000);
-    }
-  }
-
-  /** Such a release also purged the entry that names the members. */
-  @Test
-  void onlyServerWhoseMembersWereEmptiedLeadsAgain() throws IOException {
-    RaftGroupId shard = RaftGroups.shardId(SingleServerNode.CLUSTER, 0);
-    RaftGroupId catalog = RaftGroups.catalogId(SingleServerNode.CLUSTER);
-    Path catalogMembers = new DataFiles(directory).log(catalog.getUuid()).members();
-    long before;
-    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
-      fillLogOfTheCatalog(server);
-      before =
-          IntStream.range(0, ENTRIES)
-              .mapToObj(entry -> server.append(0, 150))
-              .toList()
-              .getLast()
-              .join();
-      server.node().flush();
-      SingleServerNode.until(
-          "shorter logs", () -> firstIndex(server, shard) > 0 && firstIndex(server, catalog) > 0);
-    }
-    Files.write(members(), new byte[0]);
-    Files.write(catalogMembers, new byte[0]);
-    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
-      assertThat(server.append(0, 1).join()).isGreaterThan(before);
-    }
-  }
-
-  /** The disks of all servers are full while they elect a leader, and then have space again. */
-  @Test
-  void electionFollowsOneWhoseVoteCouldNotBeWritten() throws IOException {
-    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
-      long before = server.append(0, 1).join();
-      RaftServer.Division shard = server.node().member(0);
-      Path unwritable = keepFromReplacing(votes());
-
-      long elected = shard.getInfo().getCurrentTerm();
-      assertThatThrownBy(() -> TermRecovery.endTerm(shard)).isInstanceOf(IOException.class);
-      SingleServerNode.until("a vote", () -> shard.getInfo().getCurrentTerm() == elected + 2);
-      Files.delete(unwritable);
-
-      SingleServerNode.until("a leader", () -> server.node().shard(0).leadership().leads());
-      assertThat(server.append(0, 1).join()).isGreaterThan(before);
-    }
-  }
-
-  /** Ratis makes another sender after a failed read, and no further one if that fails. */
-  @Test
-  void leaderThatCannotSyncItsVoteReplicatesOnceItCan() throws IOException {
-    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
-      Path votes = votes().getParent();
-      Path away = votes.resolveSibling("away");
-      CompletableFuture<Boolean> synced = new CompletableFuture<>();
-      FollowerInfo follower =
-          stub(
-              FollowerInfo.class,
-              method -> method.equals("getId") ? RaftPeerId.valueOf("follower") : "follower");
-      LeaderState leader =
-          stub(
-              LeaderState.class,
-              method -> {
-                if (synced.complete(Files.exists(votes))) { // asked about what is to be sent
-                  throw new IllegalStateException("no follower");
-                }
-                return null;
-              });
-
-      Files.move(votes, away);
-      LogAppender sender =
-          ((ServerFactory) new GrpcReplication().newFactory(new Parameters()))
-              .newLogAppender(server.node().member(0), leader, follower);
-      sender.start();
-      Files.move(away, votes);
-
-      SingleServerNode.until("a request", synced::isDone);
-      assertThat(synced).isCompletedWithValue(true);
-    }
-  }
-
-  private static <T> T stub(Class<T> type, Function<String, @Nullable Object> answers) {
-    return type.cast(
-        Proxy.newProxyInstance(
-            type.getClassLoader(),
-            new Class<?>[] {type},
-            (proxy, method, arguments) -> answers.apply(method.getName())));
-  }
-
-  /** With the former members a server could elect itself after its next start. */
-  @Test
-  void membersThatCouldNotBeWrittenAreBeforeTheirEntryIsPurged() throws IOException {
-    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
-      RaftServer.Division shard = server.node().member(0);
-      long before = shard.getRaftConf().getLogEntryIndex();
-      Path unwritable = keepFromReplacing(members());
-      TermRecovery.endTerm(shard); // the next leader names the members again
-      SingleServerNode.until("an entry", () -> shard.getRaftConf().getLogEntryIndex() > before);
-      SingleServerNode.until("a leader", () -> server.node().shard(0).leadership().leads());
-      server.append(0, 1).join();
-      Files.delete(unwritable);
-
-      server.node().flush();
-
-      long named = shard.getRaftConf().getLogEntryIndex();
-      SingleServerNode.until("the members", () -> indexIn(members()) == named);
-    }
-  }
-
-  private static long indexIn(Path members) {
-    try {
-      return LogEntryProto.parseFrom(Files.readAllBytes(members)).getIndex();
-    } catch (IOException e) {
-      throw new UncheckedIOException(e);
     }
   }
 }

@@ -5,73 +5,33 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.FileUtil;
-import io.tensorhold.server.base.IdRanges;
-import io.tensorhold.server.base.OffHeap;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RowKey;
 import io.tensorhold.server.raft.SingleServerNode;
 import java.io.IOException;
 import java.io.UncheckedIOException;
-import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
-import java.lang.foreign.ValueLayout;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.TreeMap;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.stream.LongStream;
-import java.util.stream.Stream;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
-import org.jspecify.annotations.Nullable;
-import org.junit.jupiter.api.AfterEach;
-import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledOnOs;
 import org.junit.jupiter.api.condition.OS;
-import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
-import org.rocksdb.Env;
-import org.rocksdb.LiveFileMetaData;
-import org.rocksdb.Options;
-import org.rocksdb.Priority;
-import org.rocksdb.RocksDB;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.Status;
 
-class ShardStoreTest {
-  private static final int WEIGHT_BYTES = 4096;
-  private static final int BLOCKS = 16;
-  private static final int FLUSHES = 20;
-
-  /** Overlapping flushes before the one that starts a compaction. */
-  private static final int MERGED_FLUSHES = 8;
-
-  @TempDir private Path folder;
-  private final Arena arena = Arena.ofShared();
-  private final RocksDbResources rocks = new RocksDbResources(1 << 20);
-  private ShardStore store;
-
-  @BeforeEach
-  void open() {
-    store = new ShardStore(folder.resolve("db"), folder.resolve("staging"), rocks);
-  }
-
-  @AfterEach
-  void close() {
-    store.close();
-    rocks.close();
-    arena.close();
-  }
-
+/** A store whose disk fails, or whose files are damaged. */
+class ShardStoreTest extends StoreFixture {
   /** Otherwise each killed server would leave its copy in the system's folder for good. */
   @Test
   @EnabledOnOs(OS.LINUX)
@@ -80,39 +40,6 @@ class ShardStoreTest {
         .filteredOn(line -> line.contains("librocksdbjni"))
         .isNotEmpty()
         .allMatch(line -> line.endsWith("(deleted)"));
-  }
-
-  private MemorySegment block(float value) {
-    MemorySegment block = arena.allocate(BlockLayout.bytes(WEIGHT_BYTES, 0), 8);
-    BlockLayout.clear(block, 0, WEIGHT_BYTES / Float.BYTES, WEIGHT_BYTES, 0);
-    BlockLayout.weights(block).set(ValueLayout.JAVA_FLOAT_UNALIGNED, 0, value);
-    return block;
-  }
-
-  private void flush(long parameter, int first, float value) {
-    TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
-    for (int number = first; number < first + BLOCKS; number++) {
-      blocks.put(new BlockKey(parameter, number), block(value));
-    }
-    MemorySegment state = arena.allocate(1).fill((byte) first);
-    store.flush(new FlushBatch(blocks, state, new TreeMap<>(), null, new TreeMap<>()));
-    List<Long> mismatches = new ArrayList<>();
-    store.readState(record -> mismatches.add(record.mismatch(state)));
-    assertThat(mismatches).containsExactly(-1L);
-  }
-
-  private float value(long parameter, int number) {
-    MemorySegment block =
-        store.read(new BlockKey(parameter, number), BlockLayout.bytes(WEIGHT_BYTES, 0));
-    assertThat(block).isNotNull();
-    float value = BlockLayout.weights(block).get(ValueLayout.JAVA_FLOAT_UNALIGNED, 0);
-    OffHeap.free(block);
-    return value;
-  }
-
-  /** Bytes of the table files that RocksDB will merge with others, for they may overlap. */
-  private long bytesToMerge() throws RocksDBException {
-    return filesOfFlushes().stream().mapToLong(LiveFileMetaData::size).sum();
   }
 
   /** An error that stays until the database is told to resume, as RocksDB keeps it. */
@@ -213,17 +140,6 @@ class ShardStoreTest {
     assertThat(value(7, 0)).isEqualTo(-1);
   }
 
-  private long lastTableFile() throws IOException {
-    try (Stream<Path> files = Files.list(folder.resolve("db"))) {
-      return files
-          .map(file -> file.getFileName().toString())
-          .filter(name -> name.endsWith(".sst"))
-          .mapToLong(name -> Long.parseLong(name.replace(".sst", "")))
-          .max()
-          .orElseThrow();
-    }
-  }
-
   @Test
   void noCopyIsMadeOfAManifestWithAFlippedBit() throws Exception {
     flush(7, 0, 1);
@@ -280,12 +196,6 @@ class ShardStoreTest {
     rows.close();
   }
 
-  private static IdRanges ids(long... each) {
-    IdRanges ids = new IdRanges();
-    LongStream.of(each).forEach(id -> ids.add(id, id));
-    return ids;
-  }
-
   private static final class StateVisitor implements StoreScan.Visitor {
     @Override
     public void block(BlockKey key, MemorySegment block) {}
@@ -304,32 +214,6 @@ class ShardStoreTest {
 
     @Override
     public void parameter(byte[] record) {}
-  }
-
-  /** As a load writes them: each byte goes to the table files once. */
-  @Test
-  void newBlocksAreNotCompacted() throws Exception {
-    for (int i = 0; i < FLUSHES; i++) {
-      flush(7, i * BLOCKS, i);
-      assertThat(bytesToMerge()).isLessThan(BLOCKS * WEIGHT_BYTES);
-    }
-    for (int i = 0; i < FLUSHES; i++) {
-      assertThat(value(7, i * BLOCKS)).isEqualTo(i);
-    }
-  }
-
-  /** Waiting for a compaction, which reads them, would slow down the next load. */
-  @Test
-  void filesOfADeletedModelGoAtOnce() {
-    for (int parameter = 7; parameter < 10; parameter++) {
-      flush(parameter, 0, parameter);
-    }
-    long before = store.bytes();
-    store.free(ids(8));
-    assertThat(before - store.bytes()).isGreaterThan(BLOCKS * WEIGHT_BYTES);
-    assertThat(store.blocks().live(8, 0, BLOCKS, 1)).isEmpty();
-    assertThat(value(7, BLOCKS - 1)).isEqualTo(7);
-    assertThat(value(9, 0)).isEqualTo(9);
   }
 
   @Test
@@ -351,41 +235,6 @@ class ShardStoreTest {
         .noneMatch(StoreException::saysUnreadable);
   }
 
-  /** Each file costs fsyncs, which pushes wait for. */
-  @Test
-  void deletionsOfManySmallModelsShareAFile() throws IOException {
-    TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
-    IdRanges odd = new IdRanges();
-    for (int parameter = 2; parameter < 40; parameter++) {
-      blocks.put(new BlockKey(parameter, 0), block(parameter));
-      odd.add(parameter | 1, parameter | 1);
-    }
-    store.flush(new FlushBatch(blocks, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
-    long before = lastTableFile();
-    store.free(odd);
-    assertThat(lastTableFile() - before).isLessThan(4);
-    store.close();
-    open();
-    for (int parameter = 2; parameter < 40; parameter += 2) {
-      assertThat(value(parameter, 0)).isEqualTo(parameter);
-      assertThat(store.blocks().live(parameter + 1, 0, BLOCKS, 1)).isEmpty();
-    }
-  }
-
-  /** They are in the files of flushes, which only further flushes would have compacted. */
-  @Test
-  void spaceOfADeletedModelThatWasTrainedIsFreed() {
-    flush(9, 0, 9);
-    for (int i = 0; i < 6; i++) {
-      flush(7, 0, i);
-    }
-    store.free(ids(7));
-    store.mergeFlushes();
-    assertThat(store.bytes()).isLessThan(2 * BLOCKS * WEIGHT_BYTES);
-    assertThat(store.blocks().live(7, 0, BLOCKS, 1)).isEmpty();
-    assertThat(value(9, 0)).isEqualTo(9);
-  }
-
   /** Its blocks would read as zeros, under a state record that says nothing is missing. */
   @Test
   void databaseThatIsGoneIsNotReplacedByAnEmptyOne() throws IOException {
@@ -398,25 +247,6 @@ class ShardStoreTest {
     Files.move(aside, folder.resolve("db"));
     flush(8, 0, 2);
     assertThat(value(7, 0)).isEqualTo(1);
-  }
-
-  /** Also after training, whose files are merged. */
-  @Test
-  void compactedFilesEndWithTheBlocks() throws Exception {
-    for (int i = 0; i < FLUSHES; i++) {
-      flush(7, 0, i);
-    }
-    assertThat(value(7, BLOCKS - 1)).isEqualTo(FLUSHES - 1);
-    store.close();
-    try (Options options = rocks.options();
-        RocksDB database = RocksDB.open(options, folder.resolve("db").toString())) {
-      database.compactRange();
-    }
-    open();
-    flush(9, 0, 1);
-    assertThat(bytesToMerge()).isLessThan(BLOCKS * WEIGHT_BYTES);
-    assertThat(value(9, 0)).isEqualTo(1);
-    assertThat(value(7, 0)).isEqualTo(FLUSHES - 1);
   }
 
   /** A disk behind a network may be away for some seconds, and has lost nothing then. */
@@ -446,29 +276,6 @@ class ShardStoreTest {
     }
   }
 
-  /** Compactions may take minutes, or get no processor time; both calls hold up all flushes. */
-  @Test
-  void deletionsAndCopiesDoNotWaitForCompactions() throws Exception {
-    Env env = Env.getDefault();
-    int threads = env.getBackgroundThreads(Priority.LOW);
-    try (ExecutorService caller = Executors.newCachedThreadPool()) {
-      env.setBackgroundThreads(0, Priority.LOW);
-      try {
-        for (int i = 0; i < 2 * FLUSHES; i++) {
-          flush(7, 0, i);
-        }
-        assertThat(caller.submit(() -> store.checkpoint(folder.resolve("copy"))))
-            .as("a copy")
-            .succeedsWithin(20, TimeUnit.SECONDS);
-        assertThat(caller.submit(() -> store.free(ids(7))))
-            .as("a deletion")
-            .succeedsWithin(20, TimeUnit.SECONDS);
-      } finally {
-        env.setBackgroundThreads(threads, Priority.LOW);
-      }
-    }
-  }
-
   @Test
   void aDatabaseThatAFaultHasClosedOpensWithoutAFlush() throws IOException {
     flush(7, 0, 2);
@@ -482,39 +289,6 @@ class ShardStoreTest {
     Files.move(aside, current);
     store.openIfClosed();
     assertThat(value(7, 0)).isEqualTo(2);
-  }
-
-  @Test
-  void spaceOfDeletedVersionsIsFreedOnceTheDiskIsFull() {
-    flush(7, 0, 2);
-    TreeMap<BlockKey, @Nullable MemorySegment> kept = new TreeMap<>();
-    for (int number = 0; number < BLOCKS; number++) {
-      kept.put(new BlockKey(7, number, 3), arena.allocate(BlockLayout.bytes(WEIGHT_BYTES, 0)));
-    }
-    store.flush(new FlushBatch(kept, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
-    kept.replaceAll((key, block) -> null);
-    store.flush(new FlushBatch(kept, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
-    store.mergeFlushes();
-    assertThat(store.bytes()).isGreaterThan(2 * BLOCKS * WEIGHT_BYTES);
-    assertThat(store.wantSpace()).isTrue();
-    store.mergeFlushes();
-    assertThat(store.bytes()).isLessThan(3 * BLOCKS * WEIGHT_BYTES / 2);
-    assertThat(value(7, 0)).isEqualTo(2);
-  }
-
-  @Test
-  void spaceOfManySmallModelsIsFreedOnceTheDiskIsFull() {
-    TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
-    for (int number = 0; number < 40 * BLOCKS; number++) {
-      blocks.put(new BlockKey(1 + number / BLOCKS, number % BLOCKS), block(2));
-    }
-    store.flush(new FlushBatch(blocks, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
-    store.free(ids(LongStream.rangeClosed(1, 40).filter(id -> id % 3 != 0).toArray()));
-    store.mergeFlushes();
-    assertThat(store.wantSpace()).isTrue();
-    store.mergeFlushes();
-    assertThat(store.bytes()).isLessThan(20L * BLOCKS * WEIGHT_BYTES);
-    assertThat(value(39, 0)).isEqualTo(2);
   }
 
   /** Leaves a wrong bit in a deleted parameter, in a file that stays for the sake of others. */
@@ -570,10 +344,6 @@ class ShardStoreTest {
         "the compaction", () -> read(log).contains("after background compaction error"));
     store.checkpoint(folder.resolve("copy"));
     assertThat(folder.resolve("copy/CURRENT")).exists();
-  }
-
-  private List<LiveFileMetaData> filesOfFlushes() throws RocksDBException {
-    return store.files().stream().filter(file -> file.level() == 0).toList();
   }
 
   private static String read(Path file) {
@@ -648,28 +418,5 @@ class ShardStoreTest {
 
     assertThatThrownBy(() -> new StagedFiles(folder, staging).open(opening))
         .hasMessage("While fsync");
-  }
-
-  @Test
-  void overwrittenBlocksAreFreedOnlyWhereSpaceIsShort() throws RocksDBException {
-    for (int value = 1; value <= 3; value++) {
-      TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
-      for (int number = 0; number < 1024; number++) {
-        blocks.put(new BlockKey(7, number), block(value));
-      }
-      store.flush(
-          new FlushBatch(blocks, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
-    }
-    store.reclaim(1 << 30);
-    assertThat(store.bytes()).isGreaterThan(12 << 20);
-
-    OverwrittenData onFullDisk = new OverwrittenData(() -> 4 << 20, () -> 1 << 20);
-    assertThat(onFullDisk.isWorthRewriting(store.files())).isFalse();
-    assertThat(onFullDisk.wantedSpace()).isBetween(4L << 20, 5L << 20);
-
-    store.reclaim(0);
-
-    assertThat(store.bytes()).isLessThan(5 << 20);
-    assertThat(value(7, 0)).isEqualTo(3);
   }
 }
