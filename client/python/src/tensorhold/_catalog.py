@@ -179,10 +179,12 @@ class Catalog:
             more = page.more
         return found
 
-    async def delete_model(self, name: str, loading: bool, flatten: bool = False) -> int:
-        """Deletes a model, and returns its id."""
+    async def delete_model(
+        self, name: str, loading: bool, flatten: bool = False, model_id: int = 0
+    ) -> int:
+        """Deletes a model, whose id may be required; returns its id."""
         request = catalog_pb2.DeleteModelRequest(
-            name=name, loading=loading, flatten=flatten, nonce=nonce()
+            name=name, loading=loading, flatten=flatten, nonce=nonce(), model_id=model_id
         )
         answer = catalog_pb2.DeleteModelResponse
         return (await self._cluster.catalog("Catalog/DeleteModel", request, answer)).model_id

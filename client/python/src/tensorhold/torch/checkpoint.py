@@ -4,7 +4,7 @@ A checkpoint is a model: one parameter for each tensor, whole, whatever ranks it
 So a load with another sharding pulls slices, and any client can read it. What is no tensor (step
 counters, hyper-parameters) must be plain values, and lies as JSON text in the model
 `NAME.objects`, which is written first: nothing is pickled. The model becomes visible when all ranks
-have written.
+have written. How one checkpoint replaces another is in `_staging`.
 
     dcp.save(state, storage_writer=StoreWriter(client, "run-7/step-1000"))
     dcp.load(state, storage_reader=StoreReader(client, "run-7/step-1000"))
@@ -23,7 +23,7 @@ import threading
 import uuid
 import warnings
 from collections import Counter, OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -57,10 +57,11 @@ from tensorhold.errors import TensorholdError, error
 from tensorhold.model import Model, Tensor
 from tensorhold.torch._conversion import DTYPES, to_numpy, torch_dtype
 from tensorhold.torch._holders import send_before_restoring
+from tensorhold.torch._staging import OBJECTS as OBJECTS
+from tensorhold.torch._staging import SAVE, commit, find, settle, staged_models, staging_name
 
 logger = logging.getLogger("tensorhold")
 
-OBJECTS = ".objects"
 _DICTS: dict[str, type[Any]] = {"Counter": Counter, "OrderedDict": OrderedDict}
 """Kinds of dicts that come back as such; others come back plain."""
 _PLACEHOLDER = "no tensors"
@@ -68,17 +69,18 @@ _PLACEHOLDER = "no tensors"
 _TEXT = "json"
 _RANK = "tensorhold.checkpoint_rank"
 """Metadata of a checkpoint that was saved with `use_collectives=False`: whose part it is."""
-_SAVE = "tensorhold.checkpoint_save"
-"""A random id in a checkpoint's metadata and in its objects: a rename can part the two models."""
+_NAME_BYTES = 512
+"""The servers' limit for the name of a model."""
 
 
 def delete_checkpoint(client: Client, name: str) -> None:
-    """Deletes a checkpoint that StoreWriter wrote."""
+    """Deletes a checkpoint that StoreWriter wrote, and what unfinished saves of it have left."""
     for model in [name] if _has_other_objects(client, name) else [name, name + OBJECTS]:
         try:
             client.delete_model(model, loading=True)
         except LookupError:
             continue
+    settle(client, name, staged_models(client, name))
 
 
 def _has_other_objects(client: Client, name: str) -> bool:
@@ -95,7 +97,8 @@ class StoreWriter(StorageWriter):
     Args:
         client: of this rank. A save has its own connection, so `async_save` outlives its close.
         name: of the model; it must not exist.
-        overwrite: a model of that name is deleted first, and is gone if the save fails.
+        overwrite: a model of that name is replaced once the new one is complete, and stays if the
+            save fails. Until then the store holds both.
         codec: as for `create_from_module`.
         allow_nonfinite: tensors may have NaN and infinities, such as masks and a best loss so far.
     """
@@ -117,6 +120,8 @@ class StoreWriter(StorageWriter):
         self._allow_nonfinite = allow_nonfinite
         self._metadata: dict[str, str] = {}
         self._model: Model | None = None
+        self._replaced: Model | None = None
+        """The checkpoint that keeps the name while `_model` is written under another."""
         self._only_rank = False
         """Whether no other rank writes to the model."""
 
@@ -146,7 +151,7 @@ class StoreWriter(StorageWriter):
     def reset(self, checkpoint_id: str | os.PathLike[str] | None = None) -> None:
         if checkpoint_id is not None:
             self._name = str(checkpoint_id)
-        self._model, self._only_rank = None, False
+        self._model, self._replaced, self._only_rank = None, None, False
 
     def set_up_storage_writer(self, is_coordinator: bool, *args: Any, **kwargs: Any) -> None:
         alone = not kwargs.get("use_collectives", True)
@@ -178,20 +183,59 @@ class StoreWriter(StorageWriter):
             )
         # A model has a parameter at least; a checkpoint may have objects only.
         tensors = with_codecs(self._codec, tensors) or {_PLACEHOLDER: Tensor((0,))}
+        save = uuid.uuid4().hex
+
+        def create(name: str) -> Model:
+            return self._client.create_model(
+                name,
+                tensors,
+                loading=True,
+                allow_nonfinite=self._allow_nonfinite,
+                metadata=self._metadata | {SAVE: save},
+            )
+
+        staged = None
         if self._overwrite:
             parameter_specs(tensors)  # what is refused deletes nothing
             if self._metadata:
                 self._warn_of_other_rank()
-            delete_checkpoint(self._client, self._name)
-        self._model = self._client.create_model(
-            self._name,
-            tensors,
-            loading=True,
-            allow_nonfinite=self._allow_nonfinite,
-            metadata=self._metadata | {_SAVE: uuid.uuid4().hex},
-        )
+            staged = self._stage(create, staging_name(self._name, save))
+            if staged is None:
+                delete_checkpoint(self._client, self._name)
+        self._model = model = create(self._name) if staged is None else staged
         self._only_rank = len(plans) == 1
-        return [dataclasses.replace(plan, storage_data=self._model.id) for plan in plans]
+        return [dataclasses.replace(plan, storage_data=(model.name, model.id)) for plan in plans]
+
+    def _stage(self, create: Callable[[str], Model], name: str) -> Model | None:
+        """Creates the model beside the old checkpoint; None if there is none, or it can't stay."""
+        settle(self._client, self._name, staged_models(self._client, self._name))
+        old = find(self._client, self._name)
+        if old is None or old.loading:
+            return None
+        if (size := len((name + OBJECTS).encode())) > _NAME_BYTES:
+            self._warn_of_deleting(f"bytes of its staging name: value={size} limit={_NAME_BYTES}")
+            return None
+        try:
+            self._client.rename_model(old, old.name)  # changes nothing; servers before 0.3 refuse
+        except TensorholdError as failure:
+            if failure.reason not in ("REQUEST_INVALID", "UNIMPLEMENTED"):
+                raise
+            self._warn_of_deleting(failure)
+            return None
+        try:
+            staged = create(name)
+        except PermissionError:
+            self._warn_of_deleting(f'that takes a grant to manage "{self._name}*"')
+            return None
+        self._replaced = old
+        return staged
+
+    def _warn_of_deleting(self, why: object) -> None:
+        warnings.warn(
+            f'checkpoint "{self._name}" is deleted before the new one is written, and is lost if '
+            f"the save fails. The new one can't be written beside it: {why}",
+            stacklevel=1,
+        )
 
     def _warn_of_other_rank(self) -> None:
         """Warns of another rank's part. That is no error, since it may be an earlier job's."""
@@ -217,8 +261,7 @@ class StoreWriter(StorageWriter):
     def write_data(self, plan: SavePlan, planner: SavePlanner) -> Future[list[WriteResult]]:
         done: Future[list[WriteResult]] = Future()
         with self._saving():
-            model = self._model or self._client.model(self._name, loading=True)
-            self._require_begun(model, plan.storage_data)
+            model = self._begun(*plan.storage_data) if self._model is None else self._model
             try:
                 done.set_result(self._write(model, plan, planner))
             except BaseException as failure:
@@ -256,9 +299,12 @@ class StoreWriter(StorageWriter):
         self._client.push(model, values, index=index)
         return results
 
-    def _require_begun(self, model: Model, model_id: int) -> None:
-        if model.id != model_id:
-            raise error("STALE", f'model "{self._name}" is not the one that this save has begun')
+    def _begun(self, name: str, model_id: int) -> Model:
+        """The model that this save writes, unless a later save has deleted it."""
+        model = find(self._client, name)
+        if model is None or model.id != model_id:
+            raise error("STALE", f'model "{name}" of this save was deleted, as by a later save')
+        return model
 
     def finish(self, metadata: Metadata, results: list[list[WriteResult]]) -> None:
         with self._saving():
@@ -268,21 +314,23 @@ class StoreWriter(StorageWriter):
     def _publish(self, metadata: Metadata, results: list[list[WriteResult]]) -> None:
         assert self._model is not None
         # The objects of a save that has replaced this one are not to be touched.
-        self._require_begun(self._client.model(self._name, loading=True), self._model.id)
+        name = self._begun(self._model.name, self._model.id).name + OBJECTS
         objects = dict(
             one.storage_data for some in results for one in some if one.storage_data is not None
         )
-        paths, save = _paths(metadata.planner_data), self._model.metadata[_SAVE]
+        paths, save = _paths(metadata.planner_data), self._model.metadata[SAVE]
         text = json.dumps({"objects": objects, "paths": paths, "save": save})
         encoded = np.frombuffer(text.encode(), np.uint8)
         try:
-            self._client.create_model(self._name + OBJECTS, {_TEXT: encoded})
+            self._client.create_model(name, {_TEXT: encoded})
         except TensorholdError as failure:
             if failure.reason != "MODEL_EXISTS":
                 raise
-            self._client.delete_model(self._name + OBJECTS)
-            self._client.create_model(self._name + OBJECTS, {_TEXT: encoded})
+            self._client.delete_model(name)
+            self._client.create_model(name, {_TEXT: encoded})
         self._client.publish(self._model)
+        if self._replaced is not None:
+            commit(self._client, self._model, self._replaced)
 
     @classmethod
     def validate_checkpoint_id(cls, checkpoint_id: str | os.PathLike[str]) -> bool:
@@ -329,19 +377,24 @@ class StoreReader(StorageReader):
 
     def _objects_of(self, model: Model) -> dict[str, Any] | None:
         """The parsed JSON that was saved with a model; None if its name has none, or another's."""
-        name = self._name + OBJECTS
-        try:
-            parsed: dict[str, Any] = json.loads(self._client.pull(name)[_TEXT].tobytes())
-        except LookupError:
-            return None  # a model that was not written by StoreWriter
-        if model.metadata.get(_SAVE) != parsed.get("save"):
+        name, save = self._name + OBJECTS, model.metadata.get(SAVE)
+        # Staged ones may be renamed between the first two lookups.
+        places = [name] if save is None else [name, staging_name(self._name, save) + OBJECTS, name]
+        parsed: dict[str, Any] | None = None
+        for place in places:
+            try:
+                parsed = json.loads(self._client.pull(place)[_TEXT].tobytes())
+            except LookupError:
+                continue  # such as of a model that was not written by StoreWriter
+            if parsed is not None and parsed.get("save") == save:
+                return parsed
+        if parsed is not None:
             warnings.warn(
                 f'model "{name}" has the plain values of another checkpoint than "{self._name}", '
                 f"so they are not loaded: rename or copy a checkpoint together with its {OBJECTS}",
                 stacklevel=1,
             )
-            return None
-        return parsed
+        return None
 
     def _open(self) -> Model:
         if self._model is None:
@@ -354,9 +407,15 @@ class StoreReader(StorageReader):
         self._open()
 
     def prepare_local_plan(self, plan: LoadPlan) -> LoadPlan:
-        return plan
+        return dataclasses.replace(plan, storage_data=(self._name, self._open().id))
 
     def prepare_global_plan(self, plans: list[LoadPlan]) -> list[LoadPlan]:
+        opened = {plan.storage_data for plan in plans}
+        if len(opened) > len({name for name, _ in opened}):  # ranks may load different names
+            raise error(
+                "STALE",
+                f'checkpoint "{self._name}" was replaced while the ranks opened it: load it again',
+            )
         return plans
 
     def read_data(self, plan: LoadPlan, planner: LoadPlanner) -> Future[None]:
