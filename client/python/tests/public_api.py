@@ -144,7 +144,9 @@ def extends(new: str, old: str) -> bool:
         and placed >= were_placed
         and had_rest <= rest
         and all(
-            key in has and all(takes(has[key][0], one) for one in types) and default == has[key][1]
+            key in has
+            and all(takes(has[key][0], one) for one in types)
+            and default in ("", has[key][1])  # a required one may become optional
             for key, (types, default) in had.items()
         )
         and all(default for key, (_, default) in has.items() if key not in had)

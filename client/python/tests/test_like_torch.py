@@ -171,3 +171,20 @@ def test_a_matrix_is_pulled_into(client, name):
     np.testing.assert_array_equal(out, values)
     client.push_pull(model, {"w": values}, "add", out={"w": out})
     np.testing.assert_array_equal(out, 2 * values)
+
+
+def test_parameters_can_be_given_under_torchs_keyword(client, name):
+    net = torch.nn.Linear(2, 1)
+    create_from_module(client, name, net, optimizer="sgd", **ALONE)
+    with client.join(name, 0, 1) as worker:
+        for keyword in ("params", "named_parameters"):
+            remote = RemoteOptimizer(**{keyword: net.parameters()}, worker=worker)
+            before = net.bias.item()
+            step(net, remote, torch.ones(2))
+            assert net.bias.item() != before
+        with pytest.raises(TypeError, match="once"):
+            RemoteOptimizer(net, worker, params=net)
+        with pytest.raises(TypeError, match="once"):
+            RemoteOptimizer(worker=worker)
+        with pytest.raises(TypeError, match="worker"):
+            RemoteOptimizer(params=net)

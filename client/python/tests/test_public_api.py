@@ -24,6 +24,8 @@ def test_optional_arguments_may_be_added() -> None:
         "a: int, b: str=''",
     ):
         assert not extends(f"python def m.f({new}) -> None", old), new
+    assert extends(optional := old.replace("a: int", "a: int=0"), old)
+    assert not extends(old, optional)
     assert not extends(old.replace("m.f", "m.g"), old)
     assert not extends(old.replace("None", "int"), old)
 

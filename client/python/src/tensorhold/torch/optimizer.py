@@ -92,7 +92,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
             groups of them, as torch.optim takes them. A tensor is known by the module that has it.
             A module is trained in the groups of the torch.optim optimizer that the model was
             created with, or else in one for each set of options. Frozen ones are left alone.
-        worker: from `Client.join`; it encodes the gradients.
+        worker: from `Client.join`; it encodes the gradients. It is required.
+        params: torch.optim's name for `named_parameters`; give one of the two.
         overlap: send while backward runs.
         bucket_bytes: of gradients that are sent together.
         names: what a parameter is called in the model, where that differs.
@@ -117,9 +118,15 @@ class RemoteOptimizer(torch.optim.Optimizer):
         named_parameters: torch.nn.Module
         | Iterable[tuple[str, torch.Tensor]]
         | Iterable[torch.Tensor]
-        | Iterable[dict[str, Any]],
-        worker: Worker,
+        | Iterable[dict[str, Any]]
+        | None = None,
+        worker: Worker | None = None,
         *,
+        params: torch.nn.Module
+        | Iterable[tuple[str, torch.Tensor]]
+        | Iterable[torch.Tensor]
+        | Iterable[dict[str, Any]]
+        | None = None,
         overlap: bool = False,
         bucket_bytes: int = BUCKET_BYTES,
         names: Mapping[str, str] | None = None,
@@ -127,12 +134,19 @@ class RemoteOptimizer(torch.optim.Optimizer):
         weights_dtype: torch.dtype = torch.float32,
         module: torch.nn.Module | None = None,
     ) -> None:
+        if (named_parameters is None) == (params is None):
+            raise TypeError(
+                "RemoteOptimizer() needs its parameters once: as the first argument, or as params="
+            )
+        if worker is None:
+            raise TypeError("RemoteOptimizer() needs a worker, as Client.join returns it")
         if weights_dtype not in (torch.float32, torch.float16, torch.bfloat16):
             raise error(
                 "DTYPE_INVALID",
                 f"weights_dtype: value={weights_dtype} allowed=float32, float16, bfloat16",
             )
-        given = Given(named_parameters, worker.model, module, names or {})
+        parameters = named_parameters if params is None else params
+        given = Given(parameters, worker.model, module, names or {})
         self.worker = worker
         self._module = given.module
         """The module, unless the tensors belong to none."""
