@@ -458,3 +458,9 @@ def test_rows_are_pulled_in_a_second_loop_while_the_first_is_idle(server, client
     finally:
         first.run_until_complete(shared.close())
         first.close()
+
+
+def test_a_model_of_tables_alone_is_true(client, name):
+    model = table(client, name).model
+    assert len(model) == 0
+    assert model

@@ -405,6 +405,9 @@ class Model(Mapping[str, Parameter]):
     def __len__(self) -> int:
         return len(self._parameters)
 
+    def __bool__(self) -> bool:
+        return True  # also with tables alone, which its length does not count
+
     __hash__ = object.__hash__
 
     def __eq__(self, other: object) -> bool:
