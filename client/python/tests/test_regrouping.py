@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import sys
+
 import numpy as np
 import pytest
 import torch
 from test_habits import BSP
 
 from tensorhold import Optimizer
-from tensorhold.torch import RemoteOptimizer
+from tensorhold.torch import RemoteOptimizer, create_from_module
 
 pytestmark = pytest.mark.long
 
@@ -48,3 +50,48 @@ def test_loose_tensors_train_as_with_torch_optim(client, name, change):
     with client.join(name, 0, 1) as worker:
         remote = trained(lambda groups: RemoteOptimizer(groups, worker))
     torch.testing.assert_close(remote, trained(lambda groups: torch.optim.Adam(groups, 0.1)))
+
+
+def lines_run(work):
+    """How many lines of Python a function executes in this thread."""
+    lines, before = 0, sys.gettrace()
+
+    def count(frame, event, _):
+        nonlocal lines
+        lines += event == "line"
+        return count
+
+    sys.settrace(count)
+    try:
+        work()
+    finally:
+        sys.settrace(before)
+    return lines
+
+
+@pytest.mark.parametrize("given", ["tensors", "names", "module", "pairs that are split"])
+def test_making_an_optimizer_is_linear_in_its_groups(client, name, given):
+    def cost(count):
+        net = torch.nn.ParameterList([torch.zeros(1) for _ in range(count)])
+        members = [*(net.named_parameters() if given == "names" else net.parameters())]
+        groups = [{"params": [one], "lr": 0.99**i} for i, one in enumerate(members)]
+        rule = "adam"
+        if given in ("module", "pairs that are split"):
+            rule = torch.optim.Adam(groups)
+            torch.optim.lr_scheduler.LinearLR(rule)
+            pairs = [{"params": members[i : i + 2]} for i in range(0, count, 2)]
+            groups = net if given == "module" else pairs
+        model = create_from_module(client, f"{name}-{count}", net, optimizer=rule, **BSP)
+        with client.join(model, 0, 1) as worker:
+            assert len(RemoteOptimizer(groups, worker).param_groups) == count  # fills caches
+            return lines_run(lambda: RemoteOptimizer(groups, worker))
+
+    assert cost(200) < 4.2 * cost(50)
+
+
+def test_a_tensor_in_two_of_the_first_groups_is_refused(client, name):
+    net = torch.nn.Linear(1, 1)
+    create_from_module(client, name, net, optimizer="sgd", **BSP)
+    groups = [{"params": [one]} for one in (net.weight, net.bias, net.bias)]
+    with client.join(name, 0, 1) as worker, pytest.raises(ValueError, match="more than one"):
+        RemoteOptimizer(groups, worker)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import logging
 import math
@@ -281,6 +282,11 @@ class Model(Mapping[str, Parameter]):
     @property
     def metadata(self) -> dict[str, str]:
         """Free text that was created with it."""
+        return dict(self._metadata)
+
+    @functools.cached_property
+    def _metadata(self) -> dict[str, str]:
+        """Decoded once: the text of thousands of parameter groups is looked up for each."""
         return dict(self.spec.metadata)
 
     @property

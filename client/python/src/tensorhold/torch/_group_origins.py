@@ -63,8 +63,8 @@ class GroupOrigins:
         """Place of the group that began with the model's own options."""
         return next((i for i, one in enumerate(self.follow(groups)) if one is self._common), None)
 
-    def make_last_common(self, groups: Sequence[Group]) -> None:
-        self._common = self.follow(groups)[-1]
+    def make_common(self, groups: Sequence[Group], place: int) -> None:
+        self._common = self.follow(groups)[place]
 
     def rates(self, groups: Sequence[Group]) -> Rates:
         """The first base rates; those of added groups only if none of the others is left."""

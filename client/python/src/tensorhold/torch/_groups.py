@@ -289,30 +289,32 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
     if not members:
         return [{**group, "params": []}]  # states and schedules count the groups
     kind, created = model.spec.optimizer.kind, stored_layout(model) or ()
-    # A schedule that had begun has changed the rate, a warm-up to 0: a new one needs the first.
-    begun = {
-        name: {"initial_lr": base_rate(model, model[name], place)}
-        for place, one in enumerate(created)
-        if "initial_lr" in one and "lr" not in group
-        for name in one["params"]
-        if name in model
-    }
-    if created and "initial_lr" in created[0] and "lr" not in group:
-        for name in json.loads(model.metadata.get(ADDED, "[]")):
-            if model[name].hyper is model.hyper or has_inherited(model, name):
-                begun[name] = {"initial_lr": base_rate(model, model[name])}
+    places = _places(model.metadata.get(LAYOUT, "null"))
+    added = parsed(model.metadata.get(ADDED, "[]"))
+
+    def begun(name: str) -> Group:
+        """A schedule that had begun has changed the rate, a warm-up to 0: a new one needs this."""
+        if "lr" in group or not created:
+            return {}
+        inherits = name in added and (
+            model[name].hyper is model.hyper or has_inherited(model, name)
+        )
+        if inherits and "initial_lr" in created[0]:
+            return {"initial_lr": base_rate(model, model[name])}
+        if name in places and "initial_lr" in created[place := places[name][0]]:
+            return {"initial_lr": base_rate(model, model[name], place)}
+        return {}
+
     own = {
-        name: _own_options(kind, model[name].hyper, model) | begun.get(name, {})
+        name: _own_options(kind, model[name].hyper, model) | begun(name)
         for name, _ in members
         if name in model and model[name]._trainable
     }
     first = next(iter(own.values()), {})
-    stored = [one["params"] for one in created]
-    beside = {
-        name: next((own[one] for one in names if one in own), first)
-        for names in stored
-        for name in names
-    }
+    of_stored: dict[int, Group] = {}  # the options of each stored group's first trained member
+    for name in sorted(filter(places.__contains__, own), key=places.__getitem__):
+        of_stored.setdefault(places[name][0], own[name])
+    beside = {name: of_stored.get(places[name][0], first) for name, _ in members if name in places}
 
     def grouped(members: Sequence[tuple[str, torch.Tensor]]) -> list[Group]:
         groups: dict[str, Group] = {}
@@ -325,8 +327,17 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
     made = grouped(members)
     if len(made) == 1:
         return made
-    places = {name: place for place, name in enumerate(beside)}
-    return grouped(sorted(members, key=lambda one: places.get(one[0], len(places))))
+    return grouped(sorted(members, key=lambda one: places.get(one[0], (len(created), 0))))
+
+
+@functools.lru_cache(maxsize=16)
+def _places(layout: str) -> Mapping[str, tuple[int, int]]:
+    """For each name in a stored layout, the place of its group and its place in that."""
+    return {
+        name: (place, within)
+        for place, group in enumerate(parsed(layout) or ())
+        for within, name in enumerate(group["params"])
+    }
 
 
 DEFAULTS = "tensorhold.defaults"

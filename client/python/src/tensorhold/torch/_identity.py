@@ -14,7 +14,7 @@ import warnings
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from itertools import chain, compress, starmap
 from typing import Any
 
@@ -377,11 +377,14 @@ def named(
     if members and all(isinstance(one, tuple) for one in members):
         # Those of a part of the module are relative to it, or have its own numbers of the layers;
         # those of a wrapper around it, such as DistributedDataParallel, begin with another one.
-        others = set(known.values())
+        others = cache(lambda: set(known.values()))  # seldom needed, and groups may be thousands
         full = [known.get(id(tensor), name) for name, tensor in members]
         given = [
             whole
-            if name in others or whole.endswith(f".{name}") or names.get(name, name) not in model
+            if whole == name
+            or whole.endswith(f".{name}")
+            or names.get(name, name) not in model
+            or name in others()
             else name
             for whole, (name, _) in zip(full, members, strict=True)
         ]
@@ -446,11 +449,11 @@ def trained(
     Raises:
         TensorholdError: it can't train a tensor that requires gradients.
     """
-    owners = dict(taken)
+    owners: dict[str, torch.Tensor] = {}
     found: list[tuple[str, torch.Tensor]] = []
     for name, tensor in members:
         stored = _trained_as(model, name, tensor)
-        if stored and owners.setdefault(stored, tensor) is not tensor:
+        if stored and owners.setdefault(stored, taken.get(stored, tensor)) is not tensor:
             if tensor.requires_grad:
                 raise error(
                     "ALIAS_INVALID",

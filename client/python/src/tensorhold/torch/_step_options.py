@@ -42,19 +42,34 @@ class StepOptions:
         """Places of the groups that came with a rate."""
         self._row_rates = RowRates()
 
+    def begin(self, groups: list[Group]) -> None:
+        """Notes the groups that the optimizer is made with, in one pass."""
+        self.origins.follow(groups)
+        self.origins.complete = True
+        places = [place for place, one in enumerate(groups) if self._is_as_model(one)]
+        if places:
+            filled = (place for place in places if groups[place]["params"])
+            self.origins.make_common(groups, next(filled, places[-1]))
+
     def add_last(self, groups: list[Group], with_rate: bool) -> None:
         """Notes a new group. Tables follow it if it is the first with the model's own options."""
-        model, added = self._worker.model, groups[-1]
         if with_rate:
             self._given_rates.add(len(groups) - 1)
+        if not self.origins.complete:
+            return  # left to `begin`
         common = self.origins.common(groups)
-        if TABLES in added or (common is not None and groups[common]["params"]):
-            return
+        if (common is None or not groups[common]["params"]) and self._is_as_model(groups[-1]):
+            if self._stored:
+                warn_of_new_schedule(self._worker.model, groups, common, self.origins.rates(groups))
+            self.origins.make_common(groups, -1)
+
+    def _is_as_model(self, group: Group) -> bool:
+        """Whether a group names no tables, and has the model's own options."""
+        model = self._worker.model
+        if TABLES in group or changed(group, model.hyper):
+            return False
         # At the start of a warm-up all rates are 0, so the base rates tell groups apart.
-        if not changed(added, model.hyper) and added.get("initial_lr") in (None, base_rate(model)):
-            if self.origins.complete and self._stored:
-                warn_of_new_schedule(model, groups, common, self.origins.rates(groups))
-            self.origins.make_last_common(groups)
+        return group.get("initial_lr") in (None, base_rate(model))
 
     def of(self, groups: list[Group], beside: list[Group], scheduled: bool) -> Options:
         """What the next step is made with.

@@ -184,7 +184,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._first_keys = keys_by_id(given.module)
         """For the constructor's groups, of which there may be thousands."""
         super().__init__(given.groups, {**self._first_defaults})
-        self._options.origins.complete = True
+        self._options.begin(self.param_groups)
+        self._stored_state.extend()
         self._masters = masters_of(self._module, self._names, trained_here)
         if given.param_names:
             for group in self.param_groups:
@@ -220,7 +221,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         part = module_of(param_group.get("params"))
         param_group = with_tables(param_group, model)
         options |= {key: value for key, value in param_group.items() if key != "params"}
-        self._follow_groups()
+        if self._made:
+            self._follow_groups()
         listed = groups_of([param_group])[0]["params"]
         given = self._named(listed)
         members = trained(model, given, self._exchange.tensors)
@@ -230,11 +232,28 @@ class RemoteOptimizer(torch.optim.Optimizer):
             if self.param_groups and "param_names" in self.param_groups[0]:  # of a loaded state
                 group.setdefault("param_names", [called[one] for one in group["params"]])
             group |= {key: one for key, one in shared.items() if key not in group}
-            super().add_param_group(group)
+            self._append(group)
             self._options.add_last(self.param_groups, with_rate="lr" in param_group)
         self._train(members)
         if isinstance(part, torch.nn.Module):
             hand_over(part, self.worker)
+
+    def _append(self, group: dict[str, Any]) -> None:
+        """Has the base class check and add a group.
+
+        It looks through all other groups for the same tensors, which is quadratic in the
+        constructor. So there it sees only the first, unless it would find one.
+        """
+        if self._made or not self._known.isdisjoint(group["params"]):
+            super().add_param_group(group)
+            return
+        groups = self.param_groups
+        self.param_groups = groups[:1]
+        try:
+            super().add_param_group(group)
+        finally:
+            self.param_groups = groups
+        groups.append(group)
 
     def _named(self, members: list[Any]) -> list[tuple[str, torch.Tensor]]:
         """Tensors that are about to be trained, with their names in the model."""
@@ -279,7 +298,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
                     edits.adopt(name, tensor)
                 if self._overlap is not None:
                     self._overlap.watch(name)
-        self._stored_state.extend()
+        if self._made:
+            self._stored_state.extend()
 
     def _follow_groups(self) -> None:
         """Trains what is in `param_groups`, whose lists the program may have changed."""
