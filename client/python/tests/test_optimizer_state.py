@@ -221,3 +221,31 @@ def test_a_loaded_state_goes_to_the_tensors_that_its_ids_name(client, name):
         state["param_groups"][0].pop("param_names", None)
         optimizer.load_state_dict(state)
         assert [optimizer.state[one]["momentum_buffer"].item() for one in net] == [2, 1]
+
+
+@pytest.mark.parametrize("way", ["created", "loaded", "loaded after a read", "assigned"])
+def test_sparse_momentum_of_sgd_is_taken_over(client, name, way):
+    def train(net, optimizer):
+        optimizer.zero_grad()
+        net(torch.tensor([1, 3, 1])).sum().backward()
+        optimizer.step()
+
+    expected = nn.Embedding(5, 3, sparse=True)
+    plain = torch.optim.SGD(expected.parameters(), lr=0.1, momentum=0.9)
+    train(expected, plain)
+    net, saved = copy.deepcopy((expected, plain))
+    assert saved.state[net.weight]["momentum_buffer"].is_sparse
+    net.sparse = False
+    rule = saved if way == "created" else Optimizer("sgd", {"lr": 0.1, "momentum": 0.9})
+    create_from_module(client, name, net, optimizer=rule, **BSP)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        if way == "loaded after a read":
+            remote.state_dict()
+        if way == "assigned":
+            remote.state[net.weight] = saved.state[net.weight]
+        elif way != "created":
+            remote.load_state_dict(saved.state_dict())
+        train(net, remote)
+    train(expected, plain)
+    assert difference(net, expected) < 1e-6

@@ -323,6 +323,11 @@ def _copied(state: Mapping[str, Any]) -> dict[str, Any]:
     return {key: one.clone() if torch.is_tensor(one) else one for key, one in dict(state).items()}
 
 
+def _dense(slot: torch.Tensor) -> torch.Tensor:
+    """SGD's momentum of sparse gradients is sparse."""
+    return slot if slot.layout == torch.strided else slot.to_dense()
+
+
 def _own(states: Mapping[Any, Any]) -> dict[Any, Any]:
     return {key: one for key, one in states.items() if not torch.is_tensor(key)}
 
@@ -335,7 +340,7 @@ def of_tensors(state_dict: Mapping[str, Any]) -> dict[Any, Any]:
 
 def _checksums(states: Mapping[Any, Mapping[str, Any]]) -> dict[tuple[Any, str], Any]:
     return {
-        (place, slot): checksum(one) if torch.is_tensor(one) else one
+        (place, slot): checksum(_dense(one)) if torch.is_tensor(one) else one
         for place, state in states.items()
         if isinstance(state, Mapping)
         for slot, one in state.items()
@@ -463,7 +468,7 @@ def _state(parameter: Parameter, given: Mapping[str, Any]) -> State:
     if step != int(step):
         warnings.warn("the store counts whole steps: a fractional one is truncated", stacklevel=1)
     for name, one in tensors.items():
-        values = one.detach().to("cpu", torch.float32).contiguous().numpy().reshape(-1)
+        values = _dense(one.detach().to("cpu", torch.float32)).contiguous().numpy().reshape(-1)
         shaped = one.dim() > 1 and one.numel() == parameter.elements
         if values.size != state[name].size or (shaped and tuple(one.shape) != parameter.shape):
             raise error(
