@@ -188,3 +188,23 @@ def test_parameters_can_be_given_under_torchs_keyword(client, name):
             RemoteOptimizer(worker=worker)
         with pytest.raises(TypeError, match="worker"):
             RemoteOptimizer(params=net)
+
+
+@pytest.mark.parametrize("decay", [0, 0.1])
+def test_a_state_of_adamw_loads_into_adam_only_without_decay(client, name, decay):
+    expected = torch.nn.Linear(2, 1)
+    adamw = torch.optim.AdamW(expected.parameters(), lr=0.5, weight_decay=decay)
+    step(expected, adamw, torch.ones(2))
+    net, plain = copy.deepcopy(expected), torch.optim.Adam(expected.parameters())
+    create_from_module(client, name, net, optimizer=torch.optim.Adam(net.parameters()), **ALONE)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        if decay:  # torch.optim.Adam would go on as AdamW, and a model's optimizer is fixed
+            with pytest.raises(InvalidError, match="create the model with adamw"):
+                remote.load_state_dict(adamw.state_dict())
+        else:
+            remote.load_state_dict(adamw.state_dict())
+            plain.load_state_dict(adamw.state_dict())
+        step(net, remote, torch.arange(2.0))
+        step(expected, plain, torch.arange(2.0))
+    torch.testing.assert_close(net.state_dict(), expected.state_dict())

@@ -148,6 +148,23 @@ def _factor(group: Group, begin: float) -> float:
     return float(group["lr"]) / begin if begin and "lr" in group else 1.0
 
 
+def require_same_decay(model: Model, saved: Sequence[Group]) -> None:
+    """Refuses the groups of a state of AdamW for a model that can't decay as they do.
+
+    torch.optim.Adam becomes AdamW by such a load. A model keeps its kind of optimizer.
+    """
+    kind = model.spec.optimizer.kind
+    for place, group in enumerate(saved):
+        if kind != "adamw" and group.get(_DECOUPLED) and group.get("weight_decay"):
+            raise error(
+                "OPTIMIZER_INVALID",
+                f"{_DECOUPLED} of the state's group {place}: value=True allowed=False. It is a "
+                f'state of AdamW, and model "{model.name}" steps with {kind}: create the model '
+                f"with adamw, or set that option to False in the state for an L2 penalty instead. "
+                f"Nothing was loaded",
+            )
+
+
 def step_hyper(
     model: Model,
     groups: Sequence[Group],
@@ -175,7 +192,8 @@ def step_hyper(
     }
     for group in groups:
         for option, kinds in _OTHER_RULES.items():
-            if group.get(option) and model.spec.optimizer.kind not in kinds:
+            idle = option == _DECOUPLED and not group.get("weight_decay")
+            if group.get(option) and not idle and model.spec.optimizer.kind not in kinds:
                 raise error("OPTIMIZER_INVALID", f"{option}: value={group[option]} allowed=False")
         coupled = group.get("weight_decay") and not group.get(_DECOUPLED, True)
         if coupled and model.spec.optimizer.kind == "adamw":

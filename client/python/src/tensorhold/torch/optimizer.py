@@ -21,6 +21,7 @@ from tensorhold.torch._exchange import Exchange
 from tensorhold.torch._given import Given
 from tensorhold.torch._groups import (
     defaults_of,
+    require_same_decay,
     split,
     torch_options,
     warn_of_second_warm_up,
@@ -577,6 +578,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         loaded: dict[str, Any] = {}
 
         def take_state(_: object, hooked: dict[str, Any]) -> dict[str, Any]:
+            require_same_decay(self.worker.model, hooked["param_groups"])
             loaded.update(hooked, param_groups=aligned(hooked["param_groups"], self.param_groups))
             return {**loaded, "state": {}}
 
