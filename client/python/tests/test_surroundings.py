@@ -259,3 +259,41 @@ def test_threads_and_exit_handlers_outlive_the_main_function(server, client, nam
     )  # fmt: skip
     assert "Traceback" not in done.stderr
     assert client.pull(name)["w"] == -1
+
+
+LEFT_OPEN = """
+import atexit, sys, threading
+threads = []
+atexit.register(lambda: [one.join() for one in threads])  # runs after the library's own handler
+import tensorhold
+
+def watch():
+    with tensorhold.connect(sys.argv[1]) as client:
+        for _ in client.versions(sys.argv[2]).watch(latest=True):
+            watching.set()
+
+def batches():
+    with tensorhold.connect(sys.argv[1]) as client, client.join(sys.argv[2], 0, 1):
+        with client.session():
+            yield
+
+if sys.argv[3] == "daemon":
+    watching = threading.Event()
+    threads.append(threading.Thread(target=watch, daemon=True))
+    threads[0].start()
+    watching.wait()
+else:
+    next(generator := batches())
+"""
+
+
+@pytest.mark.parametrize("what", ["daemon", "generator"])
+def test_a_clean_exit_is_silent_about_what_is_left_open(server, client, name, what):
+    client.create_model(name, {"w": (1,)}, optimizer="sgd", consistency="bsp", workers=1)
+    client.versions(name).seal("first")
+    done = subprocess.run(
+        [sys.executable, "-c", LEFT_OPEN, server.address, name, what],
+        env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
+        capture_output=True, text=True, timeout=120, check=True,
+    )  # fmt: skip
+    assert done.stderr == ""

@@ -36,6 +36,10 @@ LOCK_SECONDS = 0.01
 """How long the loop waits for a future's lock, and then does other work before it tries again."""
 
 
+class _ExitedError(RuntimeError):
+    """A call after the process has closed its clients at exit."""
+
+
 class _Condition(threading.Condition):
     """One whose `with` runs no Python while it has the lock: Ctrl-C there would leak it."""
 
@@ -179,6 +183,7 @@ class LoopThread:
     def __init__(self, name: str) -> None:
         self.process = os.getpid()
         self.loop = asyncio.new_event_loop()
+        self._exiting = False
         self._thread = IoThread(target=self.loop.run_forever, name=name, daemon=True)
         self._thread.start()
 
@@ -248,6 +253,7 @@ class LoopThread:
             if tasks:
                 await asyncio.wait(tasks, timeout=EXIT_SECONDS)
 
+        self._exiting = True
         with contextlib.suppress(concurrent.futures.TimeoutError):
             self.start(cancel_all()).result(2 * EXIT_SECONDS)
         self.loop.call_soon_threadsafe(self.loop.stop)
@@ -277,7 +283,7 @@ class LoopThread:
         try:
             self.require_process()
             if self.loop.is_closed():
-                raise RuntimeError(
+                raise _ExitedError(
                     "the process exits, and its clients have ended: make last calls in a function "
                     "that is given to atexit.register after tensorhold was imported"
                 )
@@ -312,12 +318,25 @@ class LoopThread:
         """
         try:
             require_free_to_wait()
-        except RuntimeError:
+            self._end_daemon_at_exit()
+        except (RuntimeError, SystemExit):
             work.close()
             raise
-        future = self._future_of(work)
-        future._submit(wait=True, interrupted=interrupted)
-        return future.result()
+        try:
+            future = self._future_of(work)
+            future._submit(wait=True, interrupted=interrupted)
+            return future.result()
+        except Exception:
+            self._end_daemon_at_exit()
+            raise
+
+    def _end_daemon_at_exit(self) -> None:
+        """Ends a daemon thread of the program without a traceback, as Python is about to."""
+        if self._exiting:
+            thread = threading.current_thread()
+            own = isinstance(thread, WorkThread) or thread is threading.main_thread()
+            if thread.daemon and not own:
+                raise SystemExit
 
     def iterate(self, values: AsyncIterator[T]) -> Iterator[T]:
         """Runs an asynchronous generator in the loop, as far as its values are asked for."""
@@ -325,7 +344,7 @@ class LoopThread:
             while (value := self.run(_next(values))) is not None:
                 yield value
         finally:
-            if self.process == os.getpid() and not self.loop.is_closed():
+            if self.process == os.getpid() and not self._exiting:
                 # No waiting: garbage is collected in any thread, also one that the loop waits for.
                 self.start(_end(values))
 
@@ -398,6 +417,8 @@ def closing_after(raised: object) -> Iterator[None]:
     """
     try:
         yield
+    except _ExitedError:
+        pass  # it was closed then: this is the block of a generator that was left open
     except Exception as failure:
         if raised is None:
             raise

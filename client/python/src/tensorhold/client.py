@@ -143,7 +143,7 @@ class Client(Closing):
             if not is_crash(value):
                 with closing_after(value):
                     close_all(self._sessions)
-            if value is not None:
+            if value is not None and not self._loop.loop.is_closed():  # else the exit was first
                 self._sessions = []  # `close` waits for none
                 left = self._loop.run(self.core._leave(finished=False, crashed=is_crash(value)))
                 for failure in (one for one in left if isinstance(one, Exception)):
