@@ -189,3 +189,27 @@ def test_a_gradient_that_a_frozen_tensor_gets_during_an_overlapping_step_is_told
         net.bias.grad = torch.ones(1)
         with pytest.warns(UserWarning, match="made without it"):
             optimizer.step()
+
+
+@pytest.mark.parametrize("clears", ["optimizer", "module", "nobody"])
+def test_a_loop_is_told_how_to_go_on_after_ctrl_c_before_an_overlapping_step(client, name, clears):
+    def loop() -> None:
+        if clears != "nobody":
+            (optimizer if clears == "optimizer" else net).zero_grad()
+        backward(net)
+        optimizer.step()
+
+    net = network()
+    create_from_module(client, name, net, optimizer=PLAIN, **BSP)
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, overlap=True)
+        backward(net)  # and Ctrl-C
+        with pytest.raises(tensorhold.InvalidError, match=r"Ctrl-C.* optimizer.step\(\) once"):
+            loop()
+        if clears == "module":
+            with pytest.raises(tensorhold.InvalidError, match="training can go on"):
+                optimizer.step()
+        else:
+            optimizer.step()
+        loop()
+        assert_stored(client, name, net, tolerance=0)

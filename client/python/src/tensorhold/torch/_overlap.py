@@ -21,6 +21,10 @@ _HOOKS: MutableMapping[int, Any] = weakref.WeakValueDictionary()
 """The hook that sends a tensor's gradients, by its id: a weak reference breaks `swap_tensors`."""
 
 _LEFT = "that left during backward: to use or change gradients before step(), use overlap=False"
+_AFTER_CTRL_C = (
+    "If Ctrl-C came between backward and step(), call optimizer.step() once to end that step, "
+    "then run the loop again"
+)
 
 
 class SentGradient(torch.Tensor):
@@ -33,7 +37,7 @@ class SentGradient(torch.Tensor):
 
     @classmethod
     def __torch_dispatch__(cls, func: Any, *_: Any, **__: Any) -> Any:  # type: ignore[override]
-        raise error("REQUEST_INVALID", f"{func.__name__} of a gradient {_LEFT}")
+        raise error("REQUEST_INVALID", f"{func.__name__} of a gradient {_LEFT}. {_AFTER_CTRL_C}")
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name == "data":  # which is not dispatched
@@ -129,7 +133,7 @@ class Overlap:
             raise error(
                 "REQUEST_INVALID",
                 f"a second backward pass adds to a gradient {_LEFT}. After a pass that has "
-                f"failed, call the optimizer's zero_grad(), not the module's",
+                f"failed, call the optimizer's zero_grad(), not the module's. {_AFTER_CTRL_C}",
             )
         of.remove(name)
         # In the order of the buckets, which is the same on all ranks.
@@ -205,7 +209,11 @@ class Overlap:
         for name, (left, version) in self._left.items():
             now = self._exchange.tensors[name].grad
             if now is not left or now._version != version:
-                raise error("REQUEST_INVALID", f"{name}: somebody has changed a gradient {_LEFT}")
+                raise error(
+                    "REQUEST_INVALID",
+                    f"{name}: somebody has changed a gradient {_LEFT}. The store may have made "
+                    f"this step without the change; training can go on with the next batch",
+                )
 
     def _warn_of_gradients(self) -> None:
         """Tells of changes that leave a gradient's version as it is."""
@@ -246,8 +254,8 @@ class Overlap:
         if self._sent and complete and self._refused is None:
             raise error(
                 "REQUEST_INVALID",
-                "zero_grad() after backward: gradients have left already; call step() first, "
-                "or use overlap=False to leave out a batch",
+                f"zero_grad() after backward: gradients have left already, and the store may have "
+                f"made their step. {_AFTER_CTRL_C}. To leave out a batch, use overlap=False",
             )
         self._withdraw()
         self._free()
