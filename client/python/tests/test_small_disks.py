@@ -197,3 +197,38 @@ def test_deletion_frees_a_disk_on_which_a_compaction_has_failed(start: Start) ->
             until(lambda: "COMPACTION of the database" in (server.folder / "log").read_text())
         client.delete_model("m")
     until(lambda: free(server) > 200)
+
+
+@pytest.mark.parametrize("leftover", ["db/999999.sst", "staging/flush-0.sst"])
+def test_server_starts_after_a_kill_has_left_a_file_that_fills_the_disk(
+    start: Start, leftover: str
+) -> None:
+    server = start(mebibytes=120)
+    with tensorhold.connect(server.address) as client:
+        client.create_model("m", {"w": np.ones(MIB, np.float32)})
+        server.kill()
+        with (
+            (server.folder / "data/shards/003" / leftover).open("wb", 0) as unfinished,
+            pytest.raises(OSError, match="No space"),
+        ):
+            unfinished.writelines(bytes(MIB) for _ in range(120))
+        server.start()
+        assert (client.pull("m")["w"] == 1).all()
+
+
+def test_compaction_that_does_not_fit_is_not_repeated_with_each_flush(start: Start) -> None:
+    server = start("--shards=1", "--memory.budget=32MiB", "--disk.reserve=24MiB", mebibytes=240)
+    random, log = np.random.default_rng(1), server.folder / "log"
+    with tensorhold.connect(server.address) as client:
+        table = client.create_model("m", {"t": tensorhold.TableSpec(1024)}).table("t")
+
+        def is_taken() -> bool:
+            try:
+                client.push_rows(table, random.integers(0, 1 << 62, 256), ROW.reshape(256, -1))
+            except tensorhold.LimitError:
+                return False
+            return True
+
+        for _ in range(150):
+            until(is_taken)
+    assert 1 <= log.read_text().count("COMPACTION of the database") <= 2

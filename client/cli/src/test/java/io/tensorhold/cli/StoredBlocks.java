@@ -36,14 +36,7 @@ final class StoredBlocks {
       float value = weights.get(ValueLayout.JAVA_FLOAT_UNALIGNED, 400);
       weights.set(ValueLayout.JAVA_FLOAT_UNALIGNED, 400, value + 1);
       store.readState(
-          state ->
-              store.flush(
-                  new FlushBatch(
-                      new TreeMap<>(Map.of(key, memory)),
-                      state,
-                      new TreeMap<>(),
-                      null,
-                      new TreeMap<>())));
+          state -> store.flush(new FlushBatch(new TreeMap<>(Map.of(key, memory)), state)));
       OffHeap.free(memory);
     }
     return shard;

@@ -15,8 +15,10 @@ import java.util.Comparator;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Queue;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
@@ -130,7 +132,21 @@ final class ReplicaRepair implements AutoCloseable {
    * ones.
    */
   void inspect() throws IOException {
-    forAll(this::inspect);
+    Queue<ShardReplica> withoutSpace = new ConcurrentLinkedQueue<>();
+    forAll(
+        shard -> {
+          try {
+            inspect(shard);
+          } catch (IOException e) {
+            if (!StoreException.saysNoSpace(String.valueOf(e.getMessage()))) {
+              throw e;
+            }
+            withoutSpace.add(shard);
+          }
+        });
+    for (ShardReplica shard : withoutSpace) { // others have deleted what a kill had left of theirs
+      inspect(shard);
+    }
   }
 
   /** Creates the databases of shards that this server does not hold yet, all at once. */

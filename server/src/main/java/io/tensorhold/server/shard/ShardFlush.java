@@ -36,7 +36,8 @@ public record ShardFlush(
             state,
             metadata.parameters.beginFlush(),
             dirtyRows,
-            blocks.versions().beginFlush());
+            blocks.versions().beginFlush(),
+            blocks.cache().flushingDeletions());
     return new ShardFlush(
         store, batch, metadata.beginFlush(), dirtyRows, metadata.term, metadata.index);
   }

@@ -97,9 +97,7 @@ public final class StoredBlocks {
       state.requireOpen();
       end = blocks.versions().addPreserved(parameter, next, end, pageBlocks, page);
       for (; !onDisk.isEmpty() && onDisk.getFirst().block() < end; onDisk.removeFirst()) {
-        if (blocks.cache().isKept(onDisk.getFirst())) {
-          page.put(onDisk.getFirst(), true);
-        }
+        page.put(onDisk.getFirst(), true);
       }
     }
     for (; passed < inMemory.count() && inMemory.block(passed) < end; passed++) {

@@ -4,6 +4,7 @@ import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import java.io.IOException;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
@@ -51,6 +52,9 @@ final class Database implements AutoCloseable {
         corruption = new RocksDBException(error);
       } else if (StoreException.saysUnreadable(String.valueOf(error.getState()))) {
         unreadable.set(new RocksDBException(error));
+      } else if (reason == BackgroundErrorReason.COMPACTION
+          && StoreException.saysNoSpace(String.valueOf(error.getState()))) {
+        starvedAt = System.nanoTime();
       }
       failed = true;
     }
@@ -69,6 +73,10 @@ final class Database implements AutoCloseable {
   private volatile boolean failed;
   private volatile @Nullable RocksDBException corruption;
   private final AtomicReference<@Nullable RocksDBException> unreadable = new AtomicReference<>();
+  private volatile boolean damaged;
+
+  /** When a compaction last filled the disk; null if they may run. */
+  private volatile @Nullable Long starvedAt;
 
   Database(Path directory, Path staging, Options options, DiskFaults faults)
       throws RocksDBException {
@@ -77,7 +85,21 @@ final class Database implements AutoCloseable {
     this.faults = faults;
     options.setListeners(List.of(errors));
     this.staged = new StagedFiles(directory, staging);
-    this.open = staged.open(() -> RocksDB.open(options, directory.toString()));
+    StagedFiles.Opening opening = () -> RocksDB.open(options, directory.toString());
+    try {
+      this.open = staged.open(opening);
+    } catch (RocksDBException failure) {
+      if (!StoreException.saysNoSpace(String.valueOf(failure.getMessage()))) {
+        throw failure;
+      }
+      try {
+        Leftovers.delete(directory, staging, options);
+      } catch (RocksDBException | IOException e) {
+        failure.addSuppressed(e);
+        throw failure;
+      }
+      this.open = staged.open(opening);
+    }
     options.setCreateIfMissing(false); // if its files are lost, no empty one takes its place
   }
 
@@ -161,12 +183,29 @@ final class Database implements AutoCloseable {
    * each attempt would fail at the same place.
    */
   @Nullable RocksDBException takeCorruption() {
-    RocksDBException found = closed ? null : corruption; // the options are freed then
+    RocksDBException found = closed ? null : corruption;
     if (found != null) {
-      options.setDisableAutoCompactions(true);
+      damaged = true;
       corruption = null;
     }
     return found != null ? found : unreadable.getAndSet(null);
+  }
+
+  /**
+   * Whether a compaction has filled the disk, at least so long ago. RocksDB's own are off from the
+   * next {@link #resume} on: each would take the space of logs and flushes again.
+   */
+  boolean starvedFor(Duration least) {
+    Long since = starvedAt;
+    return since != null && System.nanoTime() - since >= least.toNanos();
+  }
+
+  /** Has the next {@link #resume} begin the compactions that had no space. */
+  void compactAgain() {
+    if (starvedAt != null) {
+      starvedAt = null;
+      failed = true;
+    }
   }
 
   /**
@@ -213,6 +252,7 @@ final class Database implements AutoCloseable {
       }
     }
     closeOpen();
+    options.setDisableAutoCompactions(damaged || starvedAt != null);
     failed = false; // before it is open: its compactions may fail at once
     try {
       open = staged.open(this::openForWriting);

@@ -1,30 +1,40 @@
 package io.tensorhold.server.store;
 
 import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.base.BlockKeys;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
-import java.util.Map;
+import java.util.Iterator;
+import java.util.List;
 import java.util.NavigableMap;
+import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.SstFileWriter;
 
 /**
- * Content of a flush. A null value is a deletion.
+ * Content of a flush.
  *
  * @param blocks their memory does not change until they are written
  * @param state new state record, outside the heap
- * @param parameters new parameter records, by id
+ * @param parameters new parameter records, by id; null is a deletion
  * @param rows of tables; null if there are none
  * @param kept keys of blocks that are preserved for versions from now on, and whether they had been
  *     written
+ * @param unkept keys of blocks that were preserved, and are deleted unless the flush has them again
  */
 public record FlushBatch(
-    NavigableMap<BlockKey, @Nullable MemorySegment> blocks,
+    NavigableMap<BlockKey, MemorySegment> blocks,
     MemorySegment state,
     NavigableMap<Long, byte @Nullable []> parameters,
     @Nullable Rows rows,
-    NavigableMap<BlockKey, @Nullable Boolean> kept) {
+    NavigableMap<BlockKey, Boolean> kept,
+    List<BlockKeys> unkept) {
+
+  /** A flush of nothing but blocks. */
+  public FlushBatch(NavigableMap<BlockKey, MemorySegment> blocks, MemorySegment state) {
+    this(blocks, state, new TreeMap<>(), null, new TreeMap<>(), List.of());
+  }
 
   /**
    * Cursor over the rows of a flush: first the live ones, in the order of their tables (unsigned)
@@ -50,11 +60,17 @@ public record FlushBatch(
     MemorySegment row();
   }
 
+  /** The keys of the blocks that it writes or deletes, in order. */
+  Iterator<BlockKey> blockKeys() {
+    return new MergedKeys(blocks.keySet(), unkept);
+  }
+
   /** Writes the blocks, whose keys come first. */
   void blocksTo(SstFileWriter writer) throws RocksDBException {
-    for (Map.Entry<BlockKey, @Nullable MemorySegment> block : blocks.entrySet()) {
-      byte[] key = StoreKeys.block(block.getKey());
-      MemorySegment memory = block.getValue();
+    for (Iterator<BlockKey> keys = blockKeys(); keys.hasNext(); ) {
+      BlockKey block = keys.next();
+      byte[] key = StoreKeys.block(block);
+      MemorySegment memory = blocks.get(block);
       if (memory == null) {
         writer.delete(key);
       } else {
@@ -70,17 +86,19 @@ public record FlushBatch(
     for (var parameter : parameters.entrySet()) {
       put(writer, StoreKeys.parameter(parameter.getKey()), parameter.getValue());
     }
+    Iterator<BlockKey> keptKeys = new MergedKeys(kept.keySet(), unkept);
     if (rows != null && rows.next()) {
       writer.delete(StoreKeys.PADDING_BEFORE_ROWS);
       put(writer, rows);
-      if (!kept.isEmpty()) {
+      if (keptKeys.hasNext()) {
         writer.delete(StoreKeys.PADDING_AFTER_ROWS);
       }
     }
-    for (var one : kept.entrySet()) {
-      Boolean written = one.getValue();
+    while (keptKeys.hasNext()) {
+      BlockKey key = keptKeys.next();
+      Boolean written = kept.get(key);
       byte[] value = written == null ? null : new byte[] {(byte) (written ? 1 : 0)};
-      put(writer, StoreKeys.kept(one.getKey()), value);
+      put(writer, StoreKeys.kept(key), value);
     }
   }
 

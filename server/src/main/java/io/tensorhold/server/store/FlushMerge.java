@@ -22,12 +22,16 @@ final class FlushMerge {
 
   private FlushMerge() {}
 
-  /** Merges files, on this thread, if there are too many: those after the last damaged one. */
-  static void run(RocksDB rocks, Set<String> damaged) throws RocksDBException {
+  /**
+   * Merges files, on this thread, if there are too many: those after the last damaged one.
+   *
+   * @param most bytes of the files that are merged
+   */
+  static void run(RocksDB rocks, Set<String> damaged, long most) throws RocksDBException {
     if (files(rocks) < MOST) {
       return;
     }
-    List<String> merged = choose(newest(rocks, damaged));
+    List<String> merged = choose(newest(rocks, damaged), most);
     if (merged.isEmpty()) {
       return;
     }
@@ -49,7 +53,8 @@ final class FlushMerge {
 
   /** Whether a merge has twice as many files to begin with as flushes may leave. */
   static boolean isBehind(RocksDB rocks, Set<String> damaged) throws RocksDBException {
-    return files(rocks) >= 2 * MOST && choose(newest(rocks, damaged)).size() >= 2 * MOST;
+    return files(rocks) >= 2 * MOST
+        && choose(newest(rocks, damaged), Long.MAX_VALUE).size() >= 2 * MOST;
   }
 
   private static int files(RocksDB rocks) throws RocksDBException {
@@ -75,14 +80,14 @@ final class FlushMerge {
    * The most files of which none has more than half of the bytes: so what was flushed is written
    * again only into a file of twice the size.
    */
-  private static List<String> choose(List<LiveFileMetaData> newest) {
+  private static List<String> choose(List<LiveFileMetaData> newest, long most) {
     long bytes = 0;
     long largest = 0;
     int count = 0;
     for (int i = 0; i < newest.size(); i++) {
       bytes += newest.get(i).size();
       largest = Math.max(largest, newest.get(i).size());
-      count = largest <= bytes / 2 ? i + 1 : count;
+      count = largest <= bytes / 2 && bytes <= most ? i + 1 : count;
     }
     return newest.size() < MOST
         ? List.of()

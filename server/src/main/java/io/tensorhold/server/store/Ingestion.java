@@ -53,7 +53,7 @@ final class Ingestion {
         }
       }
       try (SstFileWriter writer = stage(env, files)) {
-        if (!apart && !writes.blocks().isEmpty()) {
+        if (!apart && writes.blockKeys().hasNext()) {
           writes.blocksTo(writer);
           writer.delete(StoreKeys.PADDING_AFTER_BLOCKS);
         }
@@ -151,8 +151,8 @@ final class Ingestion {
         FlushOptions flush = new FlushOptions().setWaitForFlush(true)) {
       database.write(
           rocks -> {
-            if (!writes.blocks().isEmpty()) {
-              rocks.delete(write, StoreKeys.after(writes.blocks().firstKey()));
+            if (writes.blockKeys().hasNext()) {
+              rocks.delete(write, StoreKeys.after(writes.blockKeys().next()));
             }
             rocks.delete(write, Arrays.copyOf(StoreKeys.STATE, StoreKeys.STATE.length + 1));
             rocks.flush(flush);

@@ -12,7 +12,7 @@ import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.util.HashSet;
+import java.time.Duration;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -42,6 +42,9 @@ import org.slf4j.LoggerFactory;
  */
 public final class ShardStore implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ShardStore.class);
+
+  /** Only an attempt tells how much space a compaction needs, and that fills the disk again. */
+  private static final Duration STARVED_PAUSE = Duration.ofMinutes(10);
 
   private final Path directory;
   private final Options options;
@@ -265,18 +268,13 @@ public final class ShardStore implements AutoCloseable {
     try {
       database.requireOpen();
       boolean apart =
-          !writes.blocks().isEmpty() && blocks().none(writes.blocks().navigableKeySet());
+          writes.unkept().isEmpty()
+              && !writes.blocks().isEmpty()
+              && blocks().none(writes.blocks().navigableKeySet());
       reportCompaction();
       ingestion.run(
           writes, apart, before, e -> failure("can't flush to " + directory, e).isOfOnlyCopy());
-      writes
-          .blocks()
-          .forEach(
-              (key, block) -> {
-                if (block == null) {
-                  deleted.add(key);
-                }
-              });
+      writes.unkept().forEach(keys -> keys.forEach(deleted::add));
     } catch (RocksDBException e) {
       throw failure("can't flush to " + directory, e);
     } finally {
@@ -327,21 +325,29 @@ public final class ShardStore implements AutoCloseable {
   /** Merges what flushes have written if RocksDB is behind with it, or if much is deleted. */
   public void mergeFlushes() {
     try {
-      if (compactsLessNow()) {
+      long usable = directory.toFile().getUsableSpace();
+      if (compactsLessNow() || (database.starvedFor(Duration.ZERO) && mayFitNow(usable))) {
+        database.compactAgain();
         resumeUnlessFlushing();
       }
+      long most = database.starvedFor(Duration.ZERO) ? usable / 2 : Long.MAX_VALUE;
       database.read(
           rocks -> {
             Set<String> damaged = damagedFiles.names();
             if (damaged.isEmpty()) {
               deleted.compact(rocks);
             }
-            FlushMerge.run(rocks, damaged);
+            FlushMerge.run(rocks, damaged, most);
             return null;
           });
     } catch (RocksDBException | Refusal | StoreException e) {
       // The files are as they were, and the next flush tries again. Damage is told to the database.
     }
+  }
+
+  /** Whether a compaction that has filled the disk is worth another attempt. */
+  private boolean mayFitNow(long usable) {
+    return usable > bytes() || database.starvedFor(STARVED_PAUSE);
   }
 
   /**
@@ -414,7 +420,7 @@ public final class ShardStore implements AutoCloseable {
    * no flush that would begin it again.
    */
   private boolean compactsLessNow() {
-    return freed && database.hasFailed();
+    return freed && (database.hasFailed() || database.starvedFor(Duration.ZERO));
   }
 
   /** Notes that the disk is full; returns whether {@link #mergeFlushes} may free space now. */
@@ -559,11 +565,7 @@ public final class ShardStore implements AutoCloseable {
   private void requireWhole(Path copy) {
     try (Options own = shared.options().setCreateIfMissing(false);
         RocksDB opened = RocksDB.openReadOnly(own, copy.toString())) {
-      Set<Path> unlisted = new HashSet<>(FileUtil.list(copy));
-      opened
-          .getLiveFilesMetaData()
-          .forEach(live -> unlisted.remove(copy.resolve(live.fileName().substring(1))));
-      if (unlisted.stream().anyMatch(file -> file.toString().endsWith(".sst"))) {
+      if (!Leftovers.unlisted(copy, opened).isEmpty()) {
         // RocksDB takes a record with a damaged length for the end of the file.
         throw ManifestEnd.early();
       }

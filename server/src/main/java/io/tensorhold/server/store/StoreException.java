@@ -74,7 +74,12 @@ public final class StoreException extends RuntimeException {
 
   /** Whether the disk is full. */
   public boolean lacksSpace() {
-    return NO_SPACE.matcher(String.valueOf(getMessage())).find();
+    return saysNoSpace(String.valueOf(getMessage()));
+  }
+
+  /** Whether a message is of a full disk. */
+  public static boolean saysNoSpace(String message) {
+    return NO_SPACE.matcher(message).find();
   }
 
   /** Whether the files are damaged. */

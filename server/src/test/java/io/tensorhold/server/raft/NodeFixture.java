@@ -1,6 +1,5 @@
 package io.tensorhold.server.raft;
 
-
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DataFiles.GroupLog;

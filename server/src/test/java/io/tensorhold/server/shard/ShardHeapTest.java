@@ -181,6 +181,48 @@ class ShardHeapTest {
     }
   }
 
+  /** All replicas apply that entry, and again at each start if it takes more than their heap. */
+  @Test
+  @org.junit.jupiter.api.Tag("long")
+  void deletedBlocksTakeLessHeapThanTheirIndex() {
+    int blocks = 60_000;
+    List<byte[]> log = versions(blocks, 1);
+    log.add(EntryFormat.version(VersionChange.delete(1, 7, 7)));
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 256 << 20, rocks)) {
+      shard.replay(log, log.size() - 2);
+      shard.flush();
+      shard.reopen();
+      long before = liveHeap();
+      shard.replay(log, log.size() - 1);
+      shard.beginFlush();
+      assertThat(liveHeap() - before).isLessThan(60L * blocks);
+      shard.endFlush();
+    }
+  }
+
+  private static long liveHeap() {
+    ManagementFactory.getMemoryMXBean().gc();
+    return ManagementFactory.getMemoryMXBean().getHeapMemoryUsage().getUsed();
+  }
+
+  @Test
+  void blocksThatAFailedFlushHadKeptGoWithTheirVersion() {
+    List<byte[]> log = versions(3, 2);
+    log.add(EntryFormat.version(VersionChange.delete(2, 7, 7)));
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks)) {
+      shard.replay(log, log.size() - 2);
+      shard.beginFlush();
+      shard.replay(log, log.size() - 1);
+      shard.endFlush(false, false);
+      shard.flush();
+      List<Long> versions = new ArrayList<>();
+      shard.store.forEachKept((key, written) -> versions.add(key.version()));
+      assertThat(versions).containsExactly(1L, 1L, 1L);
+    }
+  }
+
   /** The log of a tensor whose blocks all change after each version. */
   private static List<byte[]> versions(int blocks, int versions) {
     ParameterRecord tensor = new ParameterRecord(7, DType.F32, Codec.F32, 256L * blocks, 256, null);

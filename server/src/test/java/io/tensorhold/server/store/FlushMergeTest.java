@@ -66,7 +66,7 @@ class FlushMergeTest {
       for (int i = 0; i < FLUSHES; i++) {
         flushed += flush(rocks, options, i, expected);
         List<String> before = names(rocks);
-        FlushMerge.run(rocks, Set.of());
+        FlushMerge.run(rocks, Set.of(), Long.MAX_VALUE);
         List<LiveFileMetaData> after = rocks.getLiveFilesMetaData();
         assertThat(after).hasSizeLessThanOrEqualTo(FlushMerge.MOST);
         merged +=
@@ -94,7 +94,7 @@ class FlushMergeTest {
       assertThat(rocks.getProperty("rocksdb.num-files-at-level0")).isEqualTo("24");
       Callable<Boolean> merge =
           () -> {
-            FlushMerge.run(rocks, Set.of());
+            FlushMerge.run(rocks, Set.of(), Long.MAX_VALUE);
             return FlushMerge.isBehind(rocks, Set.of());
           };
       Future<Boolean> running = merger.submit(merge);

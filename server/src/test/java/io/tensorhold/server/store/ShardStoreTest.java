@@ -170,8 +170,7 @@ class ShardStoreTest extends StoreFixture {
     RowReads rows = store.rowReads(() -> false);
     store.close();
     BlockKey key = new BlockKey(7, 0);
-    FlushBatch writes =
-        new FlushBatch(new TreeMap<>(), arena.allocate(1), new TreeMap<>(), null, new TreeMap<>());
+    FlushBatch writes = new FlushBatch(new TreeMap<>(), arena.allocate(1));
     List<ThrowingCallable> uses =
         List.of(
             () -> store.read(key, BlockLayout.bytes(WEIGHT_BYTES, 0)),

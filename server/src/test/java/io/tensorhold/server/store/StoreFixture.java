@@ -16,7 +16,6 @@ import java.util.List;
 import java.util.TreeMap;
 import java.util.stream.LongStream;
 import java.util.stream.Stream;
-import org.jspecify.annotations.Nullable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.io.TempDir;
@@ -57,12 +56,12 @@ abstract class StoreFixture {
   }
 
   void flush(long parameter, int first, float value) {
-    TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
+    TreeMap<BlockKey, MemorySegment> blocks = new TreeMap<>();
     for (int number = first; number < first + BLOCKS; number++) {
       blocks.put(new BlockKey(parameter, number), block(value));
     }
     MemorySegment state = arena.allocate(1).fill((byte) first);
-    store.flush(new FlushBatch(blocks, state, new TreeMap<>(), null, new TreeMap<>()));
+    store.flush(new FlushBatch(blocks, state));
     List<Long> mismatches = new ArrayList<>();
     store.readState(record -> mismatches.add(record.mismatch(state)));
     assertThat(mismatches).containsExactly(-1L);

@@ -3,15 +3,16 @@ package io.tensorhold.server.store;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.base.BlockKeys;
 import io.tensorhold.server.base.IdRanges;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
+import java.util.List;
 import java.util.TreeMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.LongStream;
-import org.jspecify.annotations.Nullable;
 import org.junit.jupiter.api.Test;
 import org.rocksdb.Env;
 import org.rocksdb.LiveFileMetaData;
@@ -56,13 +57,13 @@ class StoreSpaceTest extends StoreFixture {
   /** Each file costs fsyncs, which pushes wait for. */
   @Test
   void deletionsOfManySmallModelsShareAFile() throws IOException {
-    TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
+    TreeMap<BlockKey, MemorySegment> blocks = new TreeMap<>();
     IdRanges odd = new IdRanges();
     for (int parameter = 2; parameter < 40; parameter++) {
       blocks.put(new BlockKey(parameter, 0), block(parameter));
       odd.add(parameter | 1, parameter | 1);
     }
-    store.flush(new FlushBatch(blocks, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
+    store.flush(new FlushBatch(blocks, arena.allocate(1)));
     long before = lastTableFile();
     store.free(odd);
     assertThat(lastTableFile() - before).isLessThan(4);
@@ -133,13 +134,21 @@ class StoreSpaceTest extends StoreFixture {
   @Test
   void spaceOfDeletedVersionsIsFreedOnceTheDiskIsFull() {
     flush(7, 0, 2);
-    TreeMap<BlockKey, @Nullable MemorySegment> kept = new TreeMap<>();
+    TreeMap<BlockKey, MemorySegment> kept = new TreeMap<>();
     for (int number = 0; number < BLOCKS; number++) {
       kept.put(new BlockKey(7, number, 3), arena.allocate(BlockLayout.bytes(WEIGHT_BYTES, 0)));
     }
-    store.flush(new FlushBatch(kept, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
-    kept.replaceAll((key, block) -> null);
-    store.flush(new FlushBatch(kept, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
+    store.flush(new FlushBatch(kept, arena.allocate(1)));
+    BlockKeys unkept = new BlockKeys();
+    kept.keySet().forEach(unkept::add);
+    store.flush(
+        new FlushBatch(
+            new TreeMap<>(),
+            arena.allocate(1),
+            new TreeMap<>(),
+            null,
+            new TreeMap<>(),
+            List.of(unkept)));
     store.mergeFlushes();
     assertThat(store.bytes()).isGreaterThan(2 * BLOCKS * WEIGHT_BYTES);
     assertThat(store.wantSpace()).isTrue();
@@ -150,11 +159,11 @@ class StoreSpaceTest extends StoreFixture {
 
   @Test
   void spaceOfManySmallModelsIsFreedOnceTheDiskIsFull() {
-    TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
+    TreeMap<BlockKey, MemorySegment> blocks = new TreeMap<>();
     for (int number = 0; number < 40 * BLOCKS; number++) {
       blocks.put(new BlockKey(1 + number / BLOCKS, number % BLOCKS), block(2));
     }
-    store.flush(new FlushBatch(blocks, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
+    store.flush(new FlushBatch(blocks, arena.allocate(1)));
     store.free(ids(LongStream.rangeClosed(1, 40).filter(id -> id % 3 != 0).toArray()));
     store.mergeFlushes();
     assertThat(store.wantSpace()).isTrue();
@@ -166,12 +175,11 @@ class StoreSpaceTest extends StoreFixture {
   @Test
   void overwrittenBlocksAreFreedOnlyWhereSpaceIsShort() throws RocksDBException {
     for (int value = 1; value <= 3; value++) {
-      TreeMap<BlockKey, @Nullable MemorySegment> blocks = new TreeMap<>();
+      TreeMap<BlockKey, MemorySegment> blocks = new TreeMap<>();
       for (int number = 0; number < 1024; number++) {
         blocks.put(new BlockKey(7, number), block(value));
       }
-      store.flush(
-          new FlushBatch(blocks, arena.allocate(1), new TreeMap<>(), null, new TreeMap<>()));
+      store.flush(new FlushBatch(blocks, arena.allocate(1)));
     }
     store.reclaim(1 << 30);
     assertThat(store.bytes()).isGreaterThan(12 << 20);

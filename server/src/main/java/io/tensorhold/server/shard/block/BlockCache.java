@@ -1,6 +1,7 @@
 package io.tensorhold.server.shard.block;
 
 import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.base.BlockKeys;
 import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.metadata.FlushPressure;
@@ -9,7 +10,6 @@ import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreException;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
-import java.util.Collection;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.Iterator;
@@ -19,7 +19,6 @@ import java.util.Map;
 import java.util.NavigableMap;
 import java.util.Set;
 import java.util.TreeMap;
-import java.util.TreeSet;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.function.LongSupplier;
@@ -43,10 +42,13 @@ public final class BlockCache {
   private @Nullable Map<BlockKey, BlockBuffer> flushing;
   private final Set<BlockKey> removedWhileFlushing = new HashSet<>();
 
-  /** Blocks on disk that the next flush deletes, and those that the current one does. */
-  private Set<BlockKey> deletions = new TreeSet<>();
+  /** Preserved blocks that the next flush deletes, and those that the current one does. */
+  private List<BlockKeys> deletions = new ArrayList<>();
 
-  private Set<BlockKey> flushingDeletions = Set.of();
+  private List<BlockKeys> flushingDeletions = List.of();
+
+  /** Number of keys in {@link #deletions}. */
+  private long deleted;
 
   private long cleanBytes;
   private long dirtyBytes;
@@ -108,9 +110,6 @@ public final class BlockCache {
   }
 
   private @Nullable BlockBuffer read(BlockKey key, ParameterRecord parameter) {
-    if (deletions.contains(key)) {
-      return null;
-    }
     try {
       MemorySegment memory = store.read(key, parameter.blockBytes(key.block()));
       return memory == null ? null : BlockBuffer.stored(memory);
@@ -181,10 +180,17 @@ public final class BlockCache {
     }
   }
 
-  /** Deletes blocks from memory, and from disk with the next flush. */
-  void delete(Collection<BlockKey> keys) {
+  /** Deletes blocks that nobody loads any more from memory, and from disk with the next flush. */
+  void delete(BlockKeys keys) {
     keys.forEach(this::remove);
-    deletions.addAll(keys);
+    deleteOnDisk(keys);
+  }
+
+  private void deleteOnDisk(BlockKeys keys) {
+    if (keys.size() > 0) {
+      deletions.add(keys);
+      deleted += keys.size();
+    }
   }
 
   /**
@@ -206,9 +212,9 @@ public final class BlockCache {
    * Moves all dirty blocks into a flush. They stay readable; an update in the meantime goes to a
    * copy.
    *
-   * @return what to write; null deletes a block
+   * @return what to write
    */
-  public NavigableMap<BlockKey, @Nullable MemorySegment> beginFlush() {
+  public NavigableMap<BlockKey, MemorySegment> beginFlush() {
     if (flushing != null) {
       throw new IllegalStateException("a flush of this shard is in progress");
     }
@@ -217,11 +223,16 @@ public final class BlockCache {
     dirty = new HashMap<>();
     dirtyBytes = 0;
     flushingDeletions = deletions;
-    deletions = new TreeSet<>();
-    TreeMap<BlockKey, @Nullable MemorySegment> writes = new TreeMap<>();
-    flushingDeletions.forEach(key -> writes.put(key, null));
+    deletions = new ArrayList<>();
+    deleted = 0;
+    TreeMap<BlockKey, MemorySegment> writes = new TreeMap<>();
     flushing.forEach((key, block) -> writes.put(key, block.memory()));
     return writes;
+  }
+
+  /** What the flush that has begun is to delete. */
+  public List<BlockKeys> flushingDeletions() {
+    return flushingDeletions;
   }
 
   /** Ends a flush: its blocks are clean, or dirty again if the disk failed. */
@@ -246,8 +257,9 @@ public final class BlockCache {
     }
     removedWhileFlushing.clear();
     if (!written) {
-      deletions.addAll(flushingDeletions);
+      flushingDeletions.forEach(this::deleteOnDisk);
     }
+    flushingDeletions = List.of();
     evict(0);
   }
 
@@ -263,11 +275,6 @@ public final class BlockCache {
           .forEach(consumer);
     }
     clean.keySet().forEach(consumer);
-  }
-
-  /** Whether a block on disk stays there. */
-  public boolean isKept(BlockKey key) {
-    return !deletions.contains(key);
   }
 
   /** Evicts clean blocks that are above the budget. */
@@ -308,10 +315,10 @@ public final class BlockCache {
     long most = mostBlocks.getAsLong();
     if (dirtyBytes > allowed / 2
         || unflushedBytes() > allowed - allowed / 4
-        || size() - clean.size() + deletions.size() > most) {
+        || size() - clean.size() + deleted > most) {
       return FlushPressure.NOW;
     }
-    return dirtyBytes > allowed / 4 || dirty.size() + deletions.size() > most / 2
+    return dirtyBytes > allowed / 4 || dirty.size() + deleted > most / 2
         ? FlushPressure.SOON
         : FlushPressure.NONE;
   }

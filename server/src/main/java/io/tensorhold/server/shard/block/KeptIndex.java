@@ -1,6 +1,7 @@
 package io.tensorhold.server.shard.block;
 
 import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.base.BlockKeys;
 import java.lang.ref.WeakReference;
 import java.util.ArrayList;
 import java.util.List;
@@ -81,6 +82,11 @@ final class KeptIndex {
     return at < 0 ? null : live.at(history.version(at));
   }
 
+  /** Whether a block is preserved under a key. */
+  boolean contains(BlockKey key) {
+    return key.equals(serving(key, key.version()));
+  }
+
   /** Whether a block is preserved, and had been written. */
   boolean written(BlockKey key) {
     BlockHistory history = history(key);
@@ -120,8 +126,8 @@ final class KeptIndex {
   }
 
   /** Removes and returns the blocks that none of the versions reads. */
-  List<BlockKey> removeUnread(long first, long last, NavigableSet<Long> versions) {
-    List<BlockKey> removed = new ArrayList<>();
+  BlockKeys removeUnread(long first, long last, NavigableSet<Long> versions) {
+    BlockKeys removed = new BlockKeys();
     List<Long> unread = new ArrayList<>();
     BlockHistory before = BlockHistory.EMPTY;
     BlockHistory after = BlockHistory.EMPTY;

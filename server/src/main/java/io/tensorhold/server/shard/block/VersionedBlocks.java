@@ -1,6 +1,7 @@
 package io.tensorhold.server.shard.block;
 
 import io.tensorhold.server.base.BlockKey;
+import io.tensorhold.server.base.BlockKeys;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -29,10 +30,10 @@ public final class VersionedBlocks {
   private final BlockCache cache;
   private final KeptIndex kept;
 
-  /** Changes since the last flush, and those of the current one; null is a removal. */
-  private TreeMap<BlockKey, @Nullable Boolean> changed = new TreeMap<>();
+  /** Additions since the last flush, and those of the current one. */
+  private TreeMap<BlockKey, Boolean> changed = new TreeMap<>();
 
-  private TreeMap<BlockKey, @Nullable Boolean> flushing = new TreeMap<>();
+  private TreeMap<BlockKey, Boolean> flushing = new TreeMap<>();
 
   VersionedBlocks(ShardStore store, ShardMetadata metadata, BlockCache cache) {
     this.metadata = metadata;
@@ -165,9 +166,8 @@ public final class VersionedBlocks {
       return sealed;
     }
     metadata.versions.delete(change);
-    List<BlockKey> unread =
-        kept.removeUnread(first, change.last(), metadata.versions.numbers(first));
-    unread.forEach(key -> changed.put(key, null));
+    BlockKeys unread = kept.removeUnread(first, change.last(), metadata.versions.numbers(first));
+    unread.forEach(changed::remove);
     cache.delete(unread);
     return Outcome.APPLIED;
   }
@@ -203,8 +203,8 @@ public final class VersionedBlocks {
     return block == null ? null : block.exclusive();
   }
 
-  /** Changes that a flush has to write. */
-  public NavigableMap<BlockKey, @Nullable Boolean> beginFlush() {
+  /** Additions that a flush has to write. */
+  public NavigableMap<BlockKey, Boolean> beginFlush() {
     flushing = changed;
     changed = new TreeMap<>();
     return flushing;
@@ -212,6 +212,7 @@ public final class VersionedBlocks {
 
   void endFlush(boolean written) {
     if (!written) {
+      flushing.keySet().removeIf(key -> !kept.contains(key));
       flushing.putAll(changed); // later changes take precedence
       changed = flushing;
     }
