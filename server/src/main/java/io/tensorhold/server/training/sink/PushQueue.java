@@ -20,9 +20,11 @@ import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
@@ -171,13 +173,12 @@ public final class PushQueue implements PushSink {
   }
 
   private static long touched(BlockPush push, Set<ParameterRecord> parameters) {
+    Map<Long, ParameterRecord> byId = HashMap.newHashMap(parameters.size());
+    parameters.forEach(parameter -> byId.put(parameter.id(), parameter));
     long touched = 0;
     for (BlockPush.Part part : push.parts()) {
-      for (ParameterRecord parameter : parameters) {
-        if (parameter.id() == part.parameter()) {
-          touched += parameter.blockBytes(part.block());
-        }
-      }
+      ParameterRecord parameter = byId.get(part.parameter());
+      touched += parameter == null ? 0 : parameter.blockBytes(part.block());
     }
     return touched;
   }
