@@ -123,9 +123,15 @@ public final class LeasedSnapshots {
   private ReplicaSnapshot make(long minIndex) throws IOException {
     Path fresh = files.newTransfer();
     FileUtil.delete(fresh);
-    TermIndex at = maker.writeTo(fresh);
+    try {
+      return keep(fresh, maker.writeTo(fresh), minIndex);
+    } finally {
+      FileUtil.delete(fresh); // its links would keep files that compactions have replaced
+    }
+  }
+
+  private ReplicaSnapshot keep(Path fresh, TermIndex at, long minIndex) throws IOException {
     if (at.getIndex() < minIndex) {
-      FileUtil.delete(fresh);
       throw new Refusal(
           Reason.UNAVAILABLE,
           "this replica has reached index %d; index %d is asked for"
@@ -133,7 +139,6 @@ public final class LeasedSnapshots {
     }
     for (Held held : snapshots) {
       if (held.at.getIndex() == at.getIndex()) {
-        FileUtil.delete(fresh);
         return renew(held);
       }
     }

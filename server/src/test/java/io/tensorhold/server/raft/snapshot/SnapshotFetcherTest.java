@@ -203,6 +203,20 @@ class SnapshotFetcherTest {
     assertThat(copies.get().heldIndex()).isEqualTo(100);
   }
 
+  @Test
+  void copyThatCouldNotBeMadeLeavesNoFiles() {
+    LeasedSnapshots copies =
+        new LeasedSnapshots(
+            files(),
+            target -> {
+              Files.createDirectories(target);
+              throw new IOException("Too many open files");
+            },
+            System::nanoTime);
+    assertThatThrownBy(() -> copies.open(90, "")).hasMessage("Too many open files");
+    assertThat(files().newTransfer()).doesNotExist();
+  }
+
   /** The disk keeps its reserve for the logs, also if something else fills it meanwhile. */
   @Test
   void copyThatDoesNotFitOnTheDiskIsNotBegunOrDeleted() throws IOException {
