@@ -96,6 +96,14 @@ public final class TensorholdException extends RuntimeException {
       String what = io.getMessage() == null ? plain.getDescription() : io.getMessage();
       return new TensorholdException("UNAVAILABLE", what == null ? io.toString() : what);
     }
+    if (plain.getCode() == Status.Code.UNKNOWN
+        && plain.getDescription() == null
+        && plain.getCause() != null) {
+      // A fault of this process, such as its lack of direct memory: the status has no text.
+      TensorholdException own = new TensorholdException("UNKNOWN", plain.getCause().toString());
+      own.initCause(plain.getCause());
+      return own;
+    }
     if (isOverloaded(plain)) {
       return new TensorholdException("UNAVAILABLE", String.valueOf(plain.getDescription()));
     }

@@ -3,6 +3,7 @@ package io.tensorhold.client;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.grpc.Metadata;
 import io.grpc.Server;
 import io.grpc.Status;
 import io.grpc.netty.NettyServerBuilder;
@@ -132,5 +133,14 @@ class ReconnectTest {
     } catch (TensorholdException interrupted) {
       // The test is over.
     }
+  }
+
+  @Test
+  void faultOfTheTransportInThisProcessIsNamed() {
+    Error fault = new OutOfMemoryError("Cannot reserve direct buffer memory");
+    assertThat(
+            TensorholdException.of(Status.fromThrowable(fault).asRuntimeException(new Metadata())))
+        .hasMessageContaining("direct buffer memory")
+        .hasCause(fault);
   }
 }

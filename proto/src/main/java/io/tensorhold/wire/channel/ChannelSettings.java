@@ -144,8 +144,11 @@ public final class ChannelSettings {
     } else {
       builder.sslContext(tls.clientContext());
     }
-    return shared(
-        builder.channelFactory(() -> sockets.add(LargeFrames.on(new NioSocketChannel()))));
+    return shared(builder.channelFactory(() -> sockets.add(ofClient(new NioSocketChannel()))));
+  }
+
+  private static Channel ofClient(Channel channel) {
+    return LargeFrames.on(channel, WholeMessages::on);
   }
 
   private static NettyChannelBuilder shared(NettyChannelBuilder builder) {
@@ -179,7 +182,7 @@ public final class ChannelSettings {
             .overrideAuthority("localhost")
             .usePlaintext()
             .channelFactory(
-                () -> sockets.add(guarded(LargeFrames.on(new NioDomainSocketChannel()), trusted)))
+                () -> sockets.add(guarded(ofClient(new NioDomainSocketChannel()), trusted)))
             .withOption(ChannelOption.SO_SNDBUF, LOCAL_SEND_BYTES)
             // Null removes what gRPC sets, of which this kind of channel would warn.
             .withOption(ChannelOption.SO_KEEPALIVE, null));
