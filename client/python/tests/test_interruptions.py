@@ -299,11 +299,11 @@ def test_a_step_is_completed_once_a_part_of_it_is_applied(client, name, consiste
     net = torch.nn.ParameterList([torch.zeros(1) for _ in range(64)])
     sgd = torch.optim.SGD(net.parameters(), 1)
     create_from_module(client, name, net, optimizer=sgd, consistency=consistency, workers=ranks)
-    with ThreadPoolExecutor() as pool, client.join(name, 0, ranks) as worker:
+    with ThreadPoolExecutor() as pool, contextlib.ExitStack() as joined:
+        worker, *others = (joined.enter_context(client.join(name, i, ranks)) for i in range(ranks))
         optimizer = RemoteOptimizer(net, worker, bucket_bytes=4)
-        for rank in range(1, ranks):
-            ones = {key: torch.ones(1).numpy() for key in net.state_dict()}
-            pool.submit(client.join(name, rank, ranks).step, ones)
+        for other in others:
+            pool.submit(other.step, {key: torch.ones(1).numpy() for key in net.state_dict()})
         sum(net).backward()
         with pytest.raises(KeyboardInterrupt):
             optimizer.step()
