@@ -398,3 +398,14 @@ def test_a_tower_that_was_frozen_does_not_take_the_place_of_its_twin(client, nam
         pytest.raises(tensorhold.InvalidError, match=r"user\.weight has no optimizer"),
     ):
         RemoteOptimizer(list(net["user"].parameters()), worker)
+
+
+@pytest.mark.long
+def test_parameters_can_be_a_set(client, name):
+    net = nn.ParameterList([torch.zeros(1), torch.zeros(1)])
+    create_from_module(client, name, net, optimizer=torch.optim.SGD(net.parameters(), 1))
+    with client.join(name, 0) as worker:
+        optimizer = RemoteOptimizer(set(net.parameters()), worker)
+        (net[0] + 2 * net[1]).backward()
+        optimizer.step()
+    assert {key: one.item() for key, one in client.pull(name).items()} == {"0": -1, "1": -2}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -54,7 +54,9 @@ def codec_of(label: str | Codec) -> Codec:
         ) from None
 
 
-def with_codecs(rules: str | Sequence[str], tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
+def with_codecs(
+    rules: str | Sequence[str], tensors: Mapping[str, Tensor], exact: Container[str] = ()
+) -> dict[str, Tensor]:
     """Tensors with the codecs that rules give them.
 
     Args:
@@ -62,6 +64,7 @@ def with_codecs(rules: str | Sequence[str], tensors: Mapping[str, Tensor]) -> di
             a scale not for vectors: norms and biases are few, and an error of theirs is in all that
             a layer returns. `*.embed_tokens.*=q8_0` is for tensors of these names, whatever their
             shape; the first pattern that matches a name counts. Empty: each dtype's own.
+        exact: names that only a pattern counts for which matches no others.
 
     Raises:
         InvalidError: CODEC_INVALID, also for a pattern that matches no such tensor.
@@ -85,11 +88,11 @@ def with_codecs(rules: str | Sequence[str], tensors: Mapping[str, Tensor]) -> di
                 f'codec: no tensor of f32, f16 or bf16 matches "{pattern}"; there are {some}',
             )
         codec = codec_of(label)
-        for name in names:
+        for name in [one for one in names if one not in exact] or names:
             chosen.setdefault(name, codec)
     for name, one in known.items():
         vector = sum(dim != 1 for dim in one.shape) <= 1
-        if rest and not (vector and rest[0].group > 1):
+        if rest and name not in exact and not (vector and rest[0].group > 1):
             chosen.setdefault(name, rest[0])
     return {
         name: replace(one, codec=chosen[name].label) if name in chosen else one

@@ -64,7 +64,7 @@ def groups_of(params: Any) -> list[Group]:
     given: list[Any] = [params] if isinstance(params, torch.Tensor) else list(params)
     if given and isinstance(given[0], dict):
         return [{**one, "params": _members(params_of(one))} for one in given]
-    return [{"params": _members(params if isinstance(params, (Mapping, set)) else given)}]
+    return [{"params": _members(params if isinstance(params, Mapping) else given)}]
 
 
 def _members(params: Any) -> list[Any]:

@@ -19,11 +19,12 @@ import io
 import json
 import logging
 import os
+import re
 import threading
 import uuid
 import warnings
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -91,6 +92,21 @@ def _has_other_objects(client: Client, name: str) -> bool:
         return False
 
 
+def _no_weights(tensors: Mapping[str, Tensor], names: Sequence[str]) -> set[str]:
+    """Names of counters and of optimizers' state: a second moment that became 0 unbounds a step.
+
+    Args:
+        names: of all entries. An optimizer's `state` has `param_groups` beside it.
+    """
+    groups = (re.match(r"(.*\.|)param_groups(\.|$)", name) for name in names)
+    states = tuple({found[1] + "state." for found in groups if found})
+    return {
+        name
+        for name, one in tensors.items()
+        if name.startswith(states) or "exp_avg_sq" in name or not one.shape
+    }
+
+
 class StoreWriter(StorageWriter):
     """Writes a checkpoint into a model of the store.
 
@@ -99,7 +115,8 @@ class StoreWriter(StorageWriter):
         name: of the model; it must not exist.
         overwrite: a model of that name is replaced once the new one is complete, and stays if the
             save fails. Until then the store holds both.
-        codec: as for `create_from_module`.
+        codec: as for `create_from_module`. The state of optimizers, and single numbers, stay exact
+            unless a pattern matches nothing else.
         allow_nonfinite: tensors may have NaN and infinities, such as masks and a best loss so far.
     """
 
@@ -182,7 +199,8 @@ class StoreWriter(StorageWriter):
                 f"its plain values: save it under another name",
             )
         # A model has a parameter at least; a checkpoint may have objects only.
-        tensors = with_codecs(self._codec, tensors) or {_PLACEHOLDER: Tensor((0,))}
+        exact = _no_weights(tensors, [item.index.fqn for plan in plans for item in plan.items])
+        tensors = with_codecs(self._codec, tensors, exact) or {_PLACEHOLDER: Tensor((0,))}
         save = uuid.uuid4().hex
 
         def create(name: str) -> Model:

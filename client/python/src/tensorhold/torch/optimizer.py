@@ -625,7 +625,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     def __getstate__(self) -> dict[str, Any]:
         raise TypeError(
-            "a RemoteOptimizer can't be pickled, since its worker can't: save its state_dict()"
+            "a RemoteOptimizer can't be pickled, since its worker can't: save its state_dict(), "
+            "and that of what holds it, such as a schedule inside another schedule's state"
         )
 
     def __setstate__(self, state: dict[str, Any]) -> None:
