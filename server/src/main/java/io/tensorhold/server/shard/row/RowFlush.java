@@ -5,9 +5,11 @@ import io.tensorhold.server.shard.metadata.ShardLock;
 import io.tensorhold.server.store.FlushBatch;
 import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableSet;
+import java.util.PriorityQueue;
 import java.util.TreeSet;
 import org.jspecify.annotations.Nullable;
 
@@ -24,17 +26,48 @@ public final class RowFlush implements FlushBatch.Rows {
   private static final int COPIED_ROWS = 512;
 
   /** Rows of a table: the live ones, or those of several seals. */
-  record Part(long table, List<Layer> layers) {
+  static final class Part {
+    private record Head(long key, int layer) {}
+
+    private final long table;
+    private final List<Layer> layers;
+
+    /** The next keys of the layers that have any; null before the first. */
+    private @Nullable PriorityQueue<Head> heads;
+
+    Part(long table, List<Layer> layers) {
+      this.table = table;
+      this.layers = layers;
+    }
+
     /** The layer with the lowest next key, and of these the first; null at the end. */
-    @Nullable Layer next() {
-      Layer first = null;
-      for (Layer layer : layers) {
-        boolean more = layer.hasKey(KeyWindow.OF_FLUSH / layers.size());
-        if (more && (first == null || layer.key() < first.key())) {
-          first = layer;
+    private @Nullable Layer next() {
+      if (heads == null) {
+        heads =
+            new PriorityQueue<>(Comparator.comparingLong(Head::key).thenComparingInt(Head::layer));
+        for (int layer = 0; layer < layers.size(); layer++) {
+          enqueue(heads, layer);
         }
       }
-      return first;
+      // The first is out of date when its row was taken, or its rows are gone.
+      for (Head first = heads.peek(); first != null; first = heads.peek()) {
+        Layer layer = layers.get(first.layer);
+        if (hasKey(layer) && layer.key() == first.key) {
+          return layer;
+        }
+        enqueue(heads, heads.remove().layer);
+      }
+      return null;
+    }
+
+    private void enqueue(PriorityQueue<Head> queue, int layer) {
+      if (hasKey(layers.get(layer))) {
+        queue.add(new Head(layers.get(layer).key(), layer));
+      }
+    }
+
+    private boolean hasKey(Layer layer) {
+      return layer.hasKey(KeyWindow.OF_FLUSH / layers.size());
     }
   }
 
