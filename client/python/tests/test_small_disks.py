@@ -199,7 +199,9 @@ def test_deletion_frees_a_disk_on_which_a_compaction_has_failed(start: Start) ->
     until(lambda: free(server) > 200)
 
 
-@pytest.mark.parametrize("leftover", ["db/999999.sst", "staging/flush-0.sst"])
+@pytest.mark.parametrize(
+    "leftover", ["shards/003/db/999999.sst", "shards/003/staging/flush-0.sst", "spare"]
+)
 def test_server_starts_after_a_kill_has_left_a_file_that_fills_the_disk(
     start: Start, leftover: str
 ) -> None:
@@ -207,10 +209,10 @@ def test_server_starts_after_a_kill_has_left_a_file_that_fills_the_disk(
     with tensorhold.connect(server.address) as client:
         client.create_model("m", {"w": np.ones(MIB, np.float32)})
         server.kill()
-        with (
-            (server.folder / "data/shards/003" / leftover).open("wb", 0) as unfinished,
-            pytest.raises(OSError, match="No space"),
-        ):
+        file = server.folder / "data" / leftover
+        if leftover == "spare":
+            file = next(server.folder.glob("data/raft/*/payloads")) / f"spare-{0:016x}"
+        with file.open("wb", 0) as unfinished, pytest.raises(OSError, match="No space"):
             unfinished.writelines(bytes(MIB) for _ in range(120))
         server.start()
         assert (client.pull("m")["w"] == 1).all()

@@ -347,6 +347,25 @@ final class DataDirectory implements AutoCloseable {
     format = level;
   }
 
+  /**
+   * Deletes the files that logs keep for reuse, before these are opened. A server that can't start
+   * on a full disk can't be asked to delete a model either.
+   */
+  void deleteSpares() {
+    try {
+      for (Path group : FileUtil.list(files.logs())) {
+        Path payloads = new DataFiles.GroupLog(group).payloads();
+        for (Path file : Files.isDirectory(payloads) ? FileUtil.list(payloads) : List.<Path>of()) {
+          if (DataFiles.GroupLog.SPARE.matcher(String.valueOf(file.getFileName())).matches()) {
+            Files.delete(file);
+          }
+        }
+      }
+    } catch (IOException e) {
+      log.warn("spare files in {} are kept: {}", files.logs(), e.toString());
+    }
+  }
+
   /** Has releases refuse to open the directory that can't read a format level of the cluster. */
   void raiseFormat(int level) {
     if (format < level) {

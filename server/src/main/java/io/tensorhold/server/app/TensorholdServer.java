@@ -108,6 +108,9 @@ public final class TensorholdServer implements AutoCloseable {
     parts.add(data);
     boolean started = false;
     try {
+      if (data.files().freeBytes() < reserve.bytes()) {
+        data.deleteSpares();
+      }
       boolean chosen = !config.memory().budget().equals(ServerConfig.DEFAULTS.memory().budget());
       checkBudget(budget, chosen && data.identity() == null); // small hosts live with the default
       Map<String, Address> ports = new LinkedHashMap<>(Map.of("listen", api));
