@@ -234,6 +234,18 @@ final class NextVersion {
     }
   }
 
+  /**
+   * Seals what was pushed since the latest version, if the tag main takes the model's name away: no
+   * version would lead to it any more.
+   */
+  static void keepBeforeMain(TensorholdClient client, ModelHandle model, Version main) {
+    if (main.getModelId() != model.id()
+        && !model.model().getReadOnly()
+        && client.training(model).sessions().isEmpty()) { // else the tag is refused
+      var _ = new NextVersion(client, model, main.getName()).sealedPresentState();
+    }
+  }
+
   /** A version with the present state: the latest, or else a new one. */
   private Version sealedPresentState() {
     List<Version> named =

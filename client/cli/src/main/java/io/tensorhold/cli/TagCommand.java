@@ -1,5 +1,6 @@
 package io.tensorhold.cli;
 
+import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.ModelVersions;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.proto.v1.Version;
@@ -56,6 +57,10 @@ final class TagCommand implements Callable<Integer> {
             .output()
             .print(Map.of("deleted", version), () -> Output.line("tag %s deleted", version));
         return 0;
+      }
+      if (tag.equals(NextVersion.MAIN)) {
+        ModelHandle present = client.model(named.model().name());
+        NextVersion.keepBeforeMain(client, present, versions.get(named.requireVersion()));
       }
       Version tagged = versions.tag(named.requireVersion(), tag);
       if (tag.equals(LoadTags.UNFINISHED)) {

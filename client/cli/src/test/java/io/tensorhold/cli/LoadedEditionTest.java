@@ -27,6 +27,7 @@ import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.stream.IntStream;
@@ -114,6 +115,32 @@ class LoadedEditionTest {
     done("tag", "main-behind@mon", "main");
     assertThat(done("export", "main-behind", out).err()).contains("tue", "main-behind@main");
     assertThat(done("export", "main-behind@main", out).err()).doesNotContain("present state");
+  }
+
+  @Test
+  void pushesAreSealedBeforeMainTakesTheNameFromThem() throws IOException {
+    done("load", folder(SHORT, 1), "--name=pushed-to", "--seal=one");
+    done("load", folder(LONG, 2), "--name=pushed-to", "--seal=two");
+    for (String version : List.of("one", "two", "one")) {
+      done("tag", "pushed-to@" + version, "main");
+    }
+    float[] sevens = new float[TENSOR_BYTES / Float.BYTES];
+    Arrays.fill(sevens, 7);
+    try (Session session = client.openSession("test")) {
+      session
+          .push(
+              client.model("pushed-to").parameter("t0"),
+              Operation.ASSIGN,
+              Codec.F32,
+              MemorySegment.ofArray(sevens))
+          .join();
+    }
+    done("tag", "pushed-to@two", "main");
+    done("rm", "pushed-to@one");
+    assertHas("pushed-to@before-two", SHORT, 7);
+    assertThat(client.versions(client.model("pushed-to")).list())
+        .extracting(Version::getName)
+        .containsExactly("two", "before-two");
   }
 
   @Test
