@@ -60,6 +60,9 @@ public final class GradientBuffer {
 
   private static final long IDLE_TURN_NANOS = TimeUnit.SECONDS.toNanos(10);
 
+  /** The turn of a stalled model that has all its first pushes here, and so waits for a rank. */
+  private static final long VAIN_TURN_NANOS = TimeUnit.MILLISECONDS.toNanos(100);
+
   private static final long STALL_NANOS = TimeUnit.SECONDS.toNanos(2);
 
   /** Parts of the heap for pushes that are held, and for the records of dropped ones. */
@@ -335,12 +338,25 @@ public final class GradientBuffer {
   /** The model that goes first where several lack memory. */
   private long turn() {
     long lasted = nanos.getAsLong() - turnSince;
-    if (lasted > (turnUsed ? TURN_NANOS : IDLE_TURN_NANOS) || next(turn) != turn) {
+    if (lasted > (turnUsed ? TURN_NANOS : IDLE_TURN_NANOS)
+        || next(turn) != turn
+        || (lasted > VAIN_TURN_NANOS && isStalled(turn) && !lacksDropped(turn))) {
       turn = next(turn + 1);
       turnSince = nanos.getAsLong();
       turnUsed = false;
     }
     return turn;
+  }
+
+  /** Whether the first gradients of a model may wait for some that were dropped. */
+  private boolean lacksDropped(long model) {
+    SendPosition head = head(model);
+    return head == null
+        || dropped
+            .all()
+            .subSet(SendPosition.first(model), SendPosition.first(model, head.step() + 1))
+            .stream()
+            .anyMatch(one -> one.compareMessage(head) <= 0 || head.meets(one));
   }
 
   /** The next model from an id on of which something is here, or else the first. */

@@ -421,6 +421,22 @@ class BspBarrierScenarioTest {
 
   @Test
   void modelsWhoseGradientsDoNotFitTogetherTakeTurns() {
+    assertThat(contend(Set.of(1L, 2L), 30_000))
+        .allMatch(push -> push.isDone() && !push.isCompletedExceptionally());
+  }
+
+  @Test
+  void modelThatWaitsForARankDoesNotKeepItsTurn() {
+    assertThat(contend(Set.of(2L), 3_000).subList(1, 3))
+        .allMatch(push -> push.isDone() && !push.isCompletedExceptionally());
+  }
+
+  /**
+   * Has two models push a step for some time, with memory for one; returns the latest pushes.
+   *
+   * @param complete the models whose rank 1 pushes, too
+   */
+  private List<CompletableFuture<PushAck>> contend(Set<Long> complete, int millis) {
     gate = gate(2 * BYTES);
     List<Supplier<CompletableFuture<PushAck>>> ranks = new ArrayList<>();
     AtomicLong seq = new AtomicLong();
@@ -429,12 +445,14 @@ class BspBarrierScenarioTest {
         long of = model;
         int by = rank;
         join(of, by, 10 + by);
-        ranks.add(() -> push(of, by, 10 + by, seq.incrementAndGet()));
+        if (rank == 0 || complete.contains(model)) {
+          ranks.add(() -> push(of, by, 10 + by, seq.incrementAndGet()));
+        }
       }
     }
     List<CompletableFuture<PushAck>> pushes = new ArrayList<>();
     ranks.forEach(rank -> pushes.add(rank.get()));
-    for (int second = 0; second < 30; second++) {
+    for (int passed = 0; passed < millis; passed += 100) {
       for (int i = 0; i < pushes.size(); i++) {
         if (pushes.get(i).isCompletedExceptionally()) {
           assertThat(refused(pushes.get(i))).isEqualTo(Reason.UNAVAILABLE);
@@ -444,10 +462,10 @@ class BspBarrierScenarioTest {
       while (!shard.idle()) {
         shard.commit(true);
       }
-      shard.nanos += TimeUnit.SECONDS.toNanos(1);
+      shard.nanos += TimeUnit.MILLISECONDS.toNanos(100);
       buffer.sendAgain();
     }
-    assertThat(pushes).allMatch(push -> push.isDone() && !push.isCompletedExceptionally());
+    return pushes;
   }
 
   @Test
