@@ -48,7 +48,8 @@ def log_missed(
         logger.warning(
             'model "%s" may have lost this client\'s pushes since the last checkpoint: the '
             "leaders of shards %s have changed. Rank %d goes on after step %d; repeat lost "
-            "pushes that were no steps, too",
+            "pushes that were no steps, too. If a checkpoint or seal was cut short, some blocks "
+            "have these already and get them twice: roll back to a version for exact values",
             model.name,
             lost,
             joined.rank,

@@ -194,7 +194,8 @@ public final class Worker implements AutoCloseable {
       logger.warn(
           "model \"{}\" may have lost this client's pushes since the last checkpoint: the leaders of"
               + " shards {} have changed. Go on after lastStep; repeat lost pushes that were no"
-              + " steps, too",
+              + " steps, too. If a checkpoint or seal was cut short, some blocks have these already"
+              + " and get them twice: roll back to a version for exact values",
           model.model().getSpec().getName(),
           lost);
     }
