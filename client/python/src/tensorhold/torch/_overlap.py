@@ -129,6 +129,8 @@ class Overlap:
         if name not in exchange.tensors:  # its group was taken away
             return
         of = next((some for some in self._missing if name in some), None)
+        if of is None and not exchange.tensors[name].requires_grad:  # frozen after forward
+            return
         if of is None:
             raise error(
                 "REQUEST_INVALID",
@@ -146,7 +148,8 @@ class Overlap:
             self._refused = refused  # for step(): backward goes on
 
     def _end_pass(self) -> None:
-        self._ended = True
+        # A reentrant checkpoint is a pass of its own, inside a node of the one that may still fail.
+        self._ended = torch._C._current_autograd_node() is None
 
     def _send(self) -> None:
         assert self._step is not None
