@@ -130,7 +130,8 @@ def test_a_job_that_was_killed_in_the_middle_of_a_step_can_be_sealed(client, nam
     names = kill_within_step(client, name)
     ones = {each: np.ones(8, np.float32) for each in names}
     assert client.versions(name).seal("v").step == 1
-    fork = client.versions(name).fork("v", f"{name} fork").name
+    with pytest.warns(UserWarning, match="parts of a step on some shards"):
+        fork = client.versions(name).fork("v", f"{name} fork").name
     for model in name, fork:
         with client.join(model, 0, 1) as worker:
             assert worker.last_step == 1
