@@ -147,6 +147,7 @@ class Overlap:
         except TensorholdError as refused:
             self._refused = refused  # for step(): backward goes on
 
+    @not_compiled
     def _end_pass(self) -> None:
         # A reentrant checkpoint is a pass of its own, inside a node of the one that may still fail.
         self._ended = torch._C._current_autograd_node() is None
