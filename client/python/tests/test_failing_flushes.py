@@ -113,6 +113,7 @@ def test_a_follower_whose_reads_hang_takes_no_more_entries(start: Start) -> None
         rare = np.full(1, 1234.567, np.float32)
         model = client.create_model("m", {"w": rare})
         shard = model.shards()[0]
+        until(lambda: len(set(applied(first, shard))) == 1)  # a flush has only what is applied
         first.command("status", "--checksums")  # flushes
         slow = follower_among(client, servers, shard)
         files = shard_of(slow, shard).glob("db/*.sst")

@@ -27,4 +27,5 @@ def test_a_server_waits_for_the_callers_catalog_before_it_calls_a_model_unknown(
 
     with grpc.insecure_channel(server.address) as channel:
         assert answer(1, 60) == grpc.StatusCode.NOT_FOUND
-        assert answer(1 << 40, 0.5) == grpc.StatusCode.DEADLINE_EXCEEDED
+        # The deadline ends the call on both sides; if the server is first, it cancels.
+        assert answer(1 << 40, 0.5).name in ("DEADLINE_EXCEEDED", "CANCELLED")
