@@ -103,7 +103,8 @@ public record GroupLogs(DataFiles files) {
     return RatisSegment.firstEntry(ByteBuffer.wrap(segment));
   }
 
-  static long firstIndex(GroupLog log) throws IOException {
+  /** As {@link #firstIndex(RaftGroupId)}, of a log. */
+  public static long firstIndex(GroupLog log) throws IOException {
     List<RatisSegment> segments = RatisSegment.list(log);
     return segments.isEmpty() ? 0 : segments.get(purged(segments)).first();
   }

@@ -12,6 +12,9 @@ final class LogRetention {
   /** Time in which nothing is kept after the disk was short of space. */
   private static final long SCARCE_NANOS = TimeUnit.SECONDS.toNanos(10);
 
+  /** Parts in which the log of former starts is purged. */
+  private static final int FORMER_PARTS = 16;
+
   /**
    * A flush.
    *
@@ -26,14 +29,17 @@ final class LogRetention {
   /** Bytes of the log at the start, before or after the last flush. */
   private long existing;
 
+  private long existingFrom;
+
   private long purgeable = -1;
   private boolean scarce;
   private long scarceSince;
 
-  /** Begins with the log that is on disk. */
-  synchronized void open(long bytes) {
+  /** Begins with the log that is on disk: so many bytes, from an index on. */
+  synchronized void open(long bytes, long firstIndex) {
     flushes.clear();
     existing = bytes;
+    existingFrom = firstIndex;
     purgeable = -1;
   }
 
@@ -66,13 +72,30 @@ final class LogRetention {
    * @param kept bytes that stay before the end of the log
    */
   synchronized long purgeable(long flushed, long kept) {
+    if (existing > 0) {
+      addFormerFlushes(flushed);
+    }
     if (flushes.isEmpty() || flushes.getLast().index < flushed) {
-      flushes.add(new Flush(flushed, logged - existing));
-      existing = 0;
+      flushes.add(new Flush(flushed, logged));
     }
     while (!flushes.isEmpty() && (isScarce() || logged - flushes.getFirst().logged >= kept)) {
       releaseUpTo(flushes.removeFirst().index);
     }
     return Math.min(purgeable, flushed); // a copy of the database may end before the former one
+  }
+
+  /**
+   * Takes the log on disk for entries of one size, with flushes at equal distances. As one part it
+   * would go at once, and a server that is restarted next would have to copy the database.
+   */
+  private void addFormerFlushes(long flushed) {
+    long entries = Math.max(0, flushed - existingFrom);
+    for (int later = FORMER_PARTS - 1; later > 0; later--) {
+      flushes.add(
+          new Flush(
+              flushed - Math.ceilDiv(entries * later, FORMER_PARTS),
+              logged - existing * later / FORMER_PARTS));
+    }
+    existing = 0;
   }
 }

@@ -113,7 +113,8 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   @Override
   void start(RaftServer server, RaftGroupId group, Path log) throws IOException {
     transactions = new HeldTransactions(server.getDivision(group));
-    retention.open(GroupLogs.bytes(new GroupLog(log)));
+    GroupLog files = new GroupLog(log);
+    retention.open(GroupLogs.bytes(files), GroupLogs.firstIndex(files));
     payloads.open(server, group, log);
     getLifeCycle().startAndTransition(this::open);
   }

@@ -41,11 +41,15 @@ class LogRetentionTest {
     assertThat(retention.purgeable(30, 250)).isEqualTo(12);
   }
 
-  /** Otherwise the log would grow with each restart. */
+  /** It neither grows with each restart, nor is it gone when the next server is restarted. */
   @Test
-  void logOfFormerStartsCounts() {
-    retention.open(300);
-    assertThat(retention.purgeable(10, 250)).isEqualTo(10);
+  void logOfFormerStartsGoesAsNewEntriesCome() {
+    retention.open(1600, 1000);
+    assertThat(retention.purgeable(1160, 1200)).isEqualTo(1040);
+    retention.add(600);
+    assertThat(retention.purgeable(1160, 1200)).isEqualTo(1100);
+    retention.add(600);
+    assertThat(retention.purgeable(1160, 1200)).isEqualTo(1160);
   }
 
   /** The copy of a database may end before what the former one had. */
