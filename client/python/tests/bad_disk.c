@@ -1,6 +1,7 @@
 /*
  * Preloaded into a server. BAD_FILE: its byte at BAD_OFFSET can't be read. BAD_FOLDER: no table file can be
  * created below it. BAD_WHILE: that byte is readable, but only while this file does not exist; a read waits for that.
+ * BAD_ONCE: it is readable, but wrong if this file exists; that read deletes the file.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -27,7 +28,12 @@ static int fail(void) {
 
 ssize_t pread(int fd, void *into, size_t bytes, off_t from) {
   if (is_bad(fd, bytes, from)) {
-    const char *flag = getenv("BAD_WHILE");
+    const char *once = getenv("BAD_ONCE"), *flag = getenv("BAD_WHILE");
+    if (once) {
+      ssize_t read = syscall(SYS_pread64, fd, into, bytes, from);
+      if (!unlink(once)) ((char *)into)[atoll(getenv("BAD_OFFSET")) - from] ^= 1;
+      return read;
+    }
     if (!flag) return fail();
     while (!access(flag, F_OK)) usleep(10000);
   }

@@ -89,6 +89,27 @@ def test_a_step_that_is_refused_for_a_damaged_block_counts_once_when_it_is_repea
                 assert (worker.step_and_pull(gradients)["good"] == 98).all()
 
 
+@pytest.mark.parametrize("kind", ["block", "row"])
+def test_one_wrong_read_of_a_sound_file_loses_nothing(lone, kind):
+    rare, wrong = np.full((1, 16), 1234.567, "f4"), lone.folder / "wrong"
+    with tensorhold.connect(lone.address, deadline=60) as client:
+        if kind == "row":
+            table = client.create_model("m", {"t": tensorhold.TableSpec(16)}).table("t")
+            client.push_rows(table, [7], rare)
+        else:
+            client.create_model("m", {"w": rare})
+        (file,) = [one for one in flushed(lone) if rare.tobytes() in one.read_bytes()]
+        offset = file.read_bytes().index(rare.tobytes())
+        restart_on_bad_disk(lone, BAD_FILE=file, BAD_OFFSET=offset, BAD_ONCE=wrong)
+        if kind == "row":
+            client.pull_rows(table, np.arange(100, 200))  # its shard looks whether it has any
+        wrong.touch()
+        pulled = client.pull_rows(table, [7]) if kind == "row" else client.pull("m")["w"]
+        assert not wrong.exists()
+        assert (pulled == rare).all()
+        lone.command("status")
+
+
 def test_an_unreadable_block_of_another_model_stops_no_flush(lone):
     values = {"w": np.tile(MIB, 8)}
     with tensorhold.connect(lone.address, deadline=60) as client:

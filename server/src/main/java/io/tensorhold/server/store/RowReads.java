@@ -41,23 +41,34 @@ public final class RowReads implements AutoCloseable {
   public void read(long table, long[] ofRows, int count, int bytes) {
     rowBytes = bytes;
     memory = OffHeap.atLeast((long) MOST * bytes, memory);
-    List<ByteBuffer> asked = new ArrayList<>(count);
-    List<ByteBuffer> values = new ArrayList<>(count);
-    keys.clear();
-    for (int i = 0; i < count; i++) {
-      StoreKeys.putRow(keys, table, ofRows[i]);
-      asked.add(keys.slice(i * StoreKeys.ROW_BYTES, StoreKeys.ROW_BYTES));
-      values.add(memory.asSlice(offset(i), bytes).asByteBuffer());
-    }
     try {
-      List<ByteBufferGetStatus> answers =
-          database.read(rocks -> rocks.multiGetByteBuffers(options, asked, values));
+      List<ByteBufferGetStatus> answers = lookUp(table, ofRows, count);
+      for (ByteBufferGetStatus answer : answers) {
+        if (answer.status.getCode() == Status.Code.Corruption
+            && store.readsAgain(new RocksDBException(answer.status))) {
+          answers = lookUp(table, ofRows, count);
+          break;
+        }
+      }
       for (int i = 0; i < count; i++) {
         found[i] = foundOrLost(table, ofRows[i], i, answers.get(i));
       }
     } catch (RocksDBException e) {
       throw store.failure("can't read rows of a table in " + store, e);
     }
+  }
+
+  private List<ByteBufferGetStatus> lookUp(long table, long[] ofRows, int count)
+      throws RocksDBException {
+    List<ByteBuffer> asked = new ArrayList<>(count);
+    List<ByteBuffer> values = new ArrayList<>(count);
+    keys.clear();
+    for (int i = 0; i < count; i++) {
+      StoreKeys.putRow(keys, table, ofRows[i]);
+      asked.add(keys.slice(i * StoreKeys.ROW_BYTES, StoreKeys.ROW_BYTES));
+      values.add(memory.asSlice(offset(i), rowBytes).asByteBuffer());
+    }
+    return database.read(rocks -> rocks.multiGetByteBuffers(options, asked, values));
   }
 
   private boolean foundOrLost(long table, long key, int i, ByteBufferGetStatus answer) {

@@ -30,7 +30,6 @@ import org.rocksdb.RocksDB;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.RocksIterator;
 import org.rocksdb.Slice;
-import org.rocksdb.SstFileReader;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -102,6 +101,7 @@ public final class ShardStore implements AutoCloseable {
       database = new Database(directory, staging, options, faults);
       ingestion = new Ingestion(database, options, staging);
       ingestion.deleteLeftovers(); // only now: the database may have needed them
+      damagedFiles.recall(options);
     } catch (RocksDBException | IOException e) {
       options.close();
       StoreException failure = failure("can't open the database in " + directory, e);
@@ -126,6 +126,9 @@ public final class ShardStore implements AutoCloseable {
   StoreException failure(String what, Exception e) {
     String text = what + ": " + e.getMessage();
     boolean damage = StoreException.isDamage(e);
+    if (damage) {
+      damagedFiles.distrustCache(text);
+    }
     // Without another replica, nothing is lost that the disk may still give back.
     boolean mended = (damage || unreadable.lasts(e)) && onDamage.test(text);
     if (damage && !mended && !StoreException.isMissing(e)) { // a disk may be mounted again
@@ -133,6 +136,19 @@ public final class ShardStore implements AutoCloseable {
       return new StoreException(text, e, true, false);
     }
     return new StoreException(text, e, mended, mended);
+  }
+
+  /**
+   * Whether a failed read is to be made once more, which then goes to the disk. A cable or a
+   * controller can deliver wrong bytes of a sound file, and a loss is written over what is there.
+   */
+  boolean readsAgain(RocksDBException failure) {
+    if (!StoreException.isDamage(failure) || StoreException.isMissing(failure)) {
+      return false;
+    }
+    log.warn("a read of {} is made again: {}", directory, failure.getMessage());
+    damagedFiles.distrustCache(String.valueOf(failure.getMessage()));
+    return true;
   }
 
   /** An exception for a block or row that fails its checks; the damage is reported. */
@@ -152,8 +168,8 @@ public final class ShardStore implements AutoCloseable {
     MemorySegment memory = OffHeap.allocate(expectedBytes);
     boolean good = false;
     try (ReadOptions read = new ReadOptions().setFillCache(false)) {
-      ByteBuffer keyBytes = direct(StoreKeys.block(key));
-      int found = database.read(rocks -> rocks.get(read, keyBytes, memory.asByteBuffer()));
+      byte[] keyBytes = StoreKeys.block(key);
+      int found = readTwice(rocks -> rocks.get(read, direct(keyBytes), memory.asByteBuffer()));
       if (found == RocksDB.NOT_FOUND) {
         return null;
       }
@@ -176,6 +192,17 @@ public final class ShardStore implements AutoCloseable {
       if (!good) {
         OffHeap.free(memory);
       }
+    }
+  }
+
+  private int readTwice(Database.Use<Integer> read) throws RocksDBException {
+    try {
+      return database.read(read);
+    } catch (RocksDBException e) {
+      if (!readsAgain(e)) {
+        throw e;
+      }
+      return database.read(read);
     }
   }
 
@@ -308,9 +335,8 @@ public final class ShardStore implements AutoCloseable {
     try (Options own = shared.options()) {
       for (LiveFileMetaData live : database.read(RocksDB::getLiveFilesMetaData)) {
         Path file = directory.resolve(live.fileName().substring(1));
-        try (SstFileReader reader = new SstFileReader(own)) {
-          reader.open(file.toString());
-          reader.verifyChecksum();
+        try {
+          DamagedFiles.verify(file, own);
         } catch (RocksDBException e) {
           if (!Files.notExists(file)) { // else a compaction has read and replaced it
             throw e;

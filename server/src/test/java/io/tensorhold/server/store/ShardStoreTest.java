@@ -321,6 +321,24 @@ class ShardStoreTest extends StoreFixture {
   }
 
   @Test
+  void aDamagedFileIsKnownAfterARestartUntilItIsSound() throws IOException {
+    damageWhatIsDeleted();
+    assertThatThrownBy(store::verifyFiles).isInstanceOf(StoreException.class);
+    List<String> found = store.damagedFiles();
+    store.close();
+    open();
+    assertThat(store.damagedFiles()).hasSize(1).isEqualTo(found);
+
+    store.close();
+    Path file = Path.of(found.getFirst());
+    byte[] bytes = Files.readAllBytes(file);
+    bytes[BLOCKS * WEIGHT_BYTES / 2] ^= 1;
+    Files.write(file, bytes);
+    open();
+    assertThat(store.damagedFiles()).isEmpty();
+  }
+
+  @Test
   void flushesAreMergedThoughAFileIsDamaged() throws IOException {
     damageWhatIsDeleted();
     for (int i = 0; i < 5 * FlushMerge.MOST; i++) {
