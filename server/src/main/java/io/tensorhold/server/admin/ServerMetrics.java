@@ -297,7 +297,7 @@ public final class ServerMetrics implements MultiCollector {
         .gauge(
             "tensorhold_compactions_running",
             "Compactions of databases that run now.",
-            node.measure(ShardStore::compactions))
+            node.measure(ShardStore::runningCompactions))
         .gauge(
             "tensorhold_compaction_pending_bytes",
             "About how much compactions have yet to rewrite.",

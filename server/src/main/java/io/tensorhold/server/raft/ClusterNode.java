@@ -375,7 +375,8 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   /** Disk space that freeing overwritten data needs; shards do that one at a time. */
   public long spaceForRewrite() {
     return shards.stream()
-        .mapToLong(shard -> shard.stateMachine().measure(ShardStore::wantedSpace))
+        .mapToLong(
+            shard -> shard.stateMachine().measure(store -> store.compactions().wantedSpace()))
         .max()
         .orElse(0);
   }

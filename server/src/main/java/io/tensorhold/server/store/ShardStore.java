@@ -5,16 +5,13 @@ import io.tensorhold.server.base.DirectIo;
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.base.IdRanges;
 import io.tensorhold.server.base.OffHeap;
-import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RowKey;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.time.Duration;
 import java.util.List;
-import java.util.Set;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BiConsumer;
@@ -42,9 +39,6 @@ import org.slf4j.LoggerFactory;
 public final class ShardStore implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ShardStore.class);
 
-  /** Only an attempt tells how much space a compaction needs, and that fills the disk again. */
-  private static final Duration STARVED_PAUSE = Duration.ofMinutes(10);
-
   private final Path directory;
   private final Options options;
   private final Database database;
@@ -52,14 +46,9 @@ public final class ShardStore implements AutoCloseable {
   private final Predicate<String> onDamage;
   private final UnreadableParts unreadable;
   private final DeletedRanges deleted;
-  private final OverwrittenData overwritten;
+  private final Compactions compactions;
   private final DamagedFiles damagedFiles;
   private final RocksDbResources shared;
-
-  /** Whether something was deleted since a failed compaction was last begun again. */
-  private volatile boolean freed;
-
-  private volatile boolean reclaiming;
 
   private final AtomicInteger frees = new AtomicInteger();
 
@@ -89,7 +78,6 @@ public final class ShardStore implements AutoCloseable {
     this.directory = directory;
     this.onDamage = onDamage;
     this.deleted = new DeletedRanges(directory);
-    this.overwritten = new OverwrittenData(this::liveBytes, directory.toFile()::getUsableSpace);
     this.damagedFiles = new DamagedFiles(directory);
     this.shared = shared;
     this.unreadable = shared.unreadable();
@@ -100,6 +88,7 @@ public final class ShardStore implements AutoCloseable {
       options.setUseDirectIoForFlushAndCompaction(DirectIo.isSupported(staging));
       database = new Database(directory, staging, options, faults);
       ingestion = new Ingestion(database, options, staging);
+      compactions = new Compactions(this, directory, database, deleted, damagedFiles);
       ingestion.deleteLeftovers(); // only now: the database may have needed them
       damagedFiles.recall(options);
     } catch (RocksDBException | IOException e) {
@@ -348,34 +337,6 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
-  /** Merges what flushes have written if RocksDB is behind with it, or if much is deleted. */
-  public void mergeFlushes() {
-    try {
-      long usable = directory.toFile().getUsableSpace();
-      if (compactsLessNow() || (database.starvedFor(Duration.ZERO) && mayFitNow(usable))) {
-        database.compactAgain();
-        resumeUnlessFlushing();
-      }
-      long most = database.starvedFor(Duration.ZERO) ? usable / 2 : Long.MAX_VALUE;
-      database.read(
-          rocks -> {
-            Set<String> damaged = damagedFiles.names();
-            if (damaged.isEmpty()) {
-              deleted.compact(rocks);
-            }
-            FlushMerge.run(rocks, damaged, most);
-            return null;
-          });
-    } catch (RocksDBException | Refusal | StoreException e) {
-      // The files are as they were, and the next flush tries again. Damage is told to the database.
-    }
-  }
-
-  /** Whether a compaction that has filled the disk is worth another attempt. */
-  private boolean mayFitNow(long usable) {
-    return usable > bytes() || database.starvedFor(STARVED_PAUSE);
-  }
-
   /**
    * Opens the database if a fault has left it closed. To be called regularly: a shard that is only
    * read gets no flush that would do so.
@@ -393,77 +354,26 @@ public final class ShardStore implements AutoCloseable {
     }
   }
 
-  private void resumeUnlessFlushing() throws RocksDBException {
+  /**
+   * Clears the database's error, unless a flush is under way.
+   *
+   * @param resumed runs after that, before anything else is deleted
+   */
+  void resumeUnlessFlushing(Runnable resumed) throws RocksDBException {
     if (flushing.tryLock()) {
       try {
         reportCompaction();
         database.resume();
-        freed = false;
+        resumed.run();
       } finally {
         flushing.unlock();
       }
     }
   }
 
-  /**
-   * Frees overwritten data if space is short; on the thread of {@link #mergeFlushes}.
-   *
-   * @param spare free bytes beyond the reserve
-   */
-  public void reclaim(long spare) {
-    try {
-      List<LiveFileMetaData> files = files();
-      reclaiming = damagedFiles.names().isEmpty() && overwritten.isSuspected(files, spare);
-      if (reclaiming && overwritten.isWorthRewriting(files)) {
-        resumeUnlessFlushing();
-        database.read(
-            rocks -> {
-              FlushMerge.rewrite(rocks, files);
-              return null;
-            });
-        overwritten.freed();
-      }
-    } catch (RocksDBException | Refusal | StoreException e) {
-      overwritten.failed(); // as of a merge; RocksDB may also have begun to compact these files
-    } finally {
-      reclaiming = false;
-    }
-  }
-
-  /** Free bytes that writes have to leave for {@link #reclaim}. */
-  public long wantedSpace() {
-    return overwritten.wantedSpace();
-  }
-
-  private long liveBytes() {
-    try (StoreScan all = scan()) {
-      return all.measure();
-    }
-  }
-
-  /**
-   * Whether a compaction has failed that may have copied what is deleted by now. A full disk gets
-   * no flush that would begin it again.
-   */
-  private boolean compactsLessNow() {
-    return freed && (database.hasFailed() || database.starvedFor(Duration.ZERO));
-  }
-
-  /** Notes that the disk is full; returns whether {@link #mergeFlushes} may free space now. */
-  public boolean wantSpace() {
-    return deleted.wantSpace() || compactsLessNow();
-  }
-
-  /**
-   * Whether flushes come faster than {@link #mergeFlushes} merges their files, or take the space
-   * that {@link #reclaim} needs.
-   */
-  public boolean outrunsMerges() {
-    try {
-      return reclaiming || database.read(rocks -> FlushMerge.isBehind(rocks, damagedFiles.names()));
-    } catch (RocksDBException | Refusal closed) {
-      return false;
-    }
+  /** The rewriting of files that RocksDB does not begin by itself. */
+  public Compactions compactions() {
+    return compactions;
   }
 
   /** How often {@link #free} has begun to delete something. */
@@ -505,7 +415,7 @@ public final class ShardStore implements AutoCloseable {
             rocks -> {
               KeyRange.delete(rocks, stored);
               deleted.add(stored);
-              freed = true;
+              compactions.noteFreed();
               return null;
             });
       }
@@ -620,7 +530,7 @@ public final class ShardStore implements AutoCloseable {
   }
 
   /** Compactions that run now. */
-  public long compactions() {
+  public long runningCompactions() {
     return property("rocksdb.num-running-compactions");
   }
 

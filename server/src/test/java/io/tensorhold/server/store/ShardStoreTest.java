@@ -343,7 +343,7 @@ class ShardStoreTest extends StoreFixture {
     damageWhatIsDeleted();
     for (int i = 0; i < 5 * FlushMerge.MOST; i++) {
       flush(8, 0, i);
-      store.mergeFlushes();
+      store.compactions().mergeFlushes();
     }
     assertThat(store.bytes()).isLessThan(2L * FlushMerge.MOST * BLOCKS * WEIGHT_BYTES);
     assertThat(value(8, 0)).isEqualTo(5 * FlushMerge.MOST - 1);

@@ -83,7 +83,7 @@ class StoreSpaceTest extends StoreFixture {
       flush(7, 0, i);
     }
     store.free(ids(7));
-    store.mergeFlushes();
+    store.compactions().mergeFlushes();
     assertThat(store.bytes()).isLessThan(2 * BLOCKS * WEIGHT_BYTES);
     assertThat(store.blocks().live(7, 0, BLOCKS, 1)).isEmpty();
     assertThat(value(9, 0)).isEqualTo(9);
@@ -149,10 +149,10 @@ class StoreSpaceTest extends StoreFixture {
             null,
             new TreeMap<>(),
             List.of(unkept)));
-    store.mergeFlushes();
+    store.compactions().mergeFlushes();
     assertThat(store.bytes()).isGreaterThan(2 * BLOCKS * WEIGHT_BYTES);
-    assertThat(store.wantSpace()).isTrue();
-    store.mergeFlushes();
+    assertThat(store.compactions().wantSpace()).isTrue();
+    store.compactions().mergeFlushes();
     assertThat(store.bytes()).isLessThan(3 * BLOCKS * WEIGHT_BYTES / 2);
     assertThat(value(7, 0)).isEqualTo(2);
   }
@@ -165,9 +165,9 @@ class StoreSpaceTest extends StoreFixture {
     }
     store.flush(new FlushBatch(blocks, arena.allocate(1)));
     store.free(ids(LongStream.rangeClosed(1, 40).filter(id -> id % 3 != 0).toArray()));
-    store.mergeFlushes();
-    assertThat(store.wantSpace()).isTrue();
-    store.mergeFlushes();
+    store.compactions().mergeFlushes();
+    assertThat(store.compactions().wantSpace()).isTrue();
+    store.compactions().mergeFlushes();
     assertThat(store.bytes()).isLessThan(20L * BLOCKS * WEIGHT_BYTES);
     assertThat(value(39, 0)).isEqualTo(2);
   }
@@ -181,14 +181,14 @@ class StoreSpaceTest extends StoreFixture {
       }
       store.flush(new FlushBatch(blocks, arena.allocate(1)));
     }
-    store.reclaim(1 << 30);
+    store.compactions().reclaim(1 << 30);
     assertThat(store.bytes()).isGreaterThan(12 << 20);
 
     OverwrittenData onFullDisk = new OverwrittenData(() -> 4 << 20, () -> 1 << 20);
     assertThat(onFullDisk.isWorthRewriting(store.files())).isFalse();
     assertThat(onFullDisk.wantedSpace()).isBetween(4L << 20, 5L << 20);
 
-    store.reclaim(0);
+    store.compactions().reclaim(0);
 
     assertThat(store.bytes()).isLessThan(5 << 20);
     assertThat(value(7, 0)).isEqualTo(3);

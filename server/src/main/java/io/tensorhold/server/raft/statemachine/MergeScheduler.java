@@ -1,5 +1,6 @@
 package io.tensorhold.server.raft.statemachine;
 
+import io.tensorhold.server.store.Compactions;
 import io.tensorhold.server.store.ShardStore;
 import java.time.Duration;
 import java.util.Set;
@@ -11,7 +12,7 @@ import java.util.function.BooleanSupplier;
 import java.util.function.LongSupplier;
 
 /**
- * Runs the merges of a server's databases ({@link ShardStore#mergeFlushes}), one at a time.
+ * Runs the merges of a server's databases ({@link Compactions#mergeFlushes}), one at a time.
  *
  * <p>A merge takes as long as its files are large, minutes for a large table, so no flush waits for
  * its end. Flushes that outrun the merges are delayed by a bounded time each, as RocksDB slows
@@ -47,7 +48,9 @@ public final class MergeScheduler {
       return;
     }
     long left = slowdown.toNanos();
-    for (; left > 0 && store.outrunsMerges() && !isClosing.getAsBoolean(); left -= POLL_NANOS) {
+    for (;
+        left > 0 && store.compactions().outrunsMerges() && !isClosing.getAsBoolean();
+        left -= POLL_NANOS) {
       LockSupport.parkNanos(POLL_NANOS);
     }
   }
@@ -58,16 +61,16 @@ public final class MergeScheduler {
         queued,
         store,
         () -> {
-          store.reclaim(diskSpace.getAsLong());
-          store.mergeFlushes();
+          store.compactions().reclaim(diskSpace.getAsLong());
+          store.compactions().mergeFlushes();
         });
   }
 
   /**
-   * Schedules only {@link ShardStore#reclaim}, which writes nothing that a full disk can't hold.
+   * Schedules only {@link Compactions#reclaim}, which writes nothing that a full disk can't hold.
    */
   void reclaim(ShardStore store) {
-    var _ = submit(toReclaim, store, () -> store.reclaim(0));
+    var _ = submit(toReclaim, store, () -> store.compactions().reclaim(0));
   }
 
   private boolean submit(Set<ShardStore> waiting, ShardStore store, Runnable work) {

@@ -559,7 +559,7 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     payloads.deleteSpares();
     checksums.giveUp(); // its scan keeps deleted files, for hours
     ShardStore open = store;
-    if (open != null && open.wantSpace()) {
+    if (open != null && open.compactions().wantSpace()) {
       var _ = merges.schedule(open);
     } else if (open != null) {
       merges.reclaim(open);

@@ -1,0 +1,142 @@
+package io.tensorhold.server.store;
+
+import io.tensorhold.server.base.Refusal;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Set;
+import org.rocksdb.LiveFileMetaData;
+import org.rocksdb.RocksDBException;
+
+/**
+ * When the files of a {@link ShardStore} are rewritten beyond what RocksDB does by itself: to keep
+ * up with flushes, and to free what is deleted or overwritten. Thread-safe.
+ */
+public final class Compactions {
+  /** Only an attempt tells how much space a compaction needs, and that fills the disk again. */
+  private static final Duration STARVED_PAUSE = Duration.ofMinutes(10);
+
+  private final ShardStore store;
+  private final Path directory;
+  private final Database database;
+  private final DeletedRanges deleted;
+  private final DamagedFiles damagedFiles;
+  private final OverwrittenData overwritten;
+
+  /** Whether something was deleted since a failed compaction was last begun again. */
+  private volatile boolean freed;
+
+  private volatile boolean reclaiming;
+
+  Compactions(
+      ShardStore store,
+      Path directory,
+      Database database,
+      DeletedRanges deleted,
+      DamagedFiles damagedFiles) {
+    this.store = store;
+    this.directory = directory;
+    this.database = database;
+    this.deleted = deleted;
+    this.damagedFiles = damagedFiles;
+    this.overwritten = new OverwrittenData(this::liveBytes, directory.toFile()::getUsableSpace);
+  }
+
+  /** Notes that parameters were deleted. */
+  void noteFreed() {
+    freed = true;
+  }
+
+  private void resumeUnlessFlushing() throws RocksDBException {
+    store.resumeUnlessFlushing(() -> freed = false);
+  }
+
+  /** Merges what flushes have written if RocksDB is behind with it, or if much is deleted. */
+  public void mergeFlushes() {
+    try {
+      long usable = directory.toFile().getUsableSpace();
+      if (compactsLessNow() || (database.starvedFor(Duration.ZERO) && mayFitNow(usable))) {
+        database.compactAgain();
+        resumeUnlessFlushing();
+      }
+      long most = database.starvedFor(Duration.ZERO) ? usable / 2 : Long.MAX_VALUE;
+      database.read(
+          rocks -> {
+            Set<String> damaged = damagedFiles.names();
+            if (damaged.isEmpty()) {
+              deleted.compact(rocks);
+            }
+            FlushMerge.run(rocks, damaged, most);
+            return null;
+          });
+    } catch (RocksDBException | Refusal | StoreException e) {
+      // The files are as they were, and the next flush tries again. Damage is told to the database.
+    }
+  }
+
+  /** Whether a compaction that has filled the disk is worth another attempt. */
+  private boolean mayFitNow(long usable) {
+    return usable > store.bytes() || database.starvedFor(STARVED_PAUSE);
+  }
+
+  /**
+   * Frees overwritten data if space is short; on the thread of {@link #mergeFlushes}.
+   *
+   * @param spare free bytes beyond the reserve
+   */
+  public void reclaim(long spare) {
+    try {
+      List<LiveFileMetaData> files = store.files();
+      reclaiming = damagedFiles.names().isEmpty() && overwritten.isSuspected(files, spare);
+      if (reclaiming && overwritten.isWorthRewriting(files)) {
+        resumeUnlessFlushing();
+        database.read(
+            rocks -> {
+              FlushMerge.rewrite(rocks, files);
+              return null;
+            });
+        overwritten.freed();
+      }
+    } catch (RocksDBException | Refusal | StoreException e) {
+      overwritten.failed(); // as of a merge; RocksDB may also have begun to compact these files
+    } finally {
+      reclaiming = false;
+    }
+  }
+
+  /** Free bytes that writes have to leave for {@link #reclaim}. */
+  public long wantedSpace() {
+    return overwritten.wantedSpace();
+  }
+
+  private long liveBytes() {
+    try (StoreScan all = store.scan()) {
+      return all.measure();
+    }
+  }
+
+  /**
+   * Whether a compaction has failed that may have copied what is deleted by now. A full disk gets
+   * no flush that would begin it again.
+   */
+  private boolean compactsLessNow() {
+    return freed && (database.hasFailed() || database.starvedFor(Duration.ZERO));
+  }
+
+  /** Notes that the disk is full; returns whether {@link #mergeFlushes} may free space now. */
+  public boolean wantSpace() {
+    return deleted.wantSpace() || compactsLessNow();
+  }
+
+  /**
+   * Whether flushes come faster than {@link #mergeFlushes} merges their files, or take the space
+   * that {@link #reclaim} needs.
+   */
+  public boolean outrunsMerges() {
+    try {
+      return reclaiming || database.read(rocks -> FlushMerge.isBehind(rocks, damagedFiles.names()));
+    } catch (RocksDBException | Refusal closed) {
+      return false;
+    }
+  }
+}
