@@ -225,26 +225,40 @@ class Program:
             if schedule is not None:
                 schedule.step()
 
-    def check(self, client: tensorhold.Client, name: str) -> None:
-        """Raises AssertionError if the two differ."""
-        ours, theirs = copy.deepcopy(self.net), copy.deepcopy(self.net)
+    def with_torch(self, nudge: int = 0) -> dict[str, torch.Tensor]:
+        """The result of torch.optim. A nudge is the seed that moves each first weight one float."""
+        net, generator = copy.deepcopy(self.net), torch.Generator().manual_seed(nudge)
+        for one in net.parameters() if nudge else ():
+            one.data.nextafter_(torch.randn(one.shape, generator=generator).sign() * torch.inf)
         kind, options = RULES[self.rule]
-        local = kind(self.groups(theirs), **options)
+        self.run(net, kind(self.groups(net), **options))
+        return net.state_dict()
+
+    def check(self, client: tensorhold.Client, name: str) -> bool:
+        """Raises AssertionError if the two differ; returns whether they are within the tolerance.
+
+        A few programs in ten thousand magnify a rounding error that much. They may exceed it by
+        what one in the last place of their first weights does to the result of torch.optim.
+        """
+        ours = copy.deepcopy(self.net)
+        kind, options = RULES[self.rule]
         given = kind(self.groups(ours), **options)
         create_from_module(client, name, ours, optimizer=given, consistency="bsp", workers=1)
         job = Job(self, client, name, ours)
-        try:
-            with warnings.catch_warnings():  # a scaler may leave out the first step
-                warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step")
-                self.run(theirs, local)
+        with warnings.catch_warnings():  # a scaler may leave out the first step
+            warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step")
+            try:
                 self.run(ours, job.optimizer(), job)
-        finally:
-            job.worker.close()
-        job.require_stored()
-        for key, right in theirs.state_dict().items():
-            off = (ours.state_dict()[key].double() - right.double()).abs().max().item()
-            assert off <= TOLERANCE * max(1, right.abs().max().item()), f"{key}: off by {off}"
+            finally:
+                job.worker.close()
+            job.require_stored()
+            right = self.with_torch()
+            off, key = distance(ours.state_dict(), right)
+            nudges = range(1, 9) if off > TOLERANCE else ()
+            noise = max((distance(self.with_torch(one), right)[0] for one in nudges), default=0)
+        assert off <= TOLERANCE + noise, f"{key}: off by {off}"
         client.delete_model(name)
+        return off <= TOLERANCE
 
     def __repr__(self) -> str:
         actions = ", ".join(action for action, _, _ in self.actions)
@@ -252,6 +266,16 @@ class Program:
             f"program {self.seed}: {self.rule}, {self.form}, created with {self.created_with}, "
             f"schedule {self.schedule}: {actions}"
         )
+
+
+def distance(got: dict[str, torch.Tensor], right: dict[str, torch.Tensor]) -> tuple[float, str]:
+    """The largest difference and its tensor; it is relative where a tensor has values above 1."""
+
+    def of(key: str) -> float:
+        off = (got[key].double() - right[key].double()).abs().nan_to_num(torch.inf).max()
+        return float(off) / max(1, float(right[key].abs().max()))
+
+    return max((of(key), key) for key in right)
 
 
 class Job:
@@ -295,16 +319,16 @@ class Job:
 
 def main(server: str, first: str, count: str) -> int:
     torch.set_num_threads(1)
-    wrong = 0
+    wrong = rounded = 0
     with tensorhold.connect(server) as client:
         for seed in range(int(first), int(first) + int(count)):
             program = Program(seed)
             try:
-                program.check(client, f"program-{seed}")
+                rounded += not program.check(client, f"program-{seed}")
             except Exception as failure:
                 wrong += 1
                 print(f"{program}\n    {type(failure).__name__}: {str(failure)[:300]}", flush=True)
-    print(f"{count} programs, {wrong} wrong")
+    print(f"{count} programs, {wrong} wrong; {rounded} beyond {TOLERANCE} by their rounding")
     return min(wrong, 1)
 
 

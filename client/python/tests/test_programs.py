@@ -12,7 +12,7 @@ pytestmark = pytest.mark.long
 SEEDS = 10 if os.environ.get("TENSORHOLD_LONG") else 1
 
 
-@pytest.mark.parametrize("first", range(0, 120 * SEEDS, 20))
+@pytest.mark.parametrize("first", range(0, 300 * SEEDS, 20))
 def test_programs_end_with_the_weights_of_torch_optim(client, name, first):
     for seed in range(first, first + 20):
         program = Program(seed)
