@@ -67,9 +67,10 @@ def test_more_digits_in_the_module_take_none_from_the_store(client, net, worker,
     optimizer.step()
     right, state = pull_state_dict(client, worker.model), copy.deepcopy(optimizer.state_dict())
     optimizer.step()
-    net.to(dtype)[0].weight.data[0] = right["0.weight"][0] = 3
+    net.to(dtype)
     if loaded:
         optimizer.load_state_dict(state)
+    net[0].weight.data[0] = right["0.weight"][0] = 3
     torch.testing.assert_close(pull_state_dict(client, worker.model), right, rtol=0, atol=0)
 
 

@@ -69,6 +69,7 @@ def test_non_contiguous_arrays_are_copied(client, model):
         (np.s_[9], "value=9 allowed=-4..3"),
         (np.s_[0, 0, 0], "value=3 dimensions limit=2"),
         (np.s_[..., ...], "at most one ellipsis"),
+        (slice(1.5, 2), "allowed=integers, step 1"),
     ],
 )
 def test_a_slice_that_is_not_allowed(client, model, index, text):

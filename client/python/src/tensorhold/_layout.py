@@ -85,7 +85,12 @@ def bounds_of(index: Any, shape: Sequence[int], name: str) -> tuple[Bounds, list
     for dim, size in enumerate(shape):
         one = keys[dim] if dim < len(keys) else slice(None)
         if isinstance(one, slice):
-            start, stop, step = one.indices(size)
+            try:
+                start, stop, step = one.indices(size)
+            except (TypeError, ValueError):
+                raise error(
+                    "REQUEST_INVALID", f"slice of {name}: value={one} allowed=integers, step 1"
+                ) from None
             if step != 1:
                 raise error("REQUEST_INVALID", f"slice of {name}: step: value={step} allowed=1")
             bounds.append((start, max(start, stop)))

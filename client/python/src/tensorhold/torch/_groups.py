@@ -41,7 +41,7 @@ given. A table keeps its own value of each until the group has another, and its 
 
 _NAMES = {"initial_accumulator": "initial_accumulator_value"}
 """PyTorch's names where they differ from the servers'."""
-_FLAGS = ("amsgrad", "centered", "nesterov")
+FLAGS = ("amsgrad", "centered", "nesterov")
 _DECOUPLED = "decoupled_weight_decay"
 _OTHER_RULES = {"maximize": (), _DECOUPLED: ("adamw",)}
 """Options that change what a step does, and the optimizers of the servers that do it so."""
@@ -68,7 +68,7 @@ def torch_options(kind: str, hyper: Mapping[str, float]) -> Group:
         options["betas"] = (hyper["beta1"], hyper["beta2"])
     for name, value in sorted(hyper.items()):
         if name not in ("lr", "beta1", "beta2") and (value or name != "l1"):
-            options[_NAMES.get(name, name)] = bool(value) if name in _FLAGS else value
+            options[_NAMES.get(name, name)] = bool(value) if name in FLAGS else value
     return options
 
 

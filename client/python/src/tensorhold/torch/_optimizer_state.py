@@ -395,11 +395,14 @@ async def store_states(
     states: States,
     with_values: Container[str],
     same_steps: Container[str] = (),
+    sent_as: torch.dtype | None = None,
 ) -> None:
     """Gives tensors in the store a state, and some the values that they have here.
 
     Args:
         same_steps: as of `push_states`.
+        sent_as: the dtype in which the tensors got their values from the store, if they have not
+            changed since. A job that goes on just where the store is keeps its further digits.
 
     Raises:
         InvalidError: OPTIMIZER_INVALID, SHAPE_INVALID; nothing was changed.
@@ -410,12 +413,27 @@ async def store_states(
     # Another Model, because the worker's remembers what its gradients are computed at.
     some = {name: one for name, one in tensors.items() if name in with_values}
     values = await client.pull(Model(model.message, model.shard_count), some) if some else {}
-    changed = {
-        name: to_stored(model[name], one)
-        for name, one in some.items()
-        if not _same(one, values[name])
-    }
+    differing = {name: one for name, one in some.items() if not _same(one.float(), values[name])}
+    if (
+        differing
+        and sent_as is not None
+        and all(_same(one, values[name], sent_as) for name, one in differing.items())
+        and await _are_stored(worker, made)
+    ):
+        differing = {}
+    changed = {name: to_stored(model[name], one) for name, one in differing.items()}
     await _push(client, model, changed, made, same_steps)
+
+
+async def _are_stored(worker: Worker, states: Mapping[str, State]) -> bool:
+    """Whether the store has these states. Those of SGD do not say how many steps they have made."""
+    stored = await pull_states(worker.core.cluster, worker.model, states)
+    return all(
+        np.array_equal(one, stored[name][slot])
+        for name, state in states.items()
+        for slot, one in state.items()
+        if slot != "step" or worker.model[name].optimizer != "sgd"
+    )
 
 
 def create_states(client: Client, model: Model, states: Mapping[str, Mapping[str, Any]]) -> None:
@@ -485,10 +503,6 @@ def _optional(parameter: Parameter) -> set[str]:
     return {"momentum_buffer" if parameter.optimizer == "rmsprop" else "max_exp_avg_sq"}
 
 
-def _same(tensor: torch.Tensor, stored: Array) -> bool:
-    """Whether a tensor has the stored values, as far as they were rounded on their way to it."""
-    values, own = torch.from_numpy(stored), tensor.detach().cpu()
-    return any(
-        values.to(sent).to(own.dtype).equal(own)
-        for sent in (torch.float32, torch.bfloat16, torch.float16)
-    )
+def _same(tensor: torch.Tensor, stored: Array, sent_as: torch.dtype = torch.float32) -> bool:
+    """Whether a tensor has the stored values, as they are rounded on their way to it."""
+    return torch.from_numpy(stored).to(sent_as).to(tensor.dtype).equal(tensor.detach().cpu())

@@ -32,6 +32,7 @@ class StateLoader:
         self._read_groups: object = None
         """The list of its groups, which tells it from a copy."""
         self._read_order: list[int] = []
+        self._read_counters: list[int] = []
         self._overwritten: dict[str, int] = {}
         """Until the first step: autograd's counters of tensors that took the model's values."""
 
@@ -49,12 +50,30 @@ class StateLoader:
         """Notes what `state_dict` gives, so that loading it at once stores nothing."""
         self._read = self._moment(), Origin(of_tensors(state_dict))
         self._read_groups, self._read_order = state_dict.get("param_groups"), _order(groups)
+        self._read_counters = self._counters()
+
+    def _counters(self) -> list[int]:
+        return [_counter(one) for one in self._exchange.tensors.values()]
 
     def note_loading(self, state_dict: Mapping[str, Any]) -> None:
-        """Has a copy of what was read be stored, if other workers may have made steps since."""
-        own = state_dict.get("param_groups") is self._read_groups
-        if self._worker.model.consistency != "bsp" and not own and not _is_accelerate_preparing():
+        """Has what was read be stored if the program goes back to it, and does not only pass it on.
+
+        Under BSP it is the store's still, but a state may be the same for earlier weights, as the
+        empty one of SGD is. Otherwise, other workers may have made steps since.
+        """
+        if _is_accelerate_preparing():
+            return
+        if self._worker.model.consistency == "bsp":
+            goes_back = self._has_edits()
+        else:
+            copied = state_dict.get("param_groups") is not self._read_groups
+            goes_back = copied or self._counters() != self._read_counters
+        if goes_back:
             self._read = None
+
+    def _has_edits(self) -> bool:
+        """Whether the program has changed trained values since the last step."""
+        return not self._exchange.edits.changed_in_step().isdisjoint(self._exchange.tensors)
 
     def stepped(self) -> None:
         """Forgets both, since a step has changed the tensors and their state."""
@@ -128,12 +147,15 @@ class StateLoader:
         if self._worker.rank == 0:
             edits, tensors = self._exchange.edits, self._exchange.tensors
             self._worker._loop.run(self._worker.core._require_rank())
-            self._worker._loop.run(edits.send_all())  # also those that look like mere rounding
+            sent_as = None if self._has_edits() else self._exchange.dtype
+            self._worker._loop.run(edits.send_all())
             if edits.buffers and edits.buffers.viewed:  # a version is stored whole
                 edits.buffers.send_now()
             edits.states_stored += 1
             own = {name: one for name, one in tensors.items() if not edits.is_pushed_over(name)}
-            self._worker._loop.run(store_states(self._worker, tensors, states, with_values=own))
+            self._worker._loop.run(
+                store_states(self._worker, tensors, states, own, sent_as=sent_as)
+            )
             for name, tensor in own.items():
                 edits.watch(name, tensor)
         model = self._worker.model

@@ -20,6 +20,7 @@ from tensorhold.torch._creation import LOCAL
 from tensorhold.torch._exchange import Exchange
 from tensorhold.torch._given import Given
 from tensorhold.torch._groups import (
+    FLAGS,
     defaults_of,
     require_same_decay,
     split,
@@ -639,6 +640,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
             for key, one in self.defaults.items():
                 if one is None or one is False:
                     group.setdefault(key, one)
+                elif key in FLAGS and group["params"]:
+                    group.setdefault(key, False)
         if "state" in state and not self._loading:
             self.state = state["state"]
 
