@@ -472,6 +472,12 @@ class Edits:
         of_step, held_as = self._received.get(name, (None, dtype))
         return (given.to(held_as) if given is of_step else given).to(dtype)
 
+    def dtypes_of(self, name: str) -> list[torch.dtype]:
+        """Those that the store's values were converted to, on their way to a tensor of rank 0."""
+        latest = self._latest[name]
+        of_step, held_as = self._received.get(name, (None, latest.dtype))
+        return [latest.dtype, held_as] if latest is of_step else [latest.dtype]
+
     def any(self) -> bool:
         """Whether there are changes that were not sent."""
         return bool(self.changes() or self._edited_states())

@@ -82,7 +82,7 @@ class Exchange:
         """Whether gradients stay in `.grad` when their step is made."""
         self.closed = False
         """Whether its optimizer was closed, and has made no step since."""
-        self._bucket_bytes, self.dtype = bucket_bytes, dtype
+        self._bucket_bytes, self._dtype = bucket_bytes, dtype
         self._updated: dict[str, torch.Tensor] = {}
         self._spare: dict[str, torch.Tensor] = {}
         """Rank 0's steps write to these and `_updated` in turn: `edits` has the other."""
@@ -147,7 +147,7 @@ class Exchange:
         if former is None or self.edits.compares_with(name, former):
             free = self._spare.pop(name, None)
             if free is None:
-                free = torch.empty(self.tensors[name].shape, dtype=self.dtype, device="cpu")
+                free = torch.empty(self.tensors[name].shape, dtype=self._dtype, device="cpu")
             self._updated[name] = free
             if former is not None:
                 self._spare[name] = former

@@ -395,14 +395,14 @@ async def store_states(
     states: States,
     with_values: Container[str],
     same_steps: Container[str] = (),
-    sent_as: torch.dtype | None = None,
+    through: Mapping[str, Iterable[torch.dtype]] | None = None,
 ) -> None:
     """Gives tensors in the store a state, and some the values that they have here.
 
     Args:
         same_steps: as of `push_states`.
-        sent_as: the dtype in which the tensors got their values from the store, if they have not
-            changed since. A job that goes on just where the store is keeps its further digits.
+        through: the dtypes by which each tensor got its values from the store, if none has changed
+            since. A job that goes on just where the store is keeps its further digits.
 
     Raises:
         InvalidError: OPTIMIZER_INVALID, SHAPE_INVALID; nothing was changed.
@@ -416,8 +416,8 @@ async def store_states(
     differing = {name: one for name, one in some.items() if not _same(one.float(), values[name])}
     if (
         differing
-        and sent_as is not None
-        and all(_same(one, values[name], sent_as) for name, one in differing.items())
+        and through is not None
+        and all(_same(one, values[name], through[name]) for name, one in differing.items())
         and await _are_stored(worker, made)
     ):
         differing = {}
@@ -503,6 +503,9 @@ def _optional(parameter: Parameter) -> set[str]:
     return {"momentum_buffer" if parameter.optimizer == "rmsprop" else "max_exp_avg_sq"}
 
 
-def _same(tensor: torch.Tensor, stored: Array, sent_as: torch.dtype = torch.float32) -> bool:
+def _same(tensor: torch.Tensor, stored: Array, through: Iterable[torch.dtype] = ()) -> bool:
     """Whether a tensor has the stored values, as they are rounded on their way to it."""
-    return torch.from_numpy(stored).to(sent_as).to(tensor.dtype).equal(tensor.detach().cpu())
+    values = torch.from_numpy(stored)
+    for dtype in (*through, tensor.dtype):
+        values = values.to(dtype)
+    return values.equal(tensor.detach().cpu())

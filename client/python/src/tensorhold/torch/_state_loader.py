@@ -147,14 +147,14 @@ class StateLoader:
         if self._worker.rank == 0:
             edits, tensors = self._exchange.edits, self._exchange.tensors
             self._worker._loop.run(self._worker.core._require_rank())
-            sent_as = None if self._has_edits() else self._exchange.dtype
+            through = None if self._has_edits() else {one: edits.dtypes_of(one) for one in tensors}
             self._worker._loop.run(edits.send_all())
             if edits.buffers and edits.buffers.viewed:  # a version is stored whole
                 edits.buffers.send_now()
             edits.states_stored += 1
             own = {name: one for name, one in tensors.items() if not edits.is_pushed_over(name)}
             self._worker._loop.run(
-                store_states(self._worker, tensors, states, own, sent_as=sent_as)
+                store_states(self._worker, tensors, states, own, through=through)
             )
             for name, tensor in own.items():
                 edits.watch(name, tensor)
