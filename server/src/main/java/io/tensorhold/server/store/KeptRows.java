@@ -6,6 +6,8 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongPredicate;
+import java.util.function.Predicate;
+import org.jspecify.annotations.Nullable;
 import org.rocksdb.ReadOptions;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.RocksIterator;
@@ -17,10 +19,10 @@ import org.rocksdb.Status;
  * Thread-safe.
  */
 public final class KeptRows {
-  /** Limits of a step of a deletion. */
-  private static final int STEP_ROWS = 16_384;
+  /** Limits of a page. While one is read, the database can't be opened again after a failure. */
+  private static final int PAGE_ROWS = 16_384;
 
-  private static final long STEP_BYTES = 4 << 20;
+  private static final long PAGE_BYTES = 4 << 20;
 
   /** Steps to the next key that cost about as much as a search for it. */
   private static final int STEPS = 8;
@@ -63,14 +65,30 @@ public final class KeptRows {
 
   /** Calls back with the kept rows of a table, in order, until the visitor returns false. */
   public void forEach(long table, Visitor visitor) {
+    byte[] from = StoreKeys.firstKeptRow(table);
+    while (from != null) {
+      from = page(table, from, at -> visit(at, visitor));
+    }
+  }
+
+  /** Visits a page of rows; returns where the next begins, or null at the end or the visitor's. */
+  private byte @Nullable [] page(long table, byte[] from, Predicate<RocksIterator> visitor) {
+    byte[][] next = {null};
     scan(
         table,
         at -> {
-          boolean more = true;
-          for (at.seek(StoreKeys.firstKeptRow(table)); more && at.isValid(); at.next()) {
-            more = visit(at, visitor);
+          long bytes = 0;
+          int rows = 0;
+          for (at.seek(from); at.isValid() && visitor.test(at); at.next()) {
+            bytes += at.value().length;
+            if (++rows == PAGE_ROWS || bytes > PAGE_BYTES) {
+              byte[] key = at.key();
+              next[0] = Arrays.copyOf(key, key.length + 1);
+              return;
+            }
           }
         });
+    return next[0];
   }
 
   /**
@@ -176,28 +194,23 @@ public final class KeptRows {
     /** Visits some rows, and deletes those that were accepted; false at the end. */
     public boolean step() {
       List<byte[]> accepted = new ArrayList<>();
-      boolean[] more = {false};
-      byte[][] next = {from};
-      scan(
-          table,
-          at -> {
-            long bytes = 0;
-            int rows = 0;
-            for (at.seek(from); at.isValid() && !more[0]; at.next()) {
-              byte[] key = at.key();
-              if (visit(at, garbage)) {
-                accepted.add(key);
-              }
-              bytes += at.value().length;
-              more[0] = ++rows == STEP_ROWS || bytes > STEP_BYTES;
-              next[0] = Arrays.copyOf(key, key.length + 1);
-            }
-          });
+      byte[] next =
+          page(
+              table,
+              from,
+              at -> {
+                if (visit(at, garbage)) {
+                  accepted.add(at.key());
+                }
+                return true;
+              });
       if (!accepted.isEmpty()) {
         store.delete(accepted);
       }
-      from = next[0]; // only now: a step that fails can be repeated
-      return more[0];
+      if (next != null) {
+        from = next; // only now: a step that fails can be repeated
+      }
+      return next != null;
     }
   }
 

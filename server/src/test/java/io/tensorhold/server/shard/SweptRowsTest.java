@@ -1,10 +1,12 @@
 package io.tensorhold.server.shard;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Initializer;
+import io.tensorhold.server.raft.SingleServerNode;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
@@ -12,6 +14,7 @@ import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.TableSettings;
+import io.tensorhold.server.store.KeptRows;
 import io.tensorhold.server.store.RocksDbResources;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
@@ -52,6 +55,40 @@ class SweptRowsTest {
           .keptRows()
           .find(7, all, all.length, 0, _ -> false, () -> false, (key, _, _) -> found.add(key));
       assertThat(found).containsExactly(-1000L, -999L, -1L, 500L, 999L);
+    }
+  }
+
+  /** All reads of a shard wait behind whoever closes its database, as after a failed flush. */
+  @Test
+  void aReaderOfAllKeptRowsLetsTheDatabaseBeClosed(@TempDir Path folder) throws Exception {
+    TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 0);
+    long[] all = LongStream.range(0, 40_000).toArray();
+    List<byte[]> log =
+        List.of(
+            EntryFormat.register(new ParameterRecord(7, DType.F32, Codec.F32, 0, 256, null, rows)),
+            add(1, all),
+            EntryFormat.version(VersionChange.seal(1, 7, 7)),
+            add(2, all));
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 64 << 20, rocks)) {
+      shard.replay(log, 3);
+      shard.flush();
+      List<Long> found = new ArrayList<>();
+      shard.store.keptRows().forEach(7, (key, _, _) -> found.add(key));
+      assertThat(found).isEqualTo(LongStream.of(all).boxed().toList());
+
+      Thread closing = new Thread(shard.store::close);
+      KeptRows.Visitor slow =
+          (key, _, _) -> {
+            if (key == 0) {
+              closing.start();
+              SingleServerNode.until("its turn", () -> closing.getState() == Thread.State.WAITING);
+            }
+            return true;
+          };
+      assertThatThrownBy(() -> shard.store.keptRows().forEach(7, slow))
+          .hasMessageContaining("is closed");
+      closing.join();
     }
   }
 
