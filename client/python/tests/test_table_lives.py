@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 
 import numpy as np
@@ -384,3 +385,27 @@ def test_a_table_is_counted_after_many_rollbacks(monkeypatch):
             assert client.count_rows(model.table("t")).rows == len(rows) + 39
     finally:
         server.stop()
+
+
+@pytest.mark.long
+def test_rows_of_a_rolled_back_model_are_read_from_disk_once(spare_server, name):
+    def from_disk() -> int:
+        return json.loads(spare_server.run(("status", "--json")).stdout)["servers"][0][
+            "rows_from_disk"
+        ]
+
+    keys = np.arange(1000)
+    rows = np.repeat(keys, 4).reshape(-1, 4).astype(np.float32)
+    with connect(spare_server.address) as client:
+        model = client.create_model(name, {"t": TableSpec(4)})
+        client.push_rows(model.table("t"), keys, rows)
+        version = client.versions(model).seal("good")
+        client.push_rows(model.table("t"), keys[:10], rows[:10] + 1)
+        table = client.roll_back(model, version, f"{name}-bad").table("t")
+        spare_server.command("status", "--checksums")  # flushes
+        spare_server.kill()
+        spare_server.start()
+        before = from_disk()
+        for _ in range(3):
+            assert (client.pull_rows(table, keys) == rows).all()
+        assert from_disk() - before == len(keys)

@@ -21,6 +21,13 @@ import java.util.function.Function;
  * tombstone of the fork, or of a nearer parent, hides those of the parents behind.
  */
 final class InheritedRows {
+  /** Is told which rows of a parent are about to be read, so that it can cache them. */
+  interface Loader {
+    Loader NONE = (parent, keys) -> {};
+
+    void load(ParameterRecord parent, long[] keys);
+  }
+
   private final ShardMetadata metadata;
   private final VersionedRows versions;
   private final RowUpdate update;
@@ -70,6 +77,16 @@ final class InheritedRows {
       int count,
       boolean tombstones,
       VersionedRows.Visitor visitor) {
+    find(table, keys, count, tombstones, Loader.NONE, visitor);
+  }
+
+  private void find(
+      ParameterRecord table,
+      long[] keys,
+      int count,
+      boolean tombstones,
+      Loader loader,
+      VersionedRows.Visitor visitor) {
     BitSet left = new BitSet(count);
     left.set(0, count);
     for (ForkParent parent : table.parents()) {
@@ -84,6 +101,7 @@ final class InheritedRows {
       for (int i = 0; i < wanted.length; i++) {
         wanted[i] = keys[positions[i]];
       }
+      loader.load(source, wanted);
       versions.read(
           caches.apply(source),
           source,
@@ -123,6 +141,7 @@ final class InheritedRows {
       long[] keys,
       int[] positions,
       int count,
+      Loader loader,
       RowCachePool.RowVisitor visitor) {
     BitSet left = new BitSet(count);
     left.set(0, count);
@@ -135,6 +154,8 @@ final class InheritedRows {
           table,
           wanted,
           count,
+          false,
+          loader,
           (i, memory, row) -> {
             left.clear(i);
             visitor.row(positions[i], memory, row);

@@ -209,7 +209,8 @@ final class RowCachePool {
 
   /**
    * Looks up rows in several layers, newest first, and then on disk. Rows that are read from disk
-   * are added to the last layer, which is the table's cache; those that a fork inherits are not.
+   * are added to the last layer, which is the table's cache; those that a fork inherits, to its
+   * parent's.
    */
   void lookUp(
       ParameterRecord table, RowCache[] layers, long[] keys, int from, int to, RowVisitor visitor) {
@@ -243,7 +244,28 @@ final class RowCachePool {
           missedAt[absent++] = missedAt[m];
         }
       }
-      inherited.pass(table, keys, missedAt, absent, visitor);
+      inherited.pass(table, keys, missedAt, absent, this::load, visitor);
+    }
+  }
+
+  /** Has the cache of a table hold its live rows of up to a chunk of keys. */
+  private void load(ParameterRecord table, long[] keys) {
+    RowCache cache = of(table);
+    int count = 0;
+    for (long key : keys) {
+      int slot = cache.find(key);
+      if (slot == RowCache.ABSENT) {
+        missed[count++] = key;
+      } else {
+        cache.use(slot);
+      }
+    }
+    if (readMissed(table, cache, count)) {
+      for (int m = 0; m < count; m++) {
+        if (reads.found(m)) {
+          copyRead(m, cache, insert(cache, missed[m]));
+        }
+      }
     }
   }
 

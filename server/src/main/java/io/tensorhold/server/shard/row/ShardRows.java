@@ -134,7 +134,7 @@ public final class ShardRows {
               }
             });
         Arrays.sort(absentAt, 0, count[0]);
-        caches.inherited.pass(table, keys, absentAt, count[0], reader);
+        caches.inherited.pass(table, keys, absentAt, count[0], InheritedRows.Loader.NONE, reader);
       }
       return reader.finish(to - from);
     }
