@@ -45,6 +45,7 @@ final class EvictionPass {
   private long[] keys = {};
   private long[] indexes = {};
   private int chosen;
+  private int chosenLive;
   private long lastForgotten;
   private long evicted;
 
@@ -94,7 +95,9 @@ final class EvictionPass {
         }
       }
     }
-    send();
+    if (!stop.getAsBoolean()) {
+      send();
+    }
     if (evicted > 0) {
       log.info("shard {}: {} rows of table {} are evicted", shard.shard(), evicted, id);
     }
@@ -146,7 +149,7 @@ final class EvictionPass {
         return;
       }
       evictable--;
-      evicted++;
+      chosenLive++;
     }
     keys[chosen] = scan.key(i);
     indexes[chosen++] = updated;
@@ -162,6 +165,8 @@ final class EvictionPass {
               id, lastForgotten, Arrays.copyOf(keys, chosen), Arrays.copyOf(indexes, chosen));
       chosen = 0;
       shard.append(LogEntry.of(EntryFormat.evict(command))).join();
+      evicted += chosenLive;
+      chosenLive = 0;
     }
   }
 }

@@ -175,6 +175,21 @@ class RowEvictorTest {
   }
 
   @Test
+  void aPassThatIsStoppedEvictsNoRowsThatItHasChosen(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model model = create(node, "m", 0, 0);
+      push(node, model, Operation.ASSIGN, 0);
+      ParameterSpec table = model.getSpec().getParameters(0);
+      AtomicBoolean asked = new AtomicBoolean();
+      new EvictionPass(node.shard(0), table, 1, 1, false).run(() -> asked.getAndSet(true));
+      assertThat(rows(node.shard(0), model)).isOne();
+      new EvictionPass(node.shard(0), table, 1, 1, false).run(() -> false);
+      assertThat(rows(node.shard(0), model)).isZero();
+    }
+  }
+
+  @Test
   void tiesAreNotDecidedByTheOrderOfKeys() {
     StepHistogram steps = new StepHistogram(1);
     IntStream.range(0, 4000).forEach(_ -> steps.add(1));
