@@ -213,6 +213,12 @@ public final class SnapshotFetcher implements AutoCloseable {
     return fetch(shard, files, serverId, address(serverId, ""), minIndex, false, before);
   }
 
+  /** The same with nothing to prepare. */
+  public TermIndex fetch(int shard, DataFiles.Replica files, String serverId, long minIndex)
+      throws IOException {
+    return fetch(shard, files, serverId, minIndex, () -> {});
+  }
+
   /**
    * The same for a replica whose database is closed and no longer needed: it is deleted first if
    * the disk has no space for both.

@@ -121,7 +121,7 @@ class SnapshotFetcherTest {
   private TermIndex fetch(PeerReplicas peers, Duration stallTimeout, long minIndex)
       throws IOException {
     try (SnapshotFetcher fetcher = new SnapshotFetcher(peers, id -> id, stallTimeout)) {
-      return fetcher.fetch(0, files(), "s1", minIndex, () -> {});
+      return fetcher.fetch(0, files(), "s1", minIndex);
     }
   }
 
@@ -152,13 +152,11 @@ class SnapshotFetcherTest {
     line.breaksAfter = 2 << 20;
     try (SnapshotFetcher fetcher = new SnapshotFetcher(line, id -> id, Duration.ofMinutes(1))) {
       for (int i = 0; i < 2; i++) {
-        assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90, () -> {}))
-            .hasMessage("the line broke");
+        assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90)).hasMessage("the line broke");
         assertThat(applied).as("there is one snapshot").isEqualTo(101);
       }
       line.breaksAfter = Long.MAX_VALUE;
-      assertThat(fetcher.fetch(0, files(), "s1", 90, () -> {}))
-          .isEqualTo(TermIndex.valueOf(3, 101));
+      assertThat(fetcher.fetch(0, files(), "s1", 90)).isEqualTo(TermIndex.valueOf(3, 101));
     }
     assertThat(line.offsets).containsExactly(0L, 2L << 20, 2L << 20);
   }
@@ -224,21 +222,21 @@ class SnapshotFetcherTest {
     Line line = line(random(BYTES));
     try (SnapshotFetcher fetcher =
         new SnapshotFetcher(line, id -> id, space::get, Duration.ofMinutes(1))) {
-      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90, () -> {}))
+      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90))
           .hasMessageContaining("needs 6 MiB, and its disk has 4 MiB free");
       assertThat(line.offsets).isEmpty();
       assertThat(fetcher.missingSpace()).isEqualTo(1);
 
       space.set(BYTES);
       line.beforeEach = () -> space.addAndGet(-BYTES / 2);
-      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90, () -> {}))
+      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90))
           .as("all of it is needed again")
           .hasMessageContaining("needs 6 MiB");
       assertThat(line.offsets).containsExactly(0L);
       assertThat(folder.resolve("receiving")).doesNotExist();
 
       space.set(Long.MAX_VALUE / 2);
-      fetcher.fetch(0, files(), "s1", 90, () -> {});
+      fetcher.fetch(0, files(), "s1", 90);
       assertThat(fetcher.missingSpace()).isZero();
 
       space.set(0);
@@ -258,7 +256,7 @@ class SnapshotFetcherTest {
     Line line = line(content);
     try (SnapshotFetcher fetcher =
         new SnapshotFetcher(line, id -> id, () -> BYTES - 1, Duration.ofMinutes(1))) {
-      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90, () -> {}))
+      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90))
           .hasMessageContaining("needs 6 MiB, and its disk has 4 MiB free");
       assertThat(line.offsets).as("its checksum alone").containsExactly((long) BYTES);
       assertThat(fetcher.missingSpace()).isEqualTo(1);
@@ -266,7 +264,7 @@ class SnapshotFetcherTest {
     Files.write(here, content);
     try (SnapshotFetcher fetcher =
         new SnapshotFetcher(line, id -> id, () -> 0, Duration.ofMinutes(1))) {
-      fetcher.fetch(0, files(), "s1", 90, () -> {});
+      fetcher.fetch(0, files(), "s1", 90);
     }
     assertThat(folder.resolve("received/000001.sst")).hasBinaryContent(content);
   }
@@ -320,8 +318,7 @@ class SnapshotFetcherTest {
       assertThat(fetcher.mustReplace(0)).as("there is space beside it").isFalse();
       space.set(BYTES / 2);
       assertThat(fetcher.mustReplace(0)).isTrue();
-      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90, () -> {}))
-          .hasMessageContaining("6 MiB");
+      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90)).hasMessageContaining("6 MiB");
       assertThat(former).exists();
 
       fetcher.replace(0, files(), "s1", 90, () -> {});
@@ -486,7 +483,7 @@ class SnapshotFetcherTest {
           .withThrowableOfType(ExecutionException.class);
 
       line.beforeEach = () -> {};
-      fetcher.fetch(0, files(), "s1", 90, () -> {});
+      fetcher.fetch(0, files(), "s1", 90);
       assertThatThrownBy(() -> notify(follower, "s1", 90).join()).hasMessageContaining("closed");
       assertThat(folder.resolve("received/000001.sst")).hasBinaryContent(random(BYTES));
     }
@@ -497,7 +494,7 @@ class SnapshotFetcherTest {
     Line line = line(random(BYTES));
     try (SnapshotFetcher fetcher = new SnapshotFetcher(line, id -> id, Duration.ofMinutes(1));
         ExecutorService threads = Executors.newFixedThreadPool(4)) {
-      Callable<TermIndex> fetch = () -> fetcher.fetch(0, files(), "s1", 90, () -> {});
+      Callable<TermIndex> fetch = () -> fetcher.fetch(0, files(), "s1", 90);
       assertThat(threads.invokeAll(Collections.nCopies(8, fetch)))
           .allMatch(one -> one.state() == Future.State.SUCCESS);
     }
@@ -509,15 +506,14 @@ class SnapshotFetcherTest {
     Line line = line(random(BYTES));
     try (SnapshotFetcher fetcher = new SnapshotFetcher(line, id -> id, Duration.ofMinutes(1))) {
       line.breaksAfter = 2 << 20;
-      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90, () -> {}))
-          .hasMessage("the line broke");
+      assertThatThrownBy(() -> fetcher.fetch(0, files(), "s1", 90)).hasMessage("the line broke");
       fetcher.discard(0, files(), Duration.ofHours(1), true);
       assertThat(files().receiving()).exists();
       fetcher.discard(0, files(), Duration.ZERO, false);
       assertThat(files().receiving()).doesNotExist();
 
       line.breaksAfter = Long.MAX_VALUE;
-      var _ = fetcher.fetch(0, files(), "s1", 90, () -> {});
+      var _ = fetcher.fetch(0, files(), "s1", 90);
       fetcher.discard(0, files(), Duration.ZERO, false);
       assertThat(files().received()).exists();
       fetcher.discard(0, files(), Duration.ZERO, true);
