@@ -3,6 +3,7 @@ package io.tensorhold.server.app;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.catalog.FormatLevel;
+import java.io.File;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.nio.channels.FileChannel;
@@ -212,6 +213,12 @@ final class DataDirectory implements AutoCloseable {
   static Path temporary(String dataDirectory) {
     if (dataDirectory.isBlank()) {
       throw new StartFailure("data-dir is empty: name a folder, or . for the present one");
+    }
+    String absolute = new File(dataDirectory).getAbsolutePath();
+    if (absolute.codePoints().anyMatch(Character::isSupplementaryCodePoint)) {
+      throw new StartFailure( // JNI encodes it otherwise than the file system
+          "data-dir %s has a character beyond U+FFFF, such as an emoji, and RocksDB can't open such a path: choose another, or name a link to it"
+              .formatted(absolute));
     }
     if (Files.isRegularFile(Path.of(dataDirectory))) {
       throw new StartFailure("data-dir %s is a file: name a folder".formatted(dataDirectory));

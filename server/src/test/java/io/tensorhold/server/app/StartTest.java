@@ -141,6 +141,8 @@ class StartTest {
     assertThatThrownBy(() -> DataDirectory.temporary("")).hasMessageContaining("data-dir is empty");
     assertThatThrownBy(() -> DataDirectory.temporary(script.toString()))
         .hasMessageContaining("is a file");
+    assertThatThrownBy(() -> DataDirectory.temporary(folder + "/" + Character.toString(0x1F600)))
+        .hasMessageContaining("beyond U+FFFF");
   }
 
   /** A server deletes what it does not expect in its own folders. */
