@@ -127,6 +127,26 @@ def test_removed_server_without_a_token_is_not_to_be_restarted(servers: list[Ser
     assert "was removed from this cluster" in words
 
 
+def test_the_last_server_may_change_its_raft_address_though_another_was_the_first() -> None:
+    first = Server("--replication=1")
+    second = Server("--join", first.address)
+    with contextlib.ExitStack() as running:
+        for one in first, second:
+            running.callback(one.stop)
+            one.start()
+        with tensorhold.connect(first.address) as client:
+            known = {server.address: server.id for server in client.cluster_map().servers}
+        first.command("drain-server", known[first.address])
+        second.command("remove-server", known[first.address])
+        first.kill()
+        second.kill()
+        second.raft_address = f"127.0.0.1:{free_port()}"
+        with tensorhold.connect(second.start().address) as client:
+            assert [one.raft_address for one in client.cluster_map().servers] == [
+                second.raft_address
+            ]
+
+
 def test_slips_in_the_environment_are_named(tmp_path: Path) -> None:
     (tmp_path / "server.yaml").write_text("metrics: {listen: '127.0.0.1:1'}")
     server = Server("--config", str(tmp_path / "server.yaml"))

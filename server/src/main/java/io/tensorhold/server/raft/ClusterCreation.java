@@ -47,12 +47,19 @@ record ClusterCreation(
           .setReplication(replication)
           .setServer(me);
       catalog.append(command.build()).join();
-    } else if (!catalog.state().map().getServersList().contains(me)) {
-      catalog.append(CatalogCommand.newBuilder().setJoin(me).build()).join();
+    } else {
+      recordAddresses(catalog, me);
     }
     if (accepted > catalog.state().formatLevel() && catalog.state().map().getServersCount() == 1) {
       CatalogCommand.Upgrade upgrade = secret.upgradeTo(accepted);
       catalog.append(CatalogCommand.newBuilder().setUpgrade(upgrade).build()).join();
+    }
+  }
+
+  /** Has a catalog whose only voter is this server know it by its present addresses. */
+  static void recordAddresses(CatalogReplica catalog, Server me) {
+    if (!catalog.state().map().getServersList().contains(me)) {
+      catalog.append(CatalogCommand.newBuilder().setJoin(me).build()).join();
     }
   }
 

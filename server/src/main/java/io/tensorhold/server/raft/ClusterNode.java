@@ -351,7 +351,10 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     return catalog.silentSeconds();
   }
 
-  /** Waits until this server leads the groups that have no other member, or a shard is stuck. */
+  /**
+   * Waits until this server leads the groups that have no other member, or a shard is stuck. The
+   * only server of a cluster, whichever has created that, may have other addresses now.
+   */
   public void awaitLeadingAlone() throws IOException {
     try {
       for (ShardReplica shard : shards) {
@@ -364,6 +367,9 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     }
     if (isCatalogMember()) {
       raft.groups().awaitLeadingAlone(catalog.group(), "the catalog");
+      if (isAlone() && catalog.state().map().getServersCount() == 1) {
+        ClusterCreation.recordAddresses(catalog, me);
+      }
     }
   }
 
