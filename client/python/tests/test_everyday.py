@@ -278,15 +278,19 @@ def test_a_state_dict_that_was_pulled_into_can_be_saved(client, name):
 def test_options_of_a_group_that_exist_otherwise_are_told(client, name):
     net = nested()
 
-    def create(rate: float) -> None:
+    def create(rate: float, scale: int = 2) -> None:
         rest = itertools.chain(net[0].parameters(), net[1].parameters())
-        groups = [{"params": rest}, {"params": net[2].parameters(), "lr": rate}]
+        groups = [{"params": rest}, {"params": net[2].parameters(), "lr": rate, "lr_scale": scale}]
         sgd = torch.optim.SGD(groups, **SGD)
         create_from_module(client, name, net, optimizer=sgd, exist_ok=True)
 
     create(0.5)
     with pytest.warns(UserWarning, match=r"lr of 2\.0\.weight=0\.5, and keeps it: value=0\.25"):
         create(0.25)
+    with pytest.warns(UserWarning, match=r"lr of 2\.0\.weight=0\.5, and keeps it"):
+        create(SGD["lr"])
+    with pytest.warns(UserWarning, match="lr_scale of group 1=2, and keeps it: value=5"):
+        create(0.5, scale=5)
 
 
 def test_an_edit_leaves_the_digits_of_the_other_elements(client, name):

@@ -7,6 +7,7 @@ import warnings
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 import torch
 from test_habits import PLAIN
@@ -369,3 +370,15 @@ def test_a_wrapper_that_hides_a_scaler_from_other_ranks_is_told(client, name, di
         scaler.scale(net.bias.sum()).backward()
         with pytest.warns(UserWarning, match="on this rank alone"):
             scaler.step(SimpleNamespace(param_groups=own.param_groups, step=own.step))
+
+
+def test_rows_are_unscaled_whatever_numpy_is_told_of_underflows(client, name):
+    table = client.create_model(name, {"rows": TableSpec(1, "zeros")}, optimizer=PLAIN).table(
+        "rows"
+    )
+    scaler = torch.amp.GradScaler("cpu")
+    words = RemoteEmbedding(client, table, scaler=scaler)
+    with np.errstate(all="raise"):
+        scaler.scale(words([1]).sum() * 1e-41 * 0.3).backward()
+    words.close()
+    assert client.count_rows(table).rows == 1

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Container, Iterable, Iterator, Mapping, MutableMapping
 from typing import Any
 
 import torch
@@ -212,6 +212,18 @@ def _warn_of_other_order(
             "groups too, or create the model with an optimizer of torch.optim",
             stacklevel=4,
         )
+
+
+def warn_of_former_groups(model: Model, module: torch.nn.Module, own: Container[str]) -> None:
+    """Warns of options that a model has for some tensors alone, and that are asked for no more."""
+    told = set()
+    for key, tensor in parameters_of(module):
+        if tensor.requires_grad and key in model and key not in own:
+            has = model[key].hyper
+            common = {option: one for option, one in model.hyper.items() if option in has}
+            if model[key].optimizer == model.spec.optimizer.kind and str(has) not in told:
+                told.add(str(has))
+                warn_of_hyper(model.name, key, common, has)
 
 
 def existing(

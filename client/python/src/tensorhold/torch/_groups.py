@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from tensorhold._existing import warn_of_hyper
 from tensorhold._rates import (
     LAYOUT,
     RATES,
@@ -424,6 +425,9 @@ def warn_of_layout(model: Model, asked: Mapping[str, str]) -> None:
             f"or groups. RemoteOptimizer(module, worker) trains those: give it the groups instead",
             stacklevel=3,
         )
+        return
+    for place, (new, old) in enumerate(zip(both[0] or (), both[1] or (), strict=True)):
+        warn_of_hyper(model.name, f"group {place}", {k: new[k] for k in new if k in old}, old)
 
 
 def _plain(option: object) -> object:

@@ -444,7 +444,9 @@ class _Rows(torch.nn.Module):
         if self.scaler is None or not self.scaler.is_enabled():
             note_divisor(self.client, self.table, None)
         else:
-            gradients = gradients / np.float32(note_divisor(self.client, self.table, self.scaler))
+            divisor = np.float32(note_divisor(self.client, self.table, self.scaler))
+            with np.errstate(all="ignore"):  # as PyTorch, whatever the program has told NumPy
+                gradients = gradients / divisor
             finite = bool(np.isfinite(gradients).all())
             report_rows(self.scaler, self._like.device, finite, self._worker, self.table)
             if not finite:

@@ -37,7 +37,7 @@ from tensorhold.torch._conversion import (
     to_stored,
     torch_dtype,
 )
-from tensorhold.torch._creation import existing, optimizers, parameters_of
+from tensorhold.torch._creation import existing, optimizers, parameters_of, warn_of_former_groups
 from tensorhold.torch._destination import Destination, compare_names
 from tensorhold.torch._groups import layout, warn_of_layout
 from tensorhold.torch._holders import (
@@ -179,6 +179,8 @@ def create_from_module(
                     client, name, state, tables or {}, known, own if known else {}, options
                 )
                 warn_of_tensors(parameter_specs(_tensors(state, tied, codec, {})), model.spec)
+                if known:
+                    warn_of_former_groups(model, module, own)
                 if isinstance(optimizer, torch.optim.Optimizer):
                     warn_of_layout(model, options["metadata"])
     remember(model, module)
