@@ -100,3 +100,18 @@ def test_a_switch_that_a_loaded_group_lacks_is_off(client, name):
             optimizer.load_state_dict(state)
             train(net, optimizer)
     torch.testing.assert_close(nets[1].state_dict(), nets[0].state_dict(), atol=1e-4, rtol=0)
+
+
+@pytest.mark.parametrize("form", ["module", "groups"])
+@pytest.mark.parametrize("momenta", [(0.9, 0), (0, 0.9)], ids=str)
+def test_a_group_without_momentum_keeps_nesterov_for_a_later_one(client, name, form, momenta):
+    net = nn.Linear(1, 1)
+    groups = [{"params": [one]} for one in net.parameters()]
+    own = [group | {"momentum": one} for group, one in zip(groups, momenta, strict=True)]
+    sgd = torch.optim.SGD(own, 0.1, 0.9, nesterov=True)
+    create_from_module(client, name, net, optimizer=sgd, **BSP)
+    with client.join(name) as worker:
+        remote = RemoteOptimizer(net if form == "module" else groups, worker)
+        net(torch.ones(1)).backward()
+        remote.step()
+        assert [one["nesterov"] for one in remote.state_dict()["param_groups"]] == [True, True]

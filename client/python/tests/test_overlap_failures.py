@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 import torch
+from conftest import until
 from test_habits import BSP
 from torch.utils.checkpoint import checkpoint
 
-from tensorhold.torch import RemoteOptimizer, create_from_module
+from tensorhold import InvalidError
+from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict
 
 pytestmark = pytest.mark.long
 
@@ -49,3 +51,30 @@ def test_a_layer_is_frozen_between_forward_and_backward(client, name, net):
         loss.backward()
         optimizer.step()
     assert [one.item() for one in client.pull(name).values()] == [0, -1]
+
+
+def test_what_is_saved_between_backward_and_step_is_warned_of(client, name, net, caplog):
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, overlap=True, bucket_bytes=4)
+        (net[0] + net[1]).backward()
+        with pytest.warns(UserWarning, match="read between backward and step"):
+            optimizer.state_dict()
+        pull_state_dict(client, name)
+        optimizer.step()
+        optimizer.state_dict()
+        pull_state_dict(client, name)
+    assert caplog.text.count("a step that its module lacks") == 1
+
+
+def test_training_goes_on_after_a_tensor_was_removed_before_the_step(client, name, net):
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, overlap=True, bucket_bytes=4)
+        (net[0] + net[1]).backward()
+        until(lambda: all(one.item() == -1 for one in client.pull(name).values()))
+        optimizer.param_groups[0]["params"].pop()
+        with pytest.raises(InvalidError, match="param_groups have lost 1 since"):
+            optimizer.step()
+        optimizer.zero_grad()
+        (8 * (net[0] + net[1])).backward()
+        optimizer.step()
+        assert net[0].item() == client.pull(name)["0"].item() == -9

@@ -69,6 +69,7 @@ def test_a_state_that_is_changed_during_a_step_with_overlap_is_told(client, name
         optimizer.state.clear()  # in time
         train(net, optimizer)
         net(torch.eye(4)).square().mean().backward()
-        optimizer.state.clear()
+        with pytest.warns(UserWarning, match="state is read between"):
+            optimizer.state.clear()
         with pytest.warns(UserWarning, match="state was changed between backward and step"):
             optimizer.step()

@@ -334,9 +334,10 @@ def _parameter_spec(
     except TypeError:
         if isinstance(value, (Tensor, TableSpec)):
             raise
+        kind = "a scalar" if isinstance(value, np.generic) else type(value).__name__
         raise error(
             "REQUEST_INVALID",
-            f"parameter {name}: value={type(value).__name__} allowed=a NumPy array, a shape such "
+            f"parameter {name}: value={kind} allowed=a NumPy array, a shape such "
             "as (2, 3), a Tensor or a TableSpec of tensorhold",
         ) from None
     if hasattr(value, "__array__") and not isinstance(value, np.ndarray):

@@ -293,6 +293,12 @@ class Buffers:
             # Not in the loop, which hooks of the module may wait for.
             await self._send_all(await in_thread(partial(self._changed, exactly=True)))
             self.warn_of_version_in_round()
+            if self._edits.early:
+                logger.warning(
+                    'model "%s" may have a step that its module lacks, or a part of it: with '
+                    "overlap=True it began during backward. Seal, pull or close after step()",
+                    self._core.model.name,
+                )
             if self.viewed:
                 logger.warning(
                     'model "%s" now has the values of the version that was pulled into its module; '

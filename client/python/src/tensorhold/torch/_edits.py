@@ -143,6 +143,8 @@ class Edits:
         """Names of tensors that are not kept in the store, of which the program was warned."""
         self.states: dict[int, PulledState] = {}
         """Those that were pulled since the last step, by id; they outlive their optimizers."""
+        self.early: set[int] = set()
+        """Ids of the `Overlap`s whose gradients have left, and whose `step()` is yet to come."""
         self.states_stored = 0
         """How often a state was stored: one that was read before may be the store's no more."""
         self._latest: dict[str, torch.Tensor] = {}

@@ -324,8 +324,13 @@ def split(group: Group, members: Sequence[tuple[str, torch.Tensor]], model: Mode
             return {"initial_lr": base_rate(model, model[name], place)}
         return {}
 
+    def idle(name: str) -> Group:
+        """Servers have no `nesterov` without a momentum; torch.optim keeps it for a later one."""
+        had = name in places and created[places[name][0]].get("nesterov")
+        return {"nesterov": True} if had and not model[name].hyper.get("momentum") else {}
+
     own = {
-        name: _own_options(kind, model[name].hyper, model) | begun(name)
+        name: _own_options(kind, model[name].hyper, model) | begun(name) | idle(name)
         for name, _ in members
         if name in model and model[name]._trainable
     }
@@ -379,6 +384,8 @@ def layout(
         values = {key: _plain(one) for key, one in group.items() if key not in (*own, "params")}
         if not any(one.requires_grad for one in group["params"]):
             values |= _plain_options(group)  # no parameter of the model has them
+        elif group.get("nesterov") and not group.get("momentum"):
+            values["nesterov"] = True
         return {key: one for key, one in values.items() if one is not None}
 
     groups = [

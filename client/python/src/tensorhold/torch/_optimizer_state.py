@@ -150,6 +150,13 @@ class StoredState(defaultdict[torch.Tensor, Any]):
     def _look(self) -> StoredState:
         with self._worker._turn():
             if self._pulled is None:
+                if self._edits.early:
+                    warnings.warn(
+                        "the optimizer's state is read between backward and step(), and some or "
+                        "all of it may be that of the step, which began during backward. Read or "
+                        "save it after step(), or use overlap=False",
+                        stacklevel=1,
+                    )
                 self._edits.send_states()  # another optimizer may have the same tensors
                 pulled = states_of(self._worker, self._tensors)
                 super().update(pulled)

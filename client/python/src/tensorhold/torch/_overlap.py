@@ -69,6 +69,7 @@ class Overlap:
         self._begin_anew()
 
     def _begin_anew(self) -> None:
+        self._exchange.edits.early.discard(id(self))
         self._step: StepCore | None = None
         self._begun_with: Hyper = {}
         self._missing: list[set[str]] = []
@@ -80,8 +81,8 @@ class Overlap:
         self._sent = 0
         self._ended = False
         """Whether the latest backward pass was not interrupted."""
-        self._left: dict[str, tuple[torch.Tensor, int]] = {}
-        """What stands in `.grad` since a gradient was sent, and its version."""
+        self._left: dict[str, tuple[torch.Tensor, torch.Tensor, int]] = {}
+        """A tensor, what stands in its `.grad` since that was sent, and the version of this."""
         self._kept: dict[str, Any] = {}
         """A sample of each gradient that was sent and stays in `.grad`."""
         self._refused: TensorholdError | None = None
@@ -164,6 +165,7 @@ class Overlap:
                     if name not in self._copies:
                         self._copies[name] = torch.empty_like(sent)
                     gradients[name] = self._copies[name].copy_(sent).numpy()
+        exchange.edits.early.add(id(self))
         exchange.worker._loop.run(self._step.send_all({bucket: gradients}))
         self._sent += 1
         del gradients
@@ -174,7 +176,7 @@ class Overlap:
                     self._kept[name] = sample(tensor.grad)
                 else:
                     tensor.grad = SentGradient(tensor.grad)
-                self._left[name] = tensor.grad, tensor.grad._version
+                self._left[name] = tensor, tensor.grad, tensor.grad._version
 
     def finish(self) -> bool:
         """Sends the rest and waits until the step is made; False if backward has begun none."""
@@ -203,6 +205,12 @@ class Overlap:
                 f"began during backward: change them after step(), or use overlap=False",
             )
         begun = {name for bucket in self._exchange.buckets for name in bucket}
+        if removed := sorted(begun - self._exchange.tensors.keys()):
+            raise error(
+                "REQUEST_INVALID",
+                f"param_groups have lost {', '.join(removed[:5])} since the step began during "
+                f"backward: change them after step(), or use overlap=False",
+            )
         for name, tensor in self._exchange.tensors.items():
             if name not in begun and tensor.grad is not None:
                 warnings.warn(
@@ -210,8 +218,8 @@ class Overlap:
                     f"made without it: use overlap=False",
                     stacklevel=1,
                 )
-        for name, (left, version) in self._left.items():
-            now = self._exchange.tensors[name].grad
+        for name, (tensor, left, version) in self._left.items():
+            now = tensor.grad
             if now is not left or now._version != version:
                 raise error(
                     "REQUEST_INVALID",
@@ -222,7 +230,7 @@ class Overlap:
     def _warn_of_gradients(self) -> None:
         """Tells of changes that leave a gradient's version as it is."""
         for name, before in self._kept.items():
-            if sample(self._left[name][0]) != before:
+            if sample(self._left[name][1]) != before:
                 warnings.warn(
                     f"the gradient of {name} was changed after it was sent, as by a GradScaler or "
                     f"through .data, and the step is made without that change: use overlap=False",
@@ -272,8 +280,7 @@ class Overlap:
 
     def _free(self) -> None:
         """Clears `.grad` where gradients are gone, for the next backward pass."""
-        for name, (left, _) in self._left.items():
-            tensor = self._exchange.tensors[name]
+        for tensor, left, _ in self._left.values():
             if isinstance(left, SentGradient) and tensor.grad is left:
                 tensor.grad = None
         self._begin_anew()
