@@ -44,23 +44,9 @@ public final class KeptRows {
     boolean visit(long key, long seal, MemorySegment row);
   }
 
-  /** Whether a table has a kept row, damaged or not. */
+  /** Whether a table may have a kept row; see {@link ShardStore#mayHave}. */
   public boolean any(long table) {
-    boolean[] found = {false};
-    try {
-      forEach(
-          table,
-          (key, seal, row) -> {
-            found[0] = true;
-            return false;
-          });
-      return found[0];
-    } catch (StoreException e) {
-      if (!e.isOfOnlyCopy()) {
-        throw e;
-      }
-      return true;
-    }
+    return store.mayHave(StoreKeys.firstKeptRow(table), StoreKeys.keptRowsEnd(table));
   }
 
   /** Calls back with the kept rows of a table, in order, until the visitor returns false. */

@@ -18,6 +18,11 @@ public final class LiveRows {
     this.database = database;
   }
 
+  /** Whether a table may have a row; see {@link ShardStore#mayHave}. */
+  public boolean any(long table) {
+    return store.mayHave(StoreKeys.row(table, Long.MIN_VALUE), StoreKeys.rowsEnd(table));
+  }
+
   /**
    * Calls back with the rows of a table, in the order of their keys, until the visitor returns
    * false. Tombstones are included, as a header without values.

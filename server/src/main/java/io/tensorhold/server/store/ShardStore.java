@@ -27,6 +27,7 @@ import org.rocksdb.RocksDB;
 import org.rocksdb.RocksDBException;
 import org.rocksdb.RocksIterator;
 import org.rocksdb.Slice;
+import org.rocksdb.Status;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -38,6 +39,8 @@ import org.slf4j.LoggerFactory;
  */
 public final class ShardStore implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ShardStore.class);
+
+  private static final int PROBED_DELETIONS = 4096;
 
   private final Path directory;
   private final Options options;
@@ -261,6 +264,34 @@ public final class ShardStore implements AutoCloseable {
           });
     } catch (RocksDBException e) {
       throw failure("can't read %s in %s".formatted(what, directory), e);
+    }
+  }
+
+  /**
+   * False only if there is no key from one up to another. It ends soon, for the shard's lock is
+   * held: there may be keys behind many deletions, or in a damaged part of an only replica.
+   */
+  boolean mayHave(byte[] from, byte[] end) {
+    try (Slice to = new Slice(end);
+        ReadOptions read = new ReadOptions().setIterateUpperBound(to).setFillCache(false)) {
+      read.setMaxSkippableInternalKeys(PROBED_DELETIONS);
+      return database.read(
+          rocks -> {
+            try (RocksIterator at = rocks.newIterator(read)) {
+              at.seek(from);
+              at.status();
+              return at.isValid();
+            }
+          });
+    } catch (RocksDBException e) {
+      if (e.getStatus() != null && e.getStatus().getCode() == Status.Code.Incomplete) {
+        return true;
+      }
+      StoreException failure = failure("can't look for rows in " + directory, e);
+      if (!failure.isOfOnlyCopy()) {
+        throw failure;
+      }
+      return true;
     }
   }
 

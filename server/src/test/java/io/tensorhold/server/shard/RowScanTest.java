@@ -12,6 +12,7 @@ import io.tensorhold.numerics.Schedule;
 import io.tensorhold.numerics.StateCodec;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.server.base.OffHeap;
+import io.tensorhold.server.raft.SingleServerNode;
 import io.tensorhold.server.shard.command.Command.TakeRows;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -155,6 +156,30 @@ class RowScanTest {
       }
     }
     assertThat(met.headMap(3000L)).isEqualTo(expected);
+  }
+
+  /** A read across many deleted rows can outlast each pause between two flushes. */
+  @Test
+  void aPageThatAFlushOvertakesIsNotReadAgainAndHasThePresentValues() throws Exception {
+    push(1, 1, 2, 3);
+    shard.flush();
+    push(1, 4);
+    TreeMap<Long, Float> met = new TreeMap<>();
+    try (RowScan scan = shard.state.rows().scan(TABLE, Long.MIN_VALUE)) {
+      Thread reader = new Thread(() -> take(scan, scan.next(), met));
+      ShardState lock = shard.state;
+      synchronized (lock) {
+        reader.start();
+        SingleServerNode.until("the read", () -> reader.getState() == Thread.State.BLOCKED);
+        push(2, 2);
+        for (long key = 1000; key < 4000; key += 100) { // push the others out of memory
+          push(9, keys(key, key + 100));
+        }
+        shard.flush();
+      }
+      reader.join();
+    }
+    assertThat(met).isEqualTo(Map.of(1L, 1f, 2L, 2f, 3L, 1f, 4L, 1f));
   }
 
   @Test

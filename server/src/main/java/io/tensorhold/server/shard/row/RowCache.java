@@ -17,6 +17,9 @@ import java.util.stream.IntStream;
  * that rows that are used once do not displace those that are used again.
  */
 final class RowCache {
+  /** With fewer clean rows, each eviction would walk a large part of the slots. */
+  private static final long SLOTS_FOR_A_CLEAN_ROW = 1024;
+
   static final int ABSENT = RowIndex.ABSENT;
 
   private static final int MAX_USES = 3;
@@ -215,6 +218,11 @@ final class RowCache {
     pages.grow();
     measure();
     flags.growTo(pages.slots());
+  }
+
+  /** Whether enough rows are clean for {@link #evict} to find one soon. */
+  boolean evictsQuickly() {
+    return (rows - unflushedRows()) * SLOTS_FOR_A_CLEAN_ROW >= flags.size();
   }
 
   /** Evicts a clean row that was not used lately; false if there is none. */

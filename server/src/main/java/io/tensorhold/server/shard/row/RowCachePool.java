@@ -29,8 +29,8 @@ import java.util.stream.IntStream;
  *
  * <p>A table takes pages as long as the budget allows, then evicts its own clean rows. A table with
  * less than half of an equal share takes a page from the largest one. The budget is exceeded only
- * while dirty rows take all of it: the owner of the shard flushes before that, and the pages are
- * freed when the flush has ended.
+ * while dirty rows take nearly all of it: the owner of the shard flushes before that, and the pages
+ * are freed when the flush has ended.
  *
  * <p>A row on disk may be ahead of the applied index, because a flush does not freeze rows ({@link
  * RowFlush}). Such a row is marked when it is read, and skips log entries up to its own index.
@@ -87,32 +87,12 @@ final class RowCachePool {
   RowCache of(ParameterRecord table) {
     RowCache cache = caches.get(table.id());
     if (cache == null) {
-      boolean onDisk = isOnDisk(table);
+      boolean onDisk = store.liveRows().any(table.id());
       cache = new RowCache(table.rowBytes(), budget.getAsLong(), total);
       cache.onDisk = onDisk;
       caches.put(table.id(), cache);
     }
     return cache;
-  }
-
-  private boolean isOnDisk(ParameterRecord table) {
-    boolean[] found = {false};
-    try {
-      store
-          .liveRows()
-          .forEach(
-              table.id(),
-              (key, row) -> {
-                found[0] = true;
-                return false;
-              });
-      return found[0];
-    } catch (StoreException e) {
-      if (!e.isOfOnlyCopy()) {
-        throw e;
-      }
-      return true; // there may be rows, though the first is damaged or unreadable
-    }
   }
 
   /** Changes a cached row, the i-th of those that a command names. */
@@ -341,7 +321,7 @@ final class RowCachePool {
       }
       searchedInVain = largest.pages() > 0 ? flushes : searchedInVain;
     }
-    if (!cache.evict()) {
+    if (!cache.evictsQuickly() || !cache.evict()) {
       cache.addPage();
     }
   }

@@ -57,6 +57,11 @@ final class RowKeys {
     storedEnded = false;
   }
 
+  /** Drops the rows that were read from disk, which a flush may have changed. */
+  void keepOnlyKeys() {
+    Arrays.fill(storedRows, null);
+  }
+
   /** Has the first {@code most} rows on disk from a key on, which only rises; needs no lock. */
   void readStored(long from, int most) {
     if (needsMore(from, most)) {

@@ -28,7 +28,8 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>It reads the disk without the shard's lock, since that takes long where many rows were
  * deleted. What it has read is current for all rows that are not cached, unless a flush has ended
- * meanwhile: then it reads again.
+ * meanwhile. Then it looks up the keys that it has found, since what a flush has added up to the
+ * end of the window was among the window's keys, or is newer than the scan; or else it reads again.
  */
 public final class RowScan implements AutoCloseable {
   private static final int MAX_BYTES = 4 << 20;
@@ -154,7 +155,10 @@ public final class RowScan implements AutoCloseable {
       synchronized (rows.lock) {
         rows.lock.requireOpen();
         if (changes != changesOfDisk()) {
-          continue;
+          if (sources.size() > 1 || from > covered) {
+            continue;
+          }
+          sources.getFirst().keepOnlyKeys();
         }
         if (since >= 0) {
           rows.requireTombstones(table, since);
