@@ -115,3 +115,10 @@ def test_a_group_without_momentum_keeps_nesterov_for_a_later_one(client, name, f
         net(torch.ones(1)).backward()
         remote.step()
         assert [one["nesterov"] for one in remote.state_dict()["param_groups"]] == [True, True]
+
+
+def test_an_initial_accumulator_that_torch_optim_ignores_is_warned_of(client, name):
+    net = nn.Linear(1, 1, bias=False)
+    adagrad = torch.optim.Adagrad([{"params": net.weight, "initial_accumulator_value": 3}])
+    with pytest.warns(UserWarning, match="its own initial_accumulator_value"):
+        create_from_module(client, name, net, optimizer=adagrad)

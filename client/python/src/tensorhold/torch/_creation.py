@@ -107,6 +107,15 @@ def _warn_of_differences(optimizer: torch.optim.Optimizer) -> None:
             "applies as an L1 penalty: rename the key if it is the program's own",
             stacklevel=4,
         )
+    initial = "initial_accumulator_value"
+    if initial in optimizer.defaults and any(
+        one.get(initial) != optimizer.defaults[initial] for one in optimizer.param_groups
+    ):
+        warnings.warn(
+            f"a parameter group has its own {initial}, which torch.optim ignores and the store "
+            f"begins with whenever a tensor has no state: remove it from the group",
+            stacklevel=4,
+        )
     if optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks:
         warnings.warn(
             "the optimizer's step hooks are not stored: register them with the RemoteOptimizer",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import operator
 import warnings
 import weakref
 from collections import defaultdict
@@ -18,6 +17,7 @@ from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._creation import LOCAL
 from tensorhold.torch._exchange import Exchange
+from tensorhold.torch._freed import FreedGradient
 from tensorhold.torch._given import Given
 from tensorhold.torch._groups import (
     FLAGS,
@@ -162,8 +162,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._exchange.keeps_gradients = keep_gradients
         self._loading = False
         """Whether `load_state_dict` is under way, which stores the state itself."""
-        self._freed: dict[torch.Tensor, torch.Tensor | None] = {}
-        """Those whose gradients the last step has freed, with these if they are views."""
+        self._freed: dict[torch.Tensor, FreedGradient] = {}
+        """Those whose gradients the last step has freed."""
         self._attempts: list[Attempt] = []
         """The latest step, if it was not made. A list, for Lightning's wrapper assigns nothing."""
         self._scaled: list[ScaledStep] = []
@@ -438,7 +438,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             self._begin_attempt()
         take_tables(self.worker)
         had = {
-            one: None if one.grad._base is None else one.grad
+            one: FreedGradient(one.grad)
             for one in self._exchange.tensors.values()
             if one.grad is not None
         }
@@ -468,13 +468,11 @@ class RemoteOptimizer(torch.optim.Optimizer):
             scaled.report_overflow()  # all ranks lower their scales
         self._take_over(made, had)
 
-    def _take_over(
-        self, made: Exchange | None, had: dict[torch.Tensor, torch.Tensor | None]
-    ) -> None:
+    def _take_over(self, made: Exchange | None, had: dict[torch.Tensor, FreedGradient]) -> None:
         """Gives the tensors the values of a step that is made, and frees their gradients.
 
         Args:
-            had: the tensors that had gradients, each with its gradient if that was a view.
+            had: the tensors that had gradients.
         """
         self._attempts.clear()
         if made is not None:
@@ -485,7 +483,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 raise
         if not self._exchange.keeps_gradients:
             super().zero_grad()
-        self._freed = {one: view for one, view in had.items() if one.grad is None}
+        self._freed = {one: freed for one, freed in had.items() if one.grad is None}
         self._loader.stepped()
         if buffers := self._exchange.edits.buffers:
             buffers.stepped()
@@ -539,13 +537,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
         # No attribute is assigned: `self` may be Lightning's wrapper, which forwards only reads.
         self._exchange.keeps_gradients |= not set_to_none
         super().zero_grad(set_to_none)
-        for one, view in () if set_to_none else self._freed.items():
-            form = operator.attrgetter("dtype", "device", "shape")
-            if one.grad is None and view is not None and form(view) == form(one):
-                one.grad = view.detach().zero_()  # of the program's flat buffer
-            elif one.grad is None:
-                with torch.inference_mode(False):  # backward adds to it
-                    one.grad = torch.zeros_like(one, dtype=getattr(one, "grad_dtype", None))
+        for one, freed in () if set_to_none else self._freed.items():
+            if one.grad is None:
+                one.grad = freed.zeros(one)
         self._freed.clear()
 
     def state_dict(self) -> dict[str, Any]:
