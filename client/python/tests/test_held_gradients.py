@@ -63,3 +63,16 @@ def test_a_step_frees_a_gradient_that_nobody_holds(client, name):
         assert gradient() is None
         optimizer.zero_grad(set_to_none=False)
         assert net.weight.grad.tolist() == [[0, 0]]
+
+
+def test_a_later_optimizer_zeroes_the_gradients_that_an_earlier_one_has_freed(client, name):
+    net = line()
+    sgd = torch.optim.SGD(net.parameters(), 1, weight_decay=0.5)
+    create_from_module(client, name, net, optimizer=sgd, **BSP)
+    with client.join(name) as worker:
+        first, second = RemoteOptimizer(net, worker), RemoteOptimizer(net.parameters(), worker)
+        preallocated(net.weight)
+        first.step()
+        second.zero_grad(set_to_none=False)
+        second.step()
+    assert net.weight.tolist() == [[0.25, 0.25]]

@@ -78,3 +78,11 @@ def test_training_goes_on_after_a_tensor_was_removed_before_the_step(client, nam
         (8 * (net[0] + net[1])).backward()
         optimizer.step()
         assert net[0].item() == client.pull(name)["0"].item() == -9
+
+
+def test_an_optimizer_that_is_closed_before_its_step_says_so(client, name, net, caplog):
+    with client.join(name, 0, 1) as worker:
+        optimizer = RemoteOptimizer(net, worker, overlap=True)
+        (net[0] + net[1]).backward()
+        optimizer.close()
+    assert "ends between backward and step()" in caplog.text

@@ -20,6 +20,7 @@ from tensorhold.errors import InvalidError, error
 from tensorhold.model import Model
 from tensorhold.torch._bulk import copy, same
 from tensorhold.torch._creation import parameters_of
+from tensorhold.torch._freed import FreedGradient
 from tensorhold.torch._holders import (
     Filled,
     add_holder,
@@ -143,6 +144,8 @@ class Edits:
         """Names of tensors that are not kept in the store, of which the program was warned."""
         self.states: dict[int, PulledState] = {}
         """Those that were pulled since the last step, by id; they outlive their optimizers."""
+        self.freed: dict[torch.Tensor, FreedGradient] = {}
+        """Tensors whose gradients their last step has freed."""
         self.early: set[int] = set()
         """Ids of the `Overlap`s whose gradients have left, and whose `step()` is yet to come."""
         self.states_stored = 0

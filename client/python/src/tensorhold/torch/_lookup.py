@@ -77,7 +77,8 @@ class _Rows(torch.nn.Module):
             raise error(
                 "OPTIMIZER_INVALID",
                 f"sparse_adam of {table.name} counts the steps of workers, and embeddings of an "
-                f'asp model push without them: create it with consistency="ssp", or with adam',
+                f'asp model push without them: create it with consistency="ssp" and a '
+                f"staleness, or with adam",
             )
         if worker is not None and worker.model.id != model.id:
             raise error(

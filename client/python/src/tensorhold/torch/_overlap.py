@@ -14,6 +14,7 @@ from tensorhold._steps import StepCore
 from tensorhold.errors import TensorholdError, error
 from tensorhold.gradients import GradientCodec
 from tensorhold.torch._compiler import not_compiled
+from tensorhold.torch._edits import logger
 from tensorhold.torch._exchange import Exchange
 from tensorhold.torch._marks import sample
 
@@ -102,6 +103,12 @@ class Overlap:
 
     def close(self) -> None:
         """Takes its hooks off the tensors."""
+        if self._sent and not self._exchange.worker.core.closed:
+            logger.warning(
+                'model "%s" may have a step that its module lacks: an optimizer with overlap=True '
+                "ends between backward and step()",
+                self._exchange.worker.model.name,
+            )
         self._free()
         for handle in self._handles:
             handle.remove()

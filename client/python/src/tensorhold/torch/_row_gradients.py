@@ -127,7 +127,8 @@ class Backward:
             if of in self._sent and embedding._worker is None:
                 warnings.warn(
                     f"with compiled autograd, each lookup in {embedding.table.name} is a step of "
-                    f'its rows: look up all ids in one call, or use consistency="ssp"',
+                    f'its rows: look up all ids in one call, or use consistency="ssp" and a '
+                    f"staleness",
                     stacklevel=1,
                 )
             self._sent.add(of)

@@ -162,8 +162,6 @@ class RemoteOptimizer(torch.optim.Optimizer):
         self._exchange.keeps_gradients = keep_gradients
         self._loading = False
         """Whether `load_state_dict` is under way, which stores the state itself."""
-        self._freed: dict[torch.Tensor, FreedGradient] = {}
-        """Those whose gradients the last step has freed."""
         self._attempts: list[Attempt] = []
         """The latest step, if it was not made. A list, for Lightning's wrapper assigns nothing."""
         self._scaled: list[ScaledStep] = []
@@ -483,12 +481,18 @@ class RemoteOptimizer(torch.optim.Optimizer):
                 raise
         if not self._exchange.keeps_gradients:
             super().zero_grad()
-        self._freed = {one: freed for one, freed in had.items() if one.grad is None}
+        self._take_freed()
+        self._exchange.edits.freed |= {one: was for one, was in had.items() if one.grad is None}
         self._loader.stepped()
         if buffers := self._exchange.edits.buffers:
             buffers.stepped()
         if had:
             self._exchange.edits.warn_if_displaced(self._module)
+
+    def _take_freed(self) -> dict[torch.Tensor, FreedGradient]:
+        """Those of its tensors whose gradients a step has freed, of whichever optimizer."""
+        freed = self._exchange.edits.freed
+        return {one: freed.pop(one) for one in self._exchange.tensors.values() if one in freed}
 
     def _begin_attempt(self) -> None:
         """Gives the step the rows; those of a refused one as long as it has its dense gradients."""
@@ -537,10 +541,9 @@ class RemoteOptimizer(torch.optim.Optimizer):
         # No attribute is assigned: `self` may be Lightning's wrapper, which forwards only reads.
         self._exchange.keeps_gradients |= not set_to_none
         super().zero_grad(set_to_none)
-        for one, freed in () if set_to_none else self._freed.items():
-            if one.grad is None:
+        for one, freed in self._take_freed().items():
+            if one.grad is None and not set_to_none:
                 one.grad = freed.zeros(one)
-        self._freed.clear()
 
     def state_dict(self) -> dict[str, Any]:
         """As torch.optim's optimizer of the model's kind has it, with the state in the store."""
