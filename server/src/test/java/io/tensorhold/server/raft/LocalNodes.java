@@ -52,6 +52,7 @@ final class LocalNodes implements PeerReplicas, AutoCloseable {
   private final Map<String, Integer> ports = new HashMap<>();
   private final Map<String, ClusterNode> running = new ConcurrentHashMap<>();
   private final AtomicBoolean damagesCopy = new AtomicBoolean();
+  private volatile Runnable beforeCopy = () -> {};
 
   /** Servers "a", "b" and "c", which vote on the catalog and the shard. */
   LocalNodes(Path directory) throws IOException {
@@ -119,6 +120,11 @@ final class LocalNodes implements PeerReplicas, AutoCloseable {
     damagesCopy.set(true);
   }
 
+  /** Runs an action on the thread that asks for a copy, each time. */
+  void beforeCopy(Runnable action) {
+    beforeCopy = action;
+  }
+
   GroupLog shardLog(String id) {
     return new DataFiles(directory.resolve(id)).log(RaftGroups.shardId(CLUSTER, 0).getUuid());
   }
@@ -143,6 +149,7 @@ final class LocalNodes implements PeerReplicas, AutoCloseable {
   @Override
   public ReplicaSnapshot open(String address, int shard, long minIndex, String begun)
       throws IOException {
+    beforeCopy.run();
     try {
       return at(address).openCopy(shard, minIndex, begun);
     } catch (Refusal e) {

@@ -5,6 +5,7 @@ import java.io.IOException;
 import java.lang.reflect.Field;
 import java.lang.reflect.Method;
 import java.time.Duration;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.LongSupplier;
@@ -40,6 +41,10 @@ import org.slf4j.LoggerFactory;
  * that lasts, the follower fetches the database instead. Ratis would make one sender after another,
  * without a pause, each of which fails at the same entry.
  *
+ * <p>While a follower fetches the database, its leader asks whether it is done ten times in an
+ * election timeout. Ratis would ask without a pause, and for each question the follower writes and
+ * syncs the file with the group's members.
+ *
  * <p>A leader sends nothing before its vote for itself is durable ({@link VoteSync}). While its
  * disk refuses that, each sender tries again: Ratis would not replace one that could not be made.
  */
@@ -69,6 +74,7 @@ public final class GrpcReplication implements RpcType {
     private static final long REREAD_NANOS = Duration.ofMillis(500).toNanos();
 
     private static final int BELIEVED_REFUSALS = 5;
+    private static final int NOTIFICATIONS_PER_TIMEOUT = 10;
 
     /** A disk that is away for some seconds is not worth a copy of the database. */
     private static final long LASTING_NANOS = Duration.ofSeconds(15).toNanos();
@@ -99,6 +105,9 @@ public final class GrpcReplication implements RpcType {
     private final AtomicLong wantedCall = new AtomicLong(-1);
 
     private volatile long lastCall = -1;
+
+    /** When the follower may next be told to fetch the database, in {@link System#nanoTime}. */
+    private long nextNotification = System.nanoTime();
 
     Appender(RaftServer.Division server, LeaderState leader, FollowerInfo follower) {
       super(server, leader, follower);
@@ -272,6 +281,19 @@ public final class GrpcReplication implements RpcType {
     public @Nullable TermIndex shouldNotifyToInstallSnapshot() {
       admitMember();
       lost.recover(this);
+      if (firstAfterCopy() == null) {
+        return null;
+      }
+      while (isRunning() && nextNotification - System.nanoTime() > 0) {
+        LockSupport.parkNanos(nextNotification - System.nanoTime());
+      }
+      long timeout = TimeUnit.MILLISECONDS.toNanos(getServer().properties().minRpcTimeoutMs());
+      nextNotification = System.nanoTime() + timeout / NOTIFICATIONS_PER_TIMEOUT;
+      return firstAfterCopy(); // the log may have been purged meanwhile
+    }
+
+    /** The entry that has to follow the follower's copy of the database; null if it needs none. */
+    private @Nullable TermIndex firstAfterCopy() {
       TermIndex first = super.shouldNotifyToInstallSnapshot();
       FollowerInfo follower = getFollower();
       if (follower.getMatchIndex() < firstCopy && getRaftLog().getStartIndex() <= firstCopy) {

@@ -1,0 +1,81 @@
+package io.tensorhold.server.raft;
+
+import static io.tensorhold.server.raft.SingleServerNode.until;
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.tensorhold.server.catalog.log.CatalogCommand;
+import io.tensorhold.server.raft.log.GroupLogs;
+import java.io.IOException;
+import java.nio.file.Path;
+import java.nio.file.StandardWatchEventKinds;
+import java.nio.file.WatchKey;
+import java.nio.file.WatchService;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
+
+/** A new member whose copy of the database takes long. */
+@Timeout(120)
+@Tag("long")
+class SlowCopyTest {
+  private static final int QUESTIONS = 10;
+
+  /** It writes and syncs its members for each question. */
+  @Test
+  void leaderPausesBetweenItsQuestions(@TempDir Path directory) throws Exception {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode a = nodes.node("a");
+      a.shard(0).append(Tensors.register()).join();
+      while (GroupLogs.bytes(nodes.shardLog("a")) <= 64L << 20) { // too much to be replayed
+        a.shard(0).append(Tensors.assign(0)).join();
+      }
+      nodes.join("d");
+      until("a listener", () -> aligns(a) && nodes.node("d").isCatalogMember());
+      CompletableFuture<Void> asked = new CompletableFuture<>();
+      CompletableFuture<Void> released = new CompletableFuture<>();
+      nodes.beforeCopy(
+          () -> {
+            asked.complete(null);
+            released.join();
+          });
+      List<String> moved = List.of("a", "b", "d");
+      CatalogCommand.Builder place = CatalogCommand.newBuilder();
+      place.getPlaceBuilder().addAllReplicas(List.of("a", "b", "c"));
+      place.getPlaceBuilder().addShardsBuilder().addAllServers(moved);
+      a.catalog().append(place.build()).join();
+      CompletableFuture<Void> move =
+          CompletableFuture.runAsync(
+              () -> until("the move", () -> aligns(a) && a.shard(0).members().equals(moved)));
+      asked.join();
+
+      Duration took = awaitReplacements(nodes.shardLog("d").members());
+      released.complete(null);
+
+      Duration pause = LocalNodes.SETTINGS.electionTimeoutMin().dividedBy(10);
+      assertThat(took).isGreaterThan(pause.multipliedBy(QUESTIONS - 3));
+      move.join();
+    }
+  }
+
+  private static boolean aligns(ClusterNode leader) {
+    return leader.align(any -> true, any -> true).isEmpty();
+  }
+
+  private static Duration awaitReplacements(Path file) throws IOException, InterruptedException {
+    long began = System.nanoTime();
+    try (WatchService watch = file.getFileSystem().newWatchService()) {
+      var _ = file.resolveSibling("").register(watch, StandardWatchEventKinds.ENTRY_CREATE);
+      for (long seen = 0; seen < QUESTIONS; ) {
+        WatchKey key = watch.take();
+        seen +=
+            key.pollEvents().stream().filter(one -> file.endsWith((Path) one.context())).count();
+        var _ = key.reset();
+      }
+    }
+    return Duration.ofNanos(System.nanoTime() - began);
+  }
+}
