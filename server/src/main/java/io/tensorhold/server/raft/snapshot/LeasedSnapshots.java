@@ -10,6 +10,9 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.LongSupplier;
 import org.apache.ratis.server.protocol.TermIndex;
@@ -19,7 +22,8 @@ import org.apache.ratis.server.protocol.TermIndex;
  * takes milliseconds to make, and space only for files that the database drops meanwhile.
  *
  * <p>Each is held by a lease that every read renews. While it is held, the log after it is not
- * purged, so that the server which downloads it can continue from there. Thread-safe.
+ * purged, so that the server which downloads it can continue from there. One that has been read to
+ * its end gives way if a later one is needed. Thread-safe.
  */
 public final class LeasedSnapshots {
   /** More would pin more of the disk; a third server is told to try again. */
@@ -37,6 +41,9 @@ public final class LeasedSnapshots {
     final Path directory;
     final TermIndex at;
     volatile long renewed;
+
+    /** The files that were not read to their end since it was opened last. */
+    final Set<String> unread = ConcurrentHashMap.newKeySet();
 
     Held(Path directory, TermIndex at, long now) {
       this.directory = directory;
@@ -105,7 +112,10 @@ public final class LeasedSnapshots {
         return renew(held);
       }
     }
-    if (full) {
+    Optional<Held> delivered = snapshots.stream().filter(held -> held.unread.isEmpty()).findFirst();
+    if (full && delivered.isPresent()) {
+      delete(delivered.get());
+    } else if (full) {
       throw new Refusal(
           Reason.LIMIT,
           "snapshots of a replica: value=%d limit=%d; try again in %d s"
@@ -147,12 +157,14 @@ public final class LeasedSnapshots {
     Files.move(fresh, directory);
     Held made = new Held(directory, at, nanoTime.getAsLong());
     snapshots.add(made);
-    return describe(made);
+    return renew(made);
   }
 
   private ReplicaSnapshot renew(Held held) throws IOException {
     held.renewed = nanoTime.getAsLong();
-    return describe(held);
+    ReplicaSnapshot snapshot = describe(held);
+    snapshot.files().forEach(file -> held.unread.add(file.name()));
+    return snapshot;
   }
 
   private static ReplicaSnapshot describe(Held held) throws IOException {
@@ -183,7 +195,8 @@ public final class LeasedSnapshots {
         for (ReplicaSnapshot.File file : describe(held).files()) {
           if (file.name().equals(name) && offset >= 0 && offset <= file.bytes()) {
             return new SnapshotFileReader(
-                held.directory.resolve(name), offset, () -> held.renewed = nanoTime.getAsLong());
+                    held.directory.resolve(name), offset, () -> held.renewed = nanoTime.getAsLong())
+                .atEnd(() -> held.unread.remove(name));
           }
         }
         throw new Refusal(
@@ -208,11 +221,15 @@ public final class LeasedSnapshots {
     long oldest = nanoTime.getAsLong() - LEASE.toNanos();
     for (Held held : List.copyOf(snapshots)) {
       if (held.renewed - oldest < 0) {
-        snapshots.remove(held);
-        updateHeldIndex();
-        FileUtil.delete(held.directory);
+        delete(held);
       }
     }
+  }
+
+  private void delete(Held held) throws IOException {
+    snapshots.remove(held);
+    updateHeldIndex();
+    FileUtil.delete(held.directory);
   }
 
   private void updateHeldIndex() {

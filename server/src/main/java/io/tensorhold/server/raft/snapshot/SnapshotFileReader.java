@@ -31,6 +31,7 @@ public final class SnapshotFileReader implements AutoCloseable {
   private long skipped;
 
   private Future<?> scan = CompletableFuture.completedFuture(null);
+  private Runnable atEnd = () -> {};
 
   /** A reader that starts at an offset; the bytes before it are read for the checksum. */
   public SnapshotFileReader(Path file, long offset, Runnable renewLease) throws IOException {
@@ -42,6 +43,12 @@ public final class SnapshotFileReader implements AutoCloseable {
   /** Holds the file back until a scan of its replica for damage has ended, and fails with that. */
   public SnapshotFileReader after(Future<?> scan) {
     this.scan = scan;
+    return this;
+  }
+
+  /** Runs an action when the whole file has been read. */
+  SnapshotFileReader atEnd(Runnable action) {
+    this.atEnd = action;
     return this;
   }
 
@@ -74,6 +81,7 @@ public final class SnapshotFileReader implements AutoCloseable {
     }
     ByteBuffer chunk = ByteBuffer.allocate(CHUNK_BYTES);
     if (channel.read(chunk) <= 0) {
+      atEnd.run();
       return null;
     }
     crc.update(chunk.flip());

@@ -335,7 +335,19 @@ class SnapshotFetcherTest {
     assertThat(fetch(line, 90).getIndex()).isEqualTo(100);
     assertThat(fetch(line, 90).getIndex()).isEqualTo(101);
     assertThat(fetch(line, 90).getIndex()).isEqualTo(101);
-    assertThatThrownBy(() -> fetch(line, 102)).hasMessageContaining("limit=2");
+  }
+
+  @Test
+  void onlyACopyThatWasReadToItsEndGivesWayToAThird() throws IOException {
+    Line line = line(random(100));
+    assertThat(fetch(line, 100).getIndex()).isEqualTo(100);
+    assertThat(line.copies.open(101, "").index()).isEqualTo(101);
+
+    assertThat(line.copies.open(102, "").index()).isEqualTo(102);
+
+    assertThat(line.copies.heldIndex()).isEqualTo(101);
+    assertThat(files().transfer(100)).doesNotExist();
+    assertThatThrownBy(() -> fetch(line, 103)).hasMessageContaining("limit=2");
   }
 
   @Test
