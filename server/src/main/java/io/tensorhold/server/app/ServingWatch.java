@@ -108,6 +108,12 @@ final class ServingWatch implements AutoCloseable {
               "Raft has ended in this process after an error that the log names; start it again"));
       return;
     }
+    if (node.hasLostCatalog()) {
+      ended.complete(
+          new StartFailure(
+              "its replica of the catalog has ended after an error that the log names; start it again"));
+      return;
+    }
     node.listenToCatalog();
     data.raiseFormat(node.catalog().state().formatLevel());
   }
@@ -126,12 +132,6 @@ final class ServingWatch implements AutoCloseable {
                     other -> !other.getId().equals(node.me().getId()) && removedBy(own, other));
     if (removed) {
       ended.complete(StartFailure.unwanted(JoinCheck.removed(node.me().getId())));
-      return;
-    }
-    if (!node.catalog().age().isZero() && node.hasLostCatalog()) {
-      ended.complete(
-          new StartFailure(
-              "its replica of the catalog has ended after an error that the log names; start it again"));
     }
   }
 

@@ -15,8 +15,9 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Opens the catalog's replica again whose log could not be written, as {@link ReplicaRepair} does
- * for shards: it leaves its group until the disk has space. Without others it stays, for reads.
+ * Opens the catalog's replica again whose log could not be written, or that Ratis has closed after
+ * another failure, as {@link ReplicaRepair} does for shards: it leaves its group until the disk has
+ * space. Without others it stays, for reads.
  */
 final class CatalogReopener implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(CatalogReopener.class);
@@ -95,7 +96,7 @@ final class CatalogReopener implements AutoCloseable {
   }
 
   private void check() {
-    if (raft.hasEnded() || (!stopped && !machine.hasFailedLog())) {
+    if (raft.hasEnded() || !(stopped || machine.hasFailedLog() || raft.groups().isClosed(group))) {
       return;
     }
     try {

@@ -322,7 +322,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
 
   /** Whether this server's replica of the catalog has ended, which nothing restarts. */
   public boolean hasLostCatalog() {
-    return raft.groups().isClosed(catalog.group());
+    return reopener.stateMachine().isHalfChanged();
   }
 
   /**

@@ -396,6 +396,9 @@ final class RaftNode implements AutoCloseable {
       return Leadership.NONE;
     }
     DivisionInfo info = division.getInfo();
+    if (info.getLifeCycleState().isClosingOrClosed()) { // Ratis keeps its last role and leader
+      return new Leadership(false, null, info.getCurrentTerm(), "starting");
+    }
     RaftPeerId leader = info.getLeaderId();
     String role =
         info.isLeader()

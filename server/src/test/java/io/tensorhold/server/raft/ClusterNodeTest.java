@@ -18,6 +18,7 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.catalog.log.CatalogSnapshot;
 import io.tensorhold.server.raft.log.LogRecords;
 import io.tensorhold.server.raft.ratis.LogPurger;
+import io.tensorhold.server.raft.statemachine.CatalogStateMachine;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
 import java.io.IOException;
@@ -34,11 +35,15 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.locks.LockSupport;
 import java.util.stream.IntStream;
+import org.apache.ratis.proto.RaftProtos.LogEntryProto;
+import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
 import org.apache.ratis.protocol.ClientId;
 import org.apache.ratis.protocol.GroupManagementRequest;
 import org.apache.ratis.protocol.RaftGroup;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.server.RaftServer;
+import org.apache.ratis.statemachine.TransactionContext;
+import org.apache.ratis.thirdparty.com.google.protobuf.ByteString;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -266,6 +271,42 @@ class ClusterNodeTest extends NodeFixture {
       assertThat(state.map().getServersList()).containsExactly(server.me());
       node.catalog().append(CatalogCommand.newBuilder().setJoin(server.me()).build()).join();
       assertThat(state.appliedIndex()).isGreaterThan(before);
+    }
+  }
+
+  /** As Ratis does after a truncation that failed, or a received snapshot that can't be read. */
+  @Test
+  void closedCatalogIsOpenedAgain() throws IOException {
+    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
+      ClusterNode node = server.node();
+      long before = node.catalog().state().appliedIndex();
+      server.setDiskFull(true);
+
+      node.catalogMember().close();
+
+      assertThat(node.catalog().leadership().leader()).isNull();
+      assertThat(node.catalog().leadership().role()).isEqualTo("starting");
+      server.setDiskFull(false);
+      SingleServerNode.until("a leader", () -> node.catalog().leadership().leads());
+      assertThat(appendToCatalog(server)).isGreaterThan(before);
+      assertThat(node.hasLostCatalog()).isFalse();
+    }
+  }
+
+  @Test
+  void catalogIsNotSavedAfterAnEntryThatCouldNotBeApplied() throws IOException {
+    try (SingleServerNode server = new SingleServerNode(directory, 1)) {
+      CatalogStateMachine machine =
+          (CatalogStateMachine) server.node().catalogMember().getStateMachine();
+      LogEntryProto.Builder entry = LogEntryProto.newBuilder().setTerm(1).setIndex(1000);
+      entry.getStateMachineLogEntryBuilder().setLogData(ByteString.copyFromUtf8("no command"));
+      TransactionContext damaged = machine.startTransaction(entry.build(), RaftPeerRole.FOLLOWER);
+
+      assertThatThrownBy(() -> machine.applyTransaction(damaged).join())
+          .hasMessageContaining("entry 1000");
+
+      assertThat(server.node().hasLostCatalog()).isTrue();
+      assertThatThrownBy(machine::save).hasMessageContaining("could not be applied");
     }
   }
 

@@ -17,6 +17,7 @@ import java.nio.file.Path;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Supplier;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.protocol.Message;
 import org.apache.ratis.protocol.RaftGroupId;
@@ -43,6 +44,7 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   private final Runnable onChange;
   private volatile @Nullable TermIndex saved;
   private volatile DataApi log = DataApi.DEFAULT;
+  private volatile boolean halfChanged;
 
   /** Cost of replaying the log after the last snapshot. */
   private final AtomicLong replayCost = new AtomicLong();
@@ -112,7 +114,12 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   private void load() throws IOException {
     if (file.exists()) {
       CatalogSnapshot snapshot = file.read();
-      state.restore(snapshot);
+      var _ =
+          change(
+              () -> {
+                state.restore(snapshot);
+                return state;
+              });
       TermIndex at = TermIndex.valueOf(snapshot.getTerm(), snapshot.getIndex());
       setLastAppliedTermIndex(at);
       saved = at;
@@ -125,22 +132,36 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
     boolean own = transaction.getClientRequest() != null; // of this server, as the leader
     LogEntryProto entry = transaction.getLogEntry();
     ByteString data = entry.getStateMachineLogEntry().getLogData();
-    CatalogReply reply;
-    try {
-      reply =
-          state.apply(
-              entry.getTerm(),
-              entry.getIndex(),
-              CatalogCommand.parseFrom(data.asReadOnlyByteBuffer()));
-    } catch (InvalidProtocolBufferException e) {
-      throw new IllegalStateException(
-          "entry %d of the catalog's log is damaged".formatted(entry.getIndex()), e);
-    }
+    CatalogReply reply = change(() -> state.apply(entry.getTerm(), entry.getIndex(), parse(entry)));
     // A short command may have decoded or built the specification of a large model.
     replayCost.addAndGet(ENTRY_COST + Math.max(data.size(), reply.getModel().getSpec().size()));
     updateLastAppliedTermIndex(entry.getTerm(), entry.getIndex());
     onChange.run();
     return CompletableFuture.completedFuture(own ? new CatalogReplyMessage(reply) : Message.EMPTY);
+  }
+
+  private static CatalogCommand parse(LogEntryProto entry) {
+    try {
+      ByteString data = entry.getStateMachineLogEntry().getLogData();
+      return CatalogCommand.parseFrom(data.asReadOnlyByteBuffer());
+    } catch (InvalidProtocolBufferException e) {
+      throw new IllegalStateException(
+          "entry %d of the catalog's log is damaged".formatted(entry.getIndex()), e);
+    }
+  }
+
+  private <T> T change(Supplier<T> change) {
+    try {
+      return change.get();
+    } catch (RuntimeException | Error e) {
+      halfChanged = true;
+      throw e;
+    }
+  }
+
+  /** Whether a change of the state has failed midway. Only another process has a sound one. */
+  public boolean isHalfChanged() {
+    return halfChanged;
   }
 
   @Override
@@ -168,6 +189,9 @@ public final class CatalogStateMachine extends ReplicaStateMachine {
   public synchronized TermIndex save() throws IOException {
     long cost = replayCost.get();
     CatalogSnapshot snapshot = state.snapshot();
+    if (halfChanged) {
+      throw new IOException("an entry of its log could not be applied");
+    }
     if (snapshot.getIndex() < 0 || file.endsAfter(snapshot.getIndex())) {
       return file.end();
     }
