@@ -6,6 +6,7 @@ import java.io.IOException;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
 import org.apache.ratis.protocol.RaftGroupId;
@@ -23,7 +24,6 @@ final class CatalogReopener implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(CatalogReopener.class);
   private static final long PERIOD_MILLIS = 500;
   private static final long HAND_OVER_MILLIS = 2000;
-  private static final long MAX_PAUSE_MILLIS = 30_000;
 
   private final RaftNode raft;
   private final RaftGroupId group;
@@ -38,10 +38,7 @@ final class CatalogReopener implements AutoCloseable {
   private boolean stopped;
   private String message = "";
 
-  /** Its log may fail again at once: it is not opened more and more often. */
-  private long pause;
-
-  private long next = System.nanoTime();
+  private final RestartBackoff backoff = new RestartBackoff();
 
   /**
    * A replica that is not opened yet.
@@ -101,7 +98,8 @@ final class CatalogReopener implements AutoCloseable {
     }
     try {
       boolean full = diskFull.getAsBoolean();
-      if (System.nanoTime() - next < 0) {
+      LockSupport.parkNanos(full ? 0 : backoff.next(System.nanoTime()));
+      if (loop.isShutdown()) {
         return;
       }
       boolean alone = raft.holds(group) && raft.groups().membersIfHeld(group).size() <= 1;
@@ -140,8 +138,6 @@ final class CatalogReopener implements AutoCloseable {
     inspect();
     raft.groups().restart(group);
     stopped = false;
-    pause = Math.clamp(2 * pause, PERIOD_MILLIS, MAX_PAUSE_MILLIS);
-    next = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(pause);
     log.warn("the group of the catalog had ended, and is restarted");
   }
 

@@ -83,34 +83,13 @@ final class ReplicaRepair implements AutoCloseable {
   /** Shards whose group was stopped here and has not started again yet. */
   private final Set<ShardReplica> stopped = ConcurrentHashMap.newKeySet();
 
-  private final Map<ShardReplica, Backoff> restarts = new ConcurrentHashMap<>();
+  private final Map<ShardReplica, RestartBackoff> restarts = new ConcurrentHashMap<>();
 
   /** The last leader of each shard that was known as its group stopped here. */
   private final Map<ShardReplica, String> leaders = new ConcurrentHashMap<>();
 
   /** The last message about each shard that can't be repaired yet. */
   private final Map<ShardReplica, String> messages = new ConcurrentHashMap<>();
-
-  /** Exponential backoff of restarts: a group that ends at each start must not do so in a loop. */
-  private static final class Backoff {
-    private static final long FIRST_NANOS = Duration.ofMillis(500).toNanos();
-    private static final long MAX_NANOS = Duration.ofSeconds(30).toNanos();
-
-    /** After so long without a restart the next one does not wait. */
-    private static final long RESET_NANOS = 4 * MAX_NANOS;
-
-    private long wait;
-    private long last;
-
-    /** Nanoseconds to wait before the next restart. */
-    synchronized long next() {
-      long now = System.nanoTime();
-      boolean first = last == 0 || now - last > RESET_NANOS;
-      wait = first ? 0 : Math.clamp(2 * wait, FIRST_NANOS, MAX_NANOS);
-      last = now + wait;
-      return wait;
-    }
-  }
 
   ReplicaRepair(
       RaftNode raft,
@@ -411,7 +390,8 @@ final class ReplicaRepair implements AutoCloseable {
   /** Repairs one shard. Others don't wait for it: the download may be large or slow. */
   private void work(ShardReplica shard) {
     if (!isDamaged(shard)) {
-      long backoff = restarts.computeIfAbsent(shard, one -> new Backoff()).next();
+      long backoff =
+          restarts.computeIfAbsent(shard, one -> new RestartBackoff()).next(System.nanoTime());
       boolean mayLeave = raft.groups().isClosed(shard.group()) && mayBeRemoved(shard);
       LockSupport.parkNanos(mayLeave ? backoff + LEAVING.toNanos() : backoff);
     }

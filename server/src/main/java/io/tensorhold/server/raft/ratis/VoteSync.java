@@ -7,6 +7,7 @@ import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import java.io.IOException;
 import java.util.EnumSet;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Supplier;
 import org.apache.ratis.grpc.server.GrpcServices;
@@ -25,6 +26,8 @@ import org.apache.ratis.thirdparty.io.grpc.Status;
 import org.apache.ratis.thirdparty.io.grpc.netty.NettyServerBuilder;
 import org.apache.ratis.util.ProtoUtils;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * Makes votes, terms and entries durable before another server relies on them.
@@ -40,6 +43,8 @@ import org.jspecify.annotations.Nullable;
  * sends it again, even if its write has failed or goes on. Such a reply does not leave this server.
  */
 public final class VoteSync implements GrpcServices.Customizer, ServerInterceptor {
+  private static final Logger log = LoggerFactory.getLogger(VoteSync.class);
+
   /** What this server has on disk of its groups. */
   interface Directories {
     /** Makes a group's votes durable; the term that they are of. */
@@ -96,6 +101,9 @@ public final class VoteSync implements GrpcServices.Customizer, ServerIntercepto
 
   /** The last term of each group that is on disk. */
   private final Map<RaftGroupId, Synced> terms = new ConcurrentHashMap<>();
+
+  /** The groups whose last sync has failed, which was logged. */
+  private final Set<RaftGroupId> failing = ConcurrentHashMap.newKeySet();
 
   /**
    * For the groups of a server.
@@ -196,12 +204,25 @@ public final class VoteSync implements GrpcServices.Customizer, ServerIntercepto
     return ProtoUtils.toRaftGroupId(reply.getRaftGroupId());
   }
 
+  private long syncAndReport(RaftGroupId group) throws IOException {
+    try {
+      long term = directories.sync(group);
+      failing.remove(group);
+      return term;
+    } catch (IOException e) {
+      if (failing.add(group)) {
+        log.warn("{} gives no reply until its votes are durable: {}", group, e.toString());
+      }
+      throw e;
+    }
+  }
+
   /** Has the term of a reply on disk; without it, only one that promises nothing may be sent. */
   private void sync(RaftRpcReplyProto reply, long term, boolean promises) throws IOException {
     RaftGroupId group = groupOf(reply);
     Synced now = new Synced(directories.replica(group), term);
     if (!now.equals(terms.get(group))) {
-      if (directories.sync(group) >= term) {
+      if (syncAndReport(group) >= term) {
         terms.put(group, now);
       } else if (promises) {
         throw new IOException("term %d is not written yet".formatted(term));

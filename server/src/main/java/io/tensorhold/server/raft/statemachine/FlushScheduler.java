@@ -25,6 +25,7 @@ import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
+import org.slf4j.event.Level;
 
 /**
  * The flushes of one replica. They run in the background when its log is long enough ({@link
@@ -331,7 +332,8 @@ final class FlushScheduler {
         LockSupport.parkNanos(SWEEP_PAUSE_NANOS);
       }
     } catch (Refusal | StoreException e) {
-      log.info("rows of deleted versions of shard {} are not freed yet: {}", shard, e.getMessage());
+      log.atLevel(e instanceof Refusal ? Level.INFO : Level.WARN) // refused: the shard is closed
+          .log("rows of deleted versions of shard {} are not freed yet: {}", shard, e.getMessage());
     }
     if (next != null) {
       sweep();
