@@ -21,6 +21,7 @@ class Shared(ctypes.Structure):
 
     _fields_ = [
         ("name", ctypes.c_char * NAME),
+        ("thread", ctypes.c_char * 16),
         *((field, ctypes.c_uint32) for field in ("number", "fault", "error", "seconds", "failed", "names")),
         ("until", ctypes.c_int64),
         ("seen", Seen * NAMES),
@@ -39,6 +40,11 @@ class Kind:
     seconds: int = 0
     calls: tuple[str, ...] = ()
     power: bool = False
+
+    @property
+    def ends(self) -> bool:
+        """Whether the process dies."""
+        return self.fault == DIE
 
 
 CHANGES = ("write", "create", "allocate", "rename", "link", "sync", "delete")
@@ -70,12 +76,17 @@ class FileFaults:
         with file.open("r+b") as shared:
             self._shared = Shared.from_buffer(mmap.mmap(shared.fileno(), 0))
 
-    def arm(self, name: str = "", number: int = 0, kind: Kind = KINDS["error"]) -> None:
-        """Counts anew, and has the call of this name and number fail."""
+    def arm(self, name: str = "", number: int = 0, kind: Kind = KINDS["error"], thread: str = "") -> None:
+        """Counts anew the calls of all threads, or of those with a name, and has the call of this name and number fail."""
         shared = self._shared
+        shared.thread = thread.encode()
         shared.number = shared.until = shared.names = shared.failed = 0
         shared.name, shared.fault, shared.error = name.encode(), kind.fault, kind.error
         shared.seconds, shared.number = kind.seconds, number
+
+    def disarm(self) -> None:
+        """Has no call fail that has not failed yet, unless a fault of some seconds has begun."""
+        self._shared.name = b""
 
     def fail_reads(self, seconds: float) -> None:
         """Counts anew, and has all reads fail for a while."""
@@ -85,6 +96,11 @@ class FileFaults:
     def counts(self) -> dict[str, int]:
         """How many calls of each name there were."""
         return {one.name.decode(): one.count for one in self._shared.seen[: self._shared.names]}
+
+    @property
+    def lasting(self) -> bool:
+        """Whether a fault of some seconds has begun, and not ended."""
+        return bool(time.monotonic_ns() < self._shared.until)
 
     @property
     def failed(self) -> int:

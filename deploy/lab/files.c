@@ -19,16 +19,18 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
 
 enum { NAME = 120, NAMES = 1024 };
-enum fault { NONE, FAIL, HALF, DIE }; /* files.py has the same order, and the same layout of what follows */
+enum fault { NONE, FAIL, HALF, DIE }; /* failing.py has the same order, and the same layout of what follows */
 
 struct shared {
   char name[NAME];       /* of the call that is to fail */
+  char thread[16];       /* the name of the only threads whose calls are counted; empty: all */
   uint32_t number;       /* the how manieth of this name, from 1; 0: all up to `until`, whatever their path */
   uint32_t fault, error; /* how, and with which errno */
   uint32_t seconds;      /* for which all calls fail that such a disk, or such a process, refuses; 0: this one alone */
@@ -61,8 +63,8 @@ static int name_of(const char *call, const char *path, char *name) {
   size_t at = (size_t)snprintf(name, NAME, "%s ", call);
   for (const char *next = path + root_length + 1; *next && at < NAME - 1;) {
     size_t id = strspn(next, "0123456789abcdef-");
-    size_t digits = strspn(next, "0123456789");
-    size_t number = id >= 32 ? id : digits;
+    size_t server = strspn(next, "0123456789abcdef"), digits = strspn(next, "0123456789");
+    size_t number = id >= 32 ? id : server >= 8 ? server : digits;
     if (number) {
       name[at++] = 'N';
       next += number;
@@ -88,6 +90,20 @@ static int64_t now(void) {
   return (int64_t)time.tv_sec * 1000000000 + time.tv_nsec;
 }
 
+/* Counts a call; which one of its name it is, or 0. */
+static uint32_t counted(const char *name) {
+  char thread[16];
+  if (shared->thread[0] && (prctl(PR_GET_NAME, thread) != 0 || strcmp(thread, shared->thread) != 0)) return 0;
+  uint32_t at = 0;
+  while (at < shared->names && strcmp(shared->seen[at].name, name) != 0) at++;
+  if (at == shared->names && at < NAMES) {
+    strcpy(shared->seen[at].name, name);
+    shared->seen[at].count = 0;
+    shared->names++;
+  }
+  return at < NAMES ? ++shared->seen[at].count : 0;
+}
+
 /* Counts a call, and says what becomes of it. */
 static enum fault meet(const char *call, int fd, const char *path) {
   char own[32], target[PATH_MAX], name[NAME];
@@ -102,14 +118,7 @@ static enum fault meet(const char *call, int fd, const char *path) {
   enum fault fault = NONE;
   if (name_of(call, path, name)) {
     pthread_mutex_lock(&lock);
-    uint32_t at = 0;
-    while (at < shared->names && strcmp(shared->seen[at].name, name) != 0) at++;
-    if (at == shared->names && at < NAMES) {
-      strcpy(shared->seen[at].name, name);
-      shared->seen[at].count = 0;
-      shared->names++;
-    }
-    uint32_t count = at < NAMES ? ++shared->seen[at].count : 0;
+    uint32_t count = counted(name);
     if (shared->until && now() < shared->until) {
       fault = (shared->number ? refuses(shared->error, call) : strcmp(shared->name, call) == 0) ? FAIL : NONE;
     } else if (count && count == shared->number && strcmp(shared->name, name) == 0) {

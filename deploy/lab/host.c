@@ -12,6 +12,7 @@
  */
 #define _GNU_SOURCE
 #include <dirent.h>
+#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -31,8 +32,10 @@
 static const volatile int64_t *error_seconds;
 static const char *synced;
 static dev_t disk;
+static int (*system_clock)(clockid_t, struct timespec *); /* the C library's needs no system call */
 
 __attribute__((constructor)) static void begin(void) {
+  system_clock = (__typeof__(system_clock))dlsym(RTLD_NEXT, "clock_gettime");
   const char *clock = getenv("LAB_CLOCK"), *root = getenv("LAB_DISK");
   int fd = clock ? open(clock, O_RDONLY) : -1;
   if (fd >= 0) {
@@ -50,7 +53,7 @@ __attribute__((constructor)) static void begin(void) {
 static time_t off(void) { return error_seconds ? (time_t)*error_seconds : 0; }
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
-  int result = (int)syscall(SYS_clock_gettime, clock, now);
+  int result = system_clock ? system_clock(clock, now) : (int)syscall(SYS_clock_gettime, clock, now);
   if (result == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) now->tv_sec += off();
   return result;
 }

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import re
 import shutil
 import subprocess
 import tempfile
@@ -24,9 +25,9 @@ here={ROOT}
 . "$here/deploy/bin/run.sh"
 tensorhold_run "$here/client/cli/target/lib" "$@"
 """
-SHARDS = 2
-FLAGS = [f"--shards={SHARDS}", "--memory.budget=64MiB", "--disk.reserve=1MiB", "--raft.flush-log-bytes=8MiB"]
-FLAGS += ["--raft.keep-log-bytes=0B", "--raft.election-timeout-min=1000", "--raft.election-timeout-max=2000", "--local-socket=false"]
+FLAGS = ["--memory.budget=64MiB", "--disk.reserve=1MiB", "--raft.flush-log-bytes=8MiB"]
+FLAGS += ["--raft.keep-log-bytes=0B", "--raft.keep-entries=0", "--local-socket=false"]
+FLAGS += ["--raft.election-timeout-min=1000", "--raft.election-timeout-max=2000"]
 
 
 class Server:
@@ -47,9 +48,17 @@ class Server:
         self._environment = {**os.environ, **{key: str(value) for key, value in own.items()}}
         self.loses_power: random.Random | None = None  # when it ends: a generator for what is left on its disk
         self._process: subprocess.Popen[bytes] | None = None
+        self._held = False
         often = [("grpc.min_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 300)]
         self._channel = grpc.insecure_channel(self.address, often)
         power.record(self.data, self._synced)
+
+    @property
+    def id(self) -> str:
+        """The id that it has now."""
+        found = re.search("^server-id=(.*)$", (self.data / "IDENTITY").read_text(), re.MULTILINE)
+        assert found, f"{self.name} has no id"
+        return found[1]
 
     def start(self) -> None:
         power.forget_deleted(self.data, self._synced)
@@ -60,18 +69,32 @@ class Server:
             self._process = subprocess.Popen(words, stdout=log, stderr=log, env=self._environment)
 
     def supervise(self) -> None:
-        """Starts it again if it has ended, as systemd does."""
-        if self._process is None or self._process.poll() is not None:
+        """Starts it again if it has ended, as systemd does, once its files fail no longer."""
+        if (self._process is None or self._process.poll() is not None) and not (self._held or self.faults.lasting):
             if self.loses_power:
                 with self.log.open("a") as log:
                     print("power is lost:", power.lose(self.data, self._synced, self.loses_power), file=log)
                 self.loses_power = None
             self.start()
 
+    def hold(self, down: bool) -> None:
+        """Kills it and keeps it down, or lets it start again."""
+        self._held = down
+        if down:
+            self.kill()
+
     def kill(self) -> None:
         if self._process:
             self._process.kill()
             self._process.wait()
+
+    def listens(self) -> bool:
+        """Whether it has come so far in its start. It opens no file to tell."""
+        try:
+            self.call("GetClusterMap", cluster_pb2.GetClusterMapRequest(), cluster_pb2.ClusterMap)
+        except grpc.RpcError:
+            return False
+        return True
 
     def call(self, method: str, request: Any, answer: Any, seconds: float = 5) -> Any:
         """A call of the service Cluster."""
@@ -94,11 +117,12 @@ class Server:
 class Cluster:
     """Some servers; the first one founds the cluster. Those that end are started again."""
 
-    def __init__(self, count: int, libraries: list[Path]) -> None:
+    def __init__(self, count: int, libraries: list[Path], shards: int = 2) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="tensorhold-files-", dir="/dev/shm"))
-        self.servers = [Server(self.folder / "1", libraries)]
-        join = f"--join={self.servers[0].address}"
-        self.servers += [Server(self.folder / str(number), libraries, join) for number in range(2, count + 1)]
+        self._shards = shards
+        self.servers = [Server(self.folder / "1", libraries, f"--shards={shards}")]
+        flags = f"--shards={shards}", f"--join={self.servers[0].address}"
+        self.servers += [Server(self.folder / str(number), libraries, *flags) for number in range(2, count + 1)]
         self.contact = ",".join(server.address for server in self.servers)
         self._closed = threading.Event()
         self._supervisor = threading.Thread(target=self._supervise, daemon=True)
@@ -109,33 +133,39 @@ class Cluster:
             for server in self.servers:
                 server.supervise()
 
-    def leading(self, leads: bool) -> Server:
-        """A server that leads the first shard, or one that doesn't but has a replica."""
-        role = "leader" if leads else "follower"
+    def having(self, role: str) -> list[Server]:
+        """The servers whose replica of the first shard has a role; "spare": that have none."""
+        found = []
         for server in self.servers:
-            answer = server.status()
-            if answer and any(one.shard == 0 and one.role == role for one in answer.replicas):
-                return server
-        raise RuntimeError(f"no server is {role} of shard 0")
+            if answer := server.status():
+                roles = [one.role for one in answer.replicas if one.shard == 0] or ["spare"]
+                found += [server] if roles == [role] else []
+        return found
+
+    def lead(self, successor: Server, leaders: list[Server]) -> None:
+        """Asks servers to transfer what they lead."""
+        for leader in leaders:
+            request = cluster_pb2.MoveLeadersRequest(server_id=leader.id, successor=successor.id)
+            with contextlib.suppress(grpc.RpcError):  # a fault may have ended it
+                leader.call("MoveLeaders", request, cluster_pb2.MoveLeadersResponse)
 
     def drain(self, server: Server, stay: bool) -> str:
-        """Has replicas leave a server, or come back; what is still to be done."""
-        status = server.status()
-        if status is None:
-            return f"{server.name} does not answer"
-        if bool(status.replicas) == stay:
-            return ""
-        request = cluster_pb2.DrainServerRequest(server_id=status.server.id, stay=stay)
+        """Asks that replicas leave a server, or may come back; why nobody has accepted that."""
+        request = cluster_pb2.DrainServerRequest(server_id=server.id, stay=stay)
         for leader in self.servers:  # of the catalog; others refuse
             with contextlib.suppress(grpc.RpcError):
                 leader.call("DrainServer", request, cluster_pb2.ClusterMap)
-        return "replicas have not moved"
+                return ""
+        return f"no server drains {server.name}"
 
-    def differences(self) -> str:
-        """Why not every shard and the catalog have a leader and equal replicas; empty if they have."""
+    def differences(self, checksums: bool = False) -> str:
+        """Why not every shard and the catalog have a leader and replicas at one index; empty if they have.
+
+        With checksums, which flush them, the replicas must also be equal.
+        """
         held: dict[int, list[cluster_pb2.ReplicaStatus]] = {}
-        for server in self.servers:
-            answer = server.status(checksums=True)
+        for server in sorted(self.servers, key=lambda one: not one.faults.failed):  # it may be the last to answer
+            answer = server.status(checksums)
             if answer is None:
                 return f"{server.name} does not answer"
             if answer.catalog.role:
@@ -143,10 +173,11 @@ class Cluster:
             for replica in answer.replicas:
                 held.setdefault(replica.shard, []).append(replica)
         count = len(self.servers)
-        for shard in range(-1, SHARDS):
+        for shard in range(-1, self._shards):
             name, found = f"shard {shard}" if shard >= 0 else "the catalog", held.get(shard, [])
-            if sum(one.role == "leader" for one in found) != 1:
-                return f"{name} has no leader: {[one.role for one in found]}"
+            roles = sorted(one.role for one in found)
+            if roles.count("leader") != 1 or {"failed", "starting", "candidate"} & set(roles):
+                return f"{name} has the roles {roles}"
             if len(found) != (count if shard < 0 else 3 if count >= 3 else 1):
                 return f"{name} has {len(found)} replicas"
             if len({one.applied_index for one in found}) != 1:

@@ -46,7 +46,8 @@ public final class AtomicFiles {
         ClassTransform.transformingMethodBodies(
             (code, element) -> {
               if (element instanceof InvokeInstruction call
-                  && REPLACED.get(call.name().stringValue()) instanceof String own) {
+                  && REPLACED.containsKey(call.name().stringValue())) {
+                String own = REPLACED.get(call.name().stringValue());
                 code.invokestatic(
                     ClassDesc.of(AtomicFiles.class.getName()), own, call.typeSymbol());
               } else {
