@@ -191,7 +191,14 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   /** Whether another server holds the shard, as its own log says or else the catalog. */
   private boolean hasPeers(int shard, RaftGroupId group) {
     List<String> members = raft.groups().membersIfHeld(group);
-    return members.isEmpty() ? !catalog.peersOf(shard).isEmpty() : members.size() > 1;
+    if (!members.isEmpty()) {
+      return !members.equals(List.of(me.getId())); // one that joins is not among them yet
+    }
+    try {
+      return !repair.peersOf(shards.get(shard)).isEmpty();
+    } catch (IOException unreadable) {
+      return false;
+    }
   }
 
   /** The state machine of a group that Ratis starts, which first reads the group's directory. */

@@ -7,7 +7,6 @@ import static java.util.stream.Collectors.mapping;
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.base.Refusal;
-import io.tensorhold.server.raft.ratis.FirstCopy;
 import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
 import java.util.ArrayList;
@@ -30,8 +29,6 @@ import java.util.function.IntConsumer;
 import java.util.function.IntPredicate;
 import java.util.function.Predicate;
 import org.apache.ratis.protocol.RaftGroupId;
-import org.apache.ratis.protocol.RaftPeerId;
-import org.apache.ratis.server.RaftServer;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -50,6 +47,12 @@ final class MembershipReconciler {
 
   /** How long a controller waits for a change: most are made in less. */
   private static final int WAIT_SECONDS = 10;
+
+  /**
+   * How long a transfer of leadership waits for its successor, which may be stopped or far behind.
+   * The group takes no writes meanwhile.
+   */
+  private static final long TRANSFER_MILLIS = 3000;
 
   /** Time without a new entry after which what is done before a hand-over is given up. */
   private static final int STALL_SECONDS = 5;
@@ -263,7 +266,7 @@ final class MembershipReconciler {
       groups.reconfigure(group, voters, listeners);
     }
     if (!map.getCatalogReplicasList().contains(me.getId())) {
-      var _ = groups.transferLeadership(group, RaftNode.ADMIN_TIMEOUT_MS);
+      var _ = groups.transferLeadership(group, TRANSFER_MILLIS);
     }
   }
 
@@ -306,8 +309,8 @@ final class MembershipReconciler {
       if (!holders.equals(holders(shard))) {
         return;
       }
-      if (holders.size() > 1) {
-        requireIntact(shard, holders);
+      if (holders.size() > 1 && groups.members(shard.group()).size() == 1) {
+        requireIntact(shard);
       }
       prepare(shard.group(), members, isReachable);
       if (groups.members(shard.group()).size() == 1) {
@@ -317,7 +320,7 @@ final class MembershipReconciler {
       groups.reconfigure(shard.group(), members, List.of());
     }
     if (!holders.contains(me.getId())) {
-      var _ = handOver(shard, hasSpace, RaftNode.ADMIN_TIMEOUT_MS);
+      var _ = handOver(shard, hasSpace, TRANSFER_MILLIS);
     } else if (changed && hasSpace.test(holders.getFirst())) {
       handOver(shard, holders.getFirst());
     }
@@ -326,17 +329,9 @@ final class MembershipReconciler {
   /**
    * Reads the only replica of a shard before its database is copied to others. Alone it serves what
    * is intact; with the same damage in all replicas, each would wait for a repair from another.
+   * Also if its log is whole: that may be purged before the others have it.
    */
-  private void requireIntact(ShardReplica shard, List<String> holders) throws IOException {
-    RaftServer.Division own = raft.server().getDivision(shard.group());
-    boolean copied =
-        own.getRaftLog().getStartIndex() > 0
-            || holders.stream()
-                .filter(id -> !id.equals(me.getId()))
-                .anyMatch(id -> FirstCopy.index(own, RaftPeerId.valueOf(id)) >= 0);
-    if (groups.members(shard.group()).size() > 1 || !copied) {
-      return; // another replica repairs it, or new ones replay the whole log
-    }
+  private void requireIntact(ShardReplica shard) throws IOException {
     Scan scan = scans.get(shard);
     long begun = System.nanoTime();
     if (scan == null || begun - scan.validUntil > 0) {
@@ -365,7 +360,7 @@ final class MembershipReconciler {
     if (!target.equals(me.getId())) {
       try {
         beforeHandOver.accept(shard.shard());
-        groups.transferLeadership(shard.group(), target, RaftNode.ADMIN_TIMEOUT_MS);
+        groups.transferLeadership(shard.group(), target, TRANSFER_MILLIS);
       } catch (IOException e) {
         log.debug("shard {} keeps its leader: {}", shard.shard(), e.getMessage());
       }

@@ -477,7 +477,7 @@ final class ReplicaRepair implements AutoCloseable {
   }
 
   /** The other servers on which a shard is placed, and the voters that it moves from. */
-  private List<String> peersOf(ShardReplica shard) throws IOException {
+  List<String> peersOf(ShardReplica shard) throws IOException {
     Set<String> peers = new LinkedHashSet<>(catalog.peersOf(shard.shard()));
     MembershipFile members = null;
     try {

@@ -1,9 +1,12 @@
 package io.tensorhold.server.raft;
 
 import static io.tensorhold.server.raft.SingleServerNode.until;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.catalog.log.CatalogCommand;
+import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -43,6 +46,25 @@ class DamagedNewReplicaTest {
               a.align(any -> true, any -> true).isEmpty() && a.shard(0).members().equals(holders));
 
       until("the new replica", () -> d.shard(0).state().appliedIndex() > last);
+    }
+  }
+
+  /** The log of a replica that joins a group of one names that one alone, as here. */
+  @Test
+  @Tag("long")
+  void doesNotTakeItselfForTheOnlyReplica(@TempDir Path directory) throws IOException {
+    try (SingleServerNode other = new SingleServerNode(directory.resolve("d"), 1)) {
+      other.node().shard(0).append(Tensors.register()).join();
+      other.node().shard(0).append(Tensors.assign(0)).join();
+      other.node().flush();
+    }
+    DamagedSourceTest.damageBlock(new DataFiles(directory.resolve("d")).shard(0).database());
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ShardReplica joiner = (ShardReplica) nodes.start("d").shard(0);
+      until("its group", () -> joiner.members().equals(List.of("me")));
+
+      assertThatThrownBy(joiner::checksum)
+          .isInstanceOfSatisfying(StoreException.class, e -> assertThat(e.beingMended()).isTrue());
     }
   }
 }

@@ -28,8 +28,10 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
-/** A lone server whose log no longer has the entries that made its database. */
+/** A lone server whose database is damaged. */
 @Timeout(120)
 @org.junit.jupiter.api.Tag("long")
 class DamagedOnlyReplicaTest {
@@ -68,13 +70,17 @@ class DamagedOnlyReplicaTest {
     try (SingleServerNode server = start()) { // its term begins another segment
       server.node().flush();
     }
+  }
+
+  private void purge() throws IOException {
     Path segments =
         new DataFiles(directory).log(RaftGroups.shardId(CLUSTER, 0).getUuid()).segments();
-    Files.delete(FileUtil.list(segments).getFirst()); // as a purge does
+    Files.delete(FileUtil.list(segments).getFirst());
   }
 
   @Test
   void shardIsServedOnceWhatWasMissingIsBack() throws IOException {
+    purge();
     Path away = directory.resolve("away");
     for (Path missing : List.of(database(), database().resolve("CURRENT"))) {
       Files.move(missing, away);
@@ -94,8 +100,12 @@ class DamagedOnlyReplicaTest {
   }
 
   /** All replicas would have the damage, and each would wait for a repair from another. */
-  @Test
-  void damagedDatabaseGetsNoFurtherReplicas() throws IOException {
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void damagedDatabaseGetsNoFurtherReplicas(boolean purged) throws IOException {
+    if (purged) {
+      purge();
+    }
     for (Path file : FileUtil.list(database())) {
       if (file.toString().endsWith(".sst")) {
         byte[] bytes = Files.readAllBytes(file);

@@ -44,7 +44,7 @@ class DamagedSourceTest {
     }
   }
 
-  private static void damageBlock(Path database) throws IOException {
+  static void damageBlock(Path database) throws IOException {
     Path table =
         FileUtil.list(database).stream()
             .max(Comparator.comparingLong(file -> file.toFile().length()))

@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import java.io.IOException;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -70,6 +71,33 @@ class LeavingVoterTest {
 
       ClusterNode d = nodes.node("d");
       until("a leader", () -> d.shard(0).leadership().leads());
+    }
+  }
+
+  /** Leadership goes to the first of a shard's servers after a move, which stops its writes. */
+  @Test
+  void writesGoOnIfTheSuccessorHasNoReplicaThatRuns(@TempDir Path directory) throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode a = nodes.node("a");
+      nodes.join("d");
+      until("a listener", () -> aligns(a, "a", "b", "c") && nodes.node("d").isCatalogMember());
+      nodes.stop("c");
+      CatalogCommand.Builder place = CatalogCommand.newBuilder();
+      place.getPlaceBuilder().addAllReplicas(a.catalog().members());
+      place.getPlaceBuilder().addShardsBuilder().addAllServers(List.of("c", "a", "d"));
+      a.catalog().append(place.build()).join();
+      long began = System.nanoTime();
+
+      until(
+          "a write after the move",
+          () ->
+              a.align(any -> true, any -> true).isEmpty()
+                  && a.shard(0).members().contains("d")
+                  && a.shard(0).append(Tensors.register()).handle((_, e) -> e == null).join());
+
+      assertThat(Duration.ofNanos(System.nanoTime() - began))
+          .as("the deadline of clients")
+          .isLessThan(Duration.ofSeconds(30));
     }
   }
 

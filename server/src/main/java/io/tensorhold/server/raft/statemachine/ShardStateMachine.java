@@ -38,6 +38,7 @@ import org.apache.ratis.protocol.Message;
 import org.apache.ratis.protocol.RaftClientRequest;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.protocol.RaftGroupMemberId;
+import org.apache.ratis.protocol.RaftPeer;
 import org.apache.ratis.protocol.RaftPeerId;
 import org.apache.ratis.server.RaftConfiguration;
 import org.apache.ratis.server.RaftServer;
@@ -153,11 +154,15 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     }
   }
 
-  /** Whether the group has no other member, as its log says; false if that is uncertain. */
+  /**
+   * Whether the group has no other member, as its log says; false if that is uncertain. A replica
+   * that joins a group of one is not among the members yet.
+   */
   private boolean isOnlyReplica() {
     try {
       RaftConfiguration members = getServer().join().getDivision(getGroupId()).getRaftConf();
-      return members.getAllPeers().size() == 1 && members.getPreviousPeers().isEmpty();
+      return members.getPreviousPeers().isEmpty()
+          && members.getAllPeers().stream().map(RaftPeer::getId).toList().equals(List.of(getId()));
     } catch (IOException | CompletionException e) {
       return false;
     }
