@@ -58,8 +58,9 @@ class Books:
 
     def describe(self) -> None:
         """Writes 100 KB to the log of the catalog, and leaves the catalog as it was."""
-        self._client.create_model("described", {"w": tensorhold.Tensor([1])}, metadata={"text": "x" * 100_000})
-        self._client.delete_model("described")
+        name = self._name("m")
+        self._client.create_model(name, {"w": tensorhold.Tensor([1])}, metadata={"text": "x" * 100_000})
+        self._client.delete_model(name)
 
     def delete(self) -> None:
         """Deletes all versions and other models."""

@@ -46,7 +46,7 @@ class Server:
         own |= {"LAB_DISK": self.data, "LAB_SYNCED": self._synced}
         own |= {"TENSORHOLD_HEAP": "256m", "TENSORHOLD_JVM": "-XX:TieredStopAtLevel=1"}  # it lives for minutes
         self._environment = {**os.environ, **{key: str(value) for key, value in own.items()}}
-        self.loses_power: random.Random | None = None  # when it ends: a generator for what is left on its disk
+        self.loses_power: random.Random | None = None  # when a fault ends it: a generator for what is left on its disk
         self._process: subprocess.Popen[bytes] | None = None
         self._held = False
         often = [("grpc.min_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 300)]
@@ -71,7 +71,7 @@ class Server:
     def supervise(self) -> None:
         """Starts it again if it has ended, as systemd does, once its files fail no longer."""
         if (self._process is None or self._process.poll() is not None) and not (self._held or self.faults.lasting):
-            if self.loses_power:
+            if self.loses_power and self.faults.failed:
                 with self.log.open("a") as log:
                     print("power is lost:", power.lose(self.data, self._synced, self.loses_power), file=log)
                 self.loses_power = None

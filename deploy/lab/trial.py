@@ -48,6 +48,16 @@ class Result:
         return f"{self.word:6} {self.fault}: {self.remarks}"
 
 
+def warnings(server: Server, logged: int, seconds: float) -> int:
+    """How many a log has after so many bytes. A thread in the background gets some time for the first."""
+
+    def count() -> int:
+        return len(WARNING.findall(server.log.read_bytes()[logged:]))
+
+    until(seconds, lambda: "" if count() else "none")
+    return count()
+
+
 class Lab:
     """A cluster for one fault after another; a new one after each that it has not survived."""
 
@@ -139,8 +149,8 @@ class Lab:
             server.faults.arm()
             if failed:
                 (victims.discard if kind.ends else victims.add)(server)  # it has started since
-                said = len(re.findall(WARNING, server.log.read_bytes()[logged:]))
-                remarks = f"{failed} failed, {time.monotonic() - began:.1f} s, {said} warnings"
+                took = time.monotonic() - began
+                remarks = f"{failed} failed, {took:.1f} s, {warnings(server, logged, 0 if kind.ends else 1)} warnings"
                 return Result(fault, "held", f"{remarks}; the client saw: {answer}" if answer else remarks)
         return Result(fault, "unmet", f"in {RUNS} runs")
 
