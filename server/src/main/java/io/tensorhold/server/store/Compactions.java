@@ -42,7 +42,7 @@ public final class Compactions {
     this.overwritten = new OverwrittenData(this::liveBytes, directory.toFile()::getUsableSpace);
   }
 
-  /** Notes that parameters were deleted. */
+  /** Notes that parameters, or the rows of versions, were deleted. */
   void noteFreed() {
     freed = true;
   }
@@ -125,7 +125,7 @@ public final class Compactions {
 
   /** Notes that the disk is full; returns whether {@link #mergeFlushes} may free space now. */
   public boolean wantSpace() {
-    return deleted.wantSpace() || compactsLessNow();
+    return deleted.wantSpace() || compactsLessNow() || database.starvedFor(STARVED_PAUSE);
   }
 
   /**

@@ -170,6 +170,7 @@ public final class KeptRows {
     private final long table;
     private final Visitor garbage;
     private byte[] from;
+    private boolean deleted;
 
     private Deletion(long table, Visitor garbage) {
       this.table = table;
@@ -192,9 +193,12 @@ public final class KeptRows {
               });
       if (!accepted.isEmpty()) {
         store.delete(accepted);
+        deleted = true;
       }
       if (next != null) {
         from = next; // only now: a step that fails can be repeated
+      } else if (deleted) {
+        store.compactions().noteFreed(); // not before: a compaction would copy the rest
       }
       return next != null;
     }

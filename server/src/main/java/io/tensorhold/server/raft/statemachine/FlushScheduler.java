@@ -25,7 +25,6 @@ import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
-import org.slf4j.event.Level;
 
 /**
  * The flushes of one replica. They run in the background when its log is long enough ({@link
@@ -43,6 +42,8 @@ final class FlushScheduler {
 
   /** Pause between the steps of a sweep, so that they read less than 64 MiB a second. */
   private static final long SWEEP_PAUSE_NANOS = 60_000_000L;
+
+  private static final long SWEEP_RETRY_NANOS = Duration.ofSeconds(2).toNanos();
 
   /** Each failure prolongs the wait before the next retry, up to so many times. */
   private static final int MAX_BACKOFF = 10;
@@ -78,6 +79,12 @@ final class FlushScheduler {
 
   /** Whether a sweep waits for its thread. */
   private final AtomicBoolean sweeping = new AtomicBoolean();
+
+  /** Whether a retry of failed sweeps is scheduled. */
+  private final AtomicBoolean sweepWaits = new AtomicBoolean();
+
+  /** Whether the last sweep has failed, which is logged then. */
+  private volatile boolean sweepFails;
 
   /** Index that is to be flushed soon: of the last entry that deletes something, for example. */
   private final AtomicLong wantedIndex = new AtomicLong(-1);
@@ -331,11 +338,28 @@ final class FlushScheduler {
       while (next != null && next.step()) {
         LockSupport.parkNanos(SWEEP_PAUSE_NANOS);
       }
+      sweepFails = false;
     } catch (Refusal | StoreException e) {
-      log.atLevel(e instanceof Refusal ? Level.INFO : Level.WARN) // refused: the shard is closed
-          .log("rows of deleted versions of shard {} are not freed yet: {}", shard, e.getMessage());
+      if (!sweepFails && !isClosing.getAsBoolean()) {
+        log.warn(
+            "rows of deleted versions of shard {} are not freed yet: {}", shard, e.getMessage());
+      }
+      sweepFails = true;
+      if (sweepWaits.compareAndSet(false, true)) {
+        Thread.ofVirtual().name("sweep-retry").start(this::retrySweeps);
+      }
     }
     if (next != null) {
+      sweep();
+    }
+  }
+
+  private void retrySweeps() {
+    LockSupport.parkNanos(SWEEP_RETRY_NANOS);
+    sweepWaits.set(false);
+    ShardState target = state.get();
+    if (target != null) {
+      target.rows().retrySweeps();
       sweep();
     }
   }

@@ -286,6 +286,13 @@ public final class ShardRows {
     }
   }
 
+  /** Lets sweeps that have failed go on without a flush, which a full disk does not get. */
+  public void retrySweeps() {
+    synchronized (lock) {
+      caches.versions.sweeps.retry();
+    }
+  }
+
   /** Whether {@link #nextSweep} has one. */
   public boolean hasSweep() {
     synchronized (lock) {

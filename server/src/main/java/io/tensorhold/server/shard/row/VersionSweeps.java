@@ -30,7 +30,7 @@ final class VersionSweeps {
 
   private final TreeMap<Long, VersionSweep> ready = new TreeMap<>();
 
-  /** Sweeps that go on after the next flush; they add themselves without the lock. */
+  /** Sweeps that go on after {@link #retry} or a flush; they add themselves without the lock. */
   private final NavigableMap<Long, VersionSweep> failed = new ConcurrentSkipListMap<>();
 
   private long lastTable;
@@ -78,14 +78,19 @@ final class VersionSweeps {
 
   void endFlush(boolean written) {
     if (written) {
-      for (var one = failed.pollFirstEntry(); one != null; one = failed.pollFirstEntry()) {
-        ready.putIfAbsent(one.getKey(), one.getValue());
-      }
+      retry();
       ready.putAll(prepared);
     } else {
       unswept.addAll(prepared.keySet());
     }
     prepared = new TreeMap<>();
+  }
+
+  /** Lets the sweeps go on that have failed. */
+  void retry() {
+    for (var one = failed.pollFirstEntry(); one != null; one = failed.pollFirstEntry()) {
+      ready.putIfAbsent(one.getKey(), one.getValue());
+    }
   }
 
   boolean anyReady() {

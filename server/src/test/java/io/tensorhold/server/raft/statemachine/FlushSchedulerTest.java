@@ -17,12 +17,15 @@ import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
+import io.tensorhold.server.shard.command.Push;
+import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.TableSettings;
 import io.tensorhold.server.store.DiskFaults;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
+import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -89,6 +92,51 @@ class FlushSchedulerTest {
 
   private static List<ByteBuffer> entry(byte[] command) {
     return List.of(ByteBuffer.wrap(command));
+  }
+
+  /** A full disk gets no flush. */
+  @Test
+  void failedSweepGoesOnWithoutAFlush(@TempDir Path directory) throws Exception {
+    Path staging = directory.resolve("staging");
+    BlockingQueue<Runnable> tasks = new LinkedBlockingQueue<>();
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ShardStore store = new ShardStore(directory.resolve("db"), staging, rocks, _ -> false);
+        ShardState state = new ShardState(0, store, () -> 64 << 20, Kernels.best());
+        SnapshotFetcher fetches =
+            new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
+      FlushScheduler flushes = scheduler(rocks, fetches, state, tasks::add, () -> {});
+      TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 0);
+      long index = 0;
+      for (byte[] command :
+          List.of(
+              EntryFormat.register(
+                  new ParameterRecord(7, DType.F32, Codec.F32, 0, 256, null, rows)),
+              addToRow(1),
+              EntryFormat.version(VersionChange.seal(1, 7, 7)),
+              addToRow(2),
+              EntryFormat.version(VersionChange.delete(1, 7, 7)))) {
+        var _ = flushes.apply(state, 1, ++index, entry(command));
+        flushes.flush();
+      }
+      Files.delete(staging);
+      Files.createFile(staging); // in the place of the folder: nothing can be written there
+      while (!tasks.isEmpty()) {
+        tasks.take().run();
+      }
+      Files.delete(staging);
+      assertThat(store.keptRows().any(7)).isTrue();
+
+      while (store.keptRows().any(7)) {
+        tasks.take().run();
+      }
+    }
+  }
+
+  private static byte[] addToRow(long seq) {
+    MemorySegment one = MemorySegment.ofArray(new float[] {1});
+    Push.Tag tag = new Push.Tag(1, seq, 0);
+    return EntryFormat.step(
+        null, new RowPush(tag, Push.Operation.ADD, 7, Codec.F32, new long[] {1}, one));
   }
 
   /** Forks may have taken the rows over since the state that the flush writes. */
