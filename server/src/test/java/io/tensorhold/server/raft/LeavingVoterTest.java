@@ -22,6 +22,19 @@ class LeavingVoterTest {
     leader.catalog().append(remove.build()).join();
   }
 
+  private static void place(ClusterNode leader, List<String> holders) {
+    CatalogCommand.Builder place = CatalogCommand.newBuilder();
+    place.getPlaceBuilder().addAllReplicas(leader.catalog().members());
+    place.getPlaceBuilder().addShardsBuilder().addAllServers(holders);
+    leader.catalog().append(place.build()).join();
+  }
+
+  private static void addListener(LocalNodes nodes) throws IOException {
+    nodes.join("d");
+    ClusterNode leader = nodes.node("a");
+    until("a listener", () -> aligns(leader, "a", "b", "c") && nodes.node("d").isCatalogMember());
+  }
+
   private static boolean aligns(ClusterNode node, String... voters) {
     return node.align(any -> true, any -> true).isEmpty()
         && node.catalog().members().equals(List.of(voters))
@@ -33,8 +46,7 @@ class LeavingVoterTest {
       throws IOException {
     try (LocalNodes nodes = new LocalNodes(directory)) {
       ClusterNode a = nodes.node("a");
-      nodes.join("d");
-      until("a listener", () -> aligns(a, "a", "b", "c") && nodes.node("d").isCatalogMember());
+      addListener(nodes);
       remove(a, "c");
       until("two voters", () -> aligns(a, "a", "b"));
       remove(a, "b");
@@ -50,17 +62,10 @@ class LeavingVoterTest {
   void voterThatHasMissedAMoveVotesForTheNewMember(@TempDir Path directory) throws IOException {
     try (LocalNodes nodes = new LocalNodes(directory)) {
       ClusterNode a = nodes.node("a");
-      nodes.join("d");
-      until("a listener", () -> aligns(a, "a", "b", "c") && nodes.node("d").isCatalogMember());
+      addListener(nodes);
       nodes.stop("c");
       List<String> moved = List.of("a", "c", "d");
-      CatalogCommand.Builder place = CatalogCommand.newBuilder();
-      place
-          .getPlaceBuilder()
-          .addAllReplicas(a.catalog().members())
-          .addShardsBuilder()
-          .addAllServers(moved);
-      a.catalog().append(place.build()).join();
+      place(a, moved);
       until(
           "the move",
           () -> a.align(any -> true, any -> true).isEmpty() && a.shard(0).members().equals(moved));
@@ -79,13 +84,9 @@ class LeavingVoterTest {
   void writesGoOnIfTheSuccessorHasNoReplicaThatRuns(@TempDir Path directory) throws IOException {
     try (LocalNodes nodes = new LocalNodes(directory)) {
       ClusterNode a = nodes.node("a");
-      nodes.join("d");
-      until("a listener", () -> aligns(a, "a", "b", "c") && nodes.node("d").isCatalogMember());
+      addListener(nodes);
       nodes.stop("c");
-      CatalogCommand.Builder place = CatalogCommand.newBuilder();
-      place.getPlaceBuilder().addAllReplicas(a.catalog().members());
-      place.getPlaceBuilder().addShardsBuilder().addAllServers(List.of("c", "a", "d"));
-      a.catalog().append(place.build()).join();
+      place(a, List.of("c", "a", "d"));
       long began = System.nanoTime();
 
       until(
