@@ -217,8 +217,10 @@ record JobPlan(
     boolean cut = workers == Workers.PYTHON || workers == Workers.ANY;
     long blocks = (long) Float.BYTES * StepCut.MOST_BLOCKS * shape.elements();
     long rows = (long) (Float.BYTES * shape.elements() + Long.BYTES) * shape.rows();
-    long message = Math.max(rows, cut ? blocks : Math.max(1 << 20, blocks));
-    return Math.min(stepBytes(), ranks() * message);
+    long ofSdk = Math.max(rows, Math.max(Math.min(1 << 20, stepBytes() / ranks()), blocks));
+    long message = cut ? Math.max(rows, blocks) : ofSdk;
+    long first = workers == Workers.ANY ? ofSdk : message; // rank 0 may use the SDK
+    return Math.min(stepBytes(), first + (ranks() - 1) * message);
   }
 
   /** A worker's codec for gradients. Ranks that have to cut a step alike need the same one. */

@@ -95,7 +95,7 @@ final class TrainingRank {
           case PYTHON -> false;
           case BOTH -> rank % 2 == 0;
           case RELEASED -> rank % 2 == 1;
-          case ANY -> random.nextInt(3) == 0;
+          case ANY -> random.nextInt(3) == 0 && (plan.ample() || rank == 0);
         };
     try (TensorholdClient client = clients.connect();
         Servers servers = new Servers(clients.cluster().addresses())) {
