@@ -86,6 +86,15 @@ def test_a_killed_save_leaves_the_old_checkpoint_or_the_new(client, name, then):
     assert (found[0], found[-2]) == (1, 2)
 
 
+def test_a_writer_saves_again_when_its_checkpoint_was_deleted(client, name):
+    writer = StoreWriter(client, name, overwrite=True)
+    for step in range(1, 5):
+        if step == 3:
+            delete_checkpoint(client, name)
+        dcp.save({"w": torch.full((4,), float(step)), "step": step}, storage_writer=writer)
+        assert saved_step(client, name) == step
+
+
 def test_of_overlapping_saves_the_later_one_stays(client, name):
     class Late(StoreWriter):
         def finish(self, metadata, results):
@@ -128,6 +137,15 @@ def overwrite_together(rank: int, ranks: int, address: str, name: str) -> None:
         save_shards(3)
         assert saved_step(client, name) == 3
         assert suffixes(client, name) == ["", ".objects"]
+
+        kept = StoreWriter(client, name + "-new")
+        state = {"w": torch.ones(4), "step": 1}
+        with pytest.raises(dcp.CheckpointException, match="nothing is pickled"):
+            dcp.save(state | {f"of {rank}": object() if rank else 0}, storage_writer=kept)
+        with pytest.raises(dcp.CheckpointException, match="or call delete_checkpoint"):
+            dcp.save(state, storage_writer=StoreWriter(client, name + "-new"))
+        dcp.save(state, storage_writer=kept)
+        assert saved_step(client, name + "-new") == 1
 
         class Late(StoreReader):
             def read_metadata(self, *args, **kwargs):

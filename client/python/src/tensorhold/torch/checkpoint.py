@@ -54,7 +54,7 @@ from torch.torch_version import TorchVersion
 from tensorhold._push_check import check_range
 from tensorhold._specs import parameter_specs, with_codecs
 from tensorhold.client import Client
-from tensorhold.errors import TensorholdError, error
+from tensorhold.errors import ExistsError, TensorholdError, error
 from tensorhold.model import Model, Tensor
 from tensorhold.torch._conversion import DTYPES, to_numpy, torch_dtype
 from tensorhold.torch._holders import send_before_restoring
@@ -107,6 +107,22 @@ def _no_weights(tensors: Mapping[str, Tensor], names: Sequence[str]) -> set[str]
     }
 
 
+@dataclasses.dataclass(frozen=True)
+class _Save:
+    """A save that has begun, as its coordinator knows it.
+
+    Args:
+        name: of the checkpoint.
+        replaced: the checkpoint that keeps the name while `model` is written under another.
+        only_rank: whether no other rank writes to the model.
+    """
+
+    name: str
+    model: Model
+    replaced: Model | None
+    only_rank: bool
+
+
 class StoreWriter(StorageWriter):
     """Writes a checkpoint into a model of the store.
 
@@ -136,11 +152,8 @@ class StoreWriter(StorageWriter):
         self._codec = codec
         self._allow_nonfinite = allow_nonfinite
         self._metadata: dict[str, str] = {}
-        self._model: Model | None = None
-        self._replaced: Model | None = None
-        """The checkpoint that keeps the name while `_model` is written under another."""
-        self._only_rank = False
-        """Whether no other rank writes to the model."""
+        self._save: _Save | None = None
+        """Until it ends on this rank: it is not told if another one fails."""
 
     @property
     def _client(self) -> Client:
@@ -150,7 +163,7 @@ class StoreWriter(StorageWriter):
         return self._own
 
     def _disconnect(self) -> None:
-        own, self._own = self._own, None
+        own, self._own, self._save = self._own, None, None
         if own is not None:
             own.close()
 
@@ -168,7 +181,6 @@ class StoreWriter(StorageWriter):
     def reset(self, checkpoint_id: str | os.PathLike[str] | None = None) -> None:
         if checkpoint_id is not None:
             self._name = str(checkpoint_id)
-        self._model, self._replaced, self._only_rank = None, None, False
 
     def set_up_storage_writer(self, is_coordinator: bool, *args: Any, **kwargs: Any) -> None:
         alone = not kwargs.get("use_collectives", True)
@@ -179,7 +191,12 @@ class StoreWriter(StorageWriter):
 
     def prepare_global_plan(self, plans: list[SavePlan]) -> list[SavePlan]:
         with self._saving():
+            if self._save is not None and self._save.name == self._name:
+                self._abandon(self._save.model, RuntimeError("another rank has failed"))
             return self._begin(plans)
+
+    def _abandon(self, model: Model, why: BaseException) -> None:
+        self._client._loop.run(self._client.core._catalog.abandon(model, why))
 
     def _begin(self, plans: list[SavePlan]) -> list[SavePlan]:
         if not all(getattr(plan, "usable", True) for plan in plans):
@@ -220,12 +237,25 @@ class StoreWriter(StorageWriter):
             staged = self._stage(create, staging_name(self._name, save))
             if staged is None:
                 delete_checkpoint(self._client, self._name)
-        self._model = model = create(self._name) if staged is None else staged
-        self._only_rank = len(plans) == 1
+        model, replaced = staged or (self._create_in_place(create), None)
+        self._save = _Save(self._name, model, replaced, only_rank=len(plans) == 1)
         return [dataclasses.replace(plan, storage_data=(model.name, model.id)) for plan in plans]
 
-    def _stage(self, create: Callable[[str], Model], name: str) -> Model | None:
-        """Creates the model beside the old checkpoint; None if there is none, or it can't stay."""
+    def _create_in_place(self, create: Callable[[str], Model]) -> Model:
+        try:
+            return create(self._name)
+        except ExistsError as failure:
+            found = find(self._client, self._name)
+            if found is None or not found.loading or SAVE not in found.metadata:
+                raise
+            raise error(
+                "MODEL_EXISTS",
+                f'a save of checkpoint "{self._name}" has not ended. If it has failed on some '
+                f"rank, save with its StoreWriter or overwrite=True, or call delete_checkpoint",
+            ) from failure
+
+    def _stage(self, create: Callable[[str], Model], name: str) -> tuple[Model, Model] | None:
+        """The new model beside the old checkpoint; None if there is none, or it can't stay."""
         settle(self._client, self._name, staged_models(self._client, self._name))
         old = find(self._client, self._name)
         if old is None or old.loading:
@@ -241,12 +271,10 @@ class StoreWriter(StorageWriter):
             self._warn_of_deleting(failure)
             return None
         try:
-            staged = create(name)
+            return create(name), old
         except PermissionError:
             self._warn_of_deleting(f'that takes a grant to manage "{self._name}*"')
             return None
-        self._replaced = old
-        return staged
 
     def _warn_of_deleting(self, why: object) -> None:
         warnings.warn(
@@ -278,15 +306,17 @@ class StoreWriter(StorageWriter):
 
     def write_data(self, plan: SavePlan, planner: SavePlanner) -> Future[list[WriteResult]]:
         done: Future[list[WriteResult]] = Future()
+        name, model_id = plan.storage_data
+        own = self._save if self._save is not None and self._save.model.id == model_id else None
         with self._saving():
-            model = self._begun(*plan.storage_data) if self._model is None else self._model
+            model = self._begun(name, model_id) if own is None else own.model
             try:
                 done.set_result(self._write(model, plan, planner))
             except BaseException as failure:
-                if self._only_rank:  # others would fail for want of the model, and hide the cause
-                    self._client._loop.run(self._client.core._catalog.abandon(model, failure))
+                if own is not None and own.only_rank:  # others would fail, and hide the cause
+                    self._abandon(model, failure)
                 raise
-        if self._model is None:  # only the coordinator finishes
+        if own is None:  # only the coordinator finishes
             self._disconnect()
         return done
 
@@ -330,13 +360,15 @@ class StoreWriter(StorageWriter):
         self._disconnect()
 
     def _publish(self, metadata: Metadata, results: list[list[WriteResult]]) -> None:
-        assert self._model is not None
+        if self._save is None:
+            raise error("STALE", "saves that overlap need a StoreWriter each")
+        model, replaced = self._save.model, self._save.replaced
         # The objects of a save that has replaced this one are not to be touched.
-        name = self._begun(self._model.name, self._model.id).name + OBJECTS
+        name = self._begun(model.name, model.id).name + OBJECTS
         objects = dict(
             one.storage_data for some in results for one in some if one.storage_data is not None
         )
-        paths, save = _paths(metadata.planner_data), self._model.metadata[SAVE]
+        paths, save = _paths(metadata.planner_data), model.metadata[SAVE]
         text = json.dumps({"objects": objects, "paths": paths, "save": save})
         encoded = np.frombuffer(text.encode(), np.uint8)
         try:
@@ -346,9 +378,9 @@ class StoreWriter(StorageWriter):
                 raise
             self._client.delete_model(name)
             self._client.create_model(name, {_TEXT: encoded})
-        self._client.publish(self._model)
-        if self._replaced is not None:
-            commit(self._client, self._model, self._replaced)
+        self._client.publish(model)
+        if replaced is not None:
+            commit(self._client, model, replaced)
 
     @classmethod
     def validate_checkpoint_id(cls, checkpoint_id: str | os.PathLike[str]) -> bool:
