@@ -249,3 +249,34 @@ def test_sparse_momentum_of_sgd_is_taken_over(client, name, way):
         train(net, remote)
     train(expected, plain)
     assert difference(net, expected) < 1e-6
+
+
+AGING = [{"staleness_aware_rate": True}, {"delay_compensation": 100.0, "delay_steps": 2}]
+
+
+def steps(net: nn.Module, optimizer: Any, count: int) -> None:
+    for batch in range(count):
+        optimizer.zero_grad()
+        loss(net, batch).backward()
+        optimizer.step()
+
+
+@pytest.mark.parametrize("options", AGING)
+@pytest.mark.parametrize("how", ["assigned", "loaded"])
+@pytest.mark.filterwarnings("error")  # as of weights that were replaced
+def test_the_step_count_of_a_new_state_makes_no_gradient_stale(client, name, options, how):
+    expected = network()
+    adam = torch.optim.Adam(expected.parameters(), 0.01)
+    steps(expected, adam, 20)
+    net = copy.deepcopy(expected)
+    create_from_module(client, name, net, optimizer=Optimizer("adam", {"lr": 0.01}), **options)
+    with client.join(name, 0, 1) as worker:
+        remote = RemoteOptimizer(net, worker)
+        if how == "loaded":
+            remote.load_state_dict(copy.deepcopy(adam.state_dict()))
+        else:
+            for ours, theirs in zip(net.parameters(), expected.parameters(), strict=True):
+                remote.state[ours] = copy.deepcopy(adam.state[theirs])
+        steps(net, remote, 2)
+    steps(expected, adam, 2)
+    assert difference(net, expected) < 1e-6

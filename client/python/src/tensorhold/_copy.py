@@ -94,12 +94,7 @@ class CopyCore:
 
 
 async def differing(cluster: Cluster, model: Model, arrays: Mapping[str, Array]) -> list[str]:
-    """The names of arrays that don't have the values of their parameters; no values travel.
-
-    All of them, if the model has to know which values a worker has pulled.
-    """
-    if model.tracks_pulls:
-        return list(arrays)
+    """The names of arrays that don't have the values of their parameters; no values travel."""
     own: dict[Codec, dict[Key, int]] = {}
     for name, array in arrays.items():
         parameter = model[name]

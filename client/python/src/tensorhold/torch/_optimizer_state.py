@@ -123,6 +123,9 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         if any(not now.get(one) for one in edited):
             _warn_of_schedule(self._worker)
         await store_states(self._worker, tensors, now, with_values=(), same_steps=same_steps)
+        model = self._worker.model
+        for name in tensors.keys() - same_steps:  # a new step count is no number of missed steps
+            model._renew_pulls(model[name])
         pulled.become(sent)
 
     def extend(self) -> None:

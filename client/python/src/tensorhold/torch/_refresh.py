@@ -17,22 +17,28 @@ from tensorhold.torch._holders import tell_pulled
 
 
 def outdated(core: WorkerCore, loop: LoopThread, tensors: Mapping[str, torch.Tensor]) -> list[str]:
-    """Names of the tensors that may differ from the model's; none is changed."""
+    """Names of the tensors that have to be pulled; none is changed."""
     values = Destination(core.model, tensors, strict=False, dtype=None)
+    if core.model.tracks_pulls:
+        return list(values.arrays)
     values.read()
     return loop.run(differing(core.cluster, core.model, values.arrays))
 
 
 def refresh(core: WorkerCore, loop: LoopThread, tensors: Mapping[str, torch.Tensor]) -> list[str]:
-    """Pulls the tensors that differ, and returns their names. Most often none does."""
+    """Pulls the tensors that differ, and returns their names. Most often none does.
+
+    All are pulled if the model has to know which values a worker has.
+    """
     # The model may have two parameters for one of the module: it trains the first.
     tied = tied_names({k: one for k, one in tensors.items() if isinstance(one, torch.nn.Parameter)})
     distinct = {key: one for key, one in tensors.items() if key not in tied}
     values = Destination(core.model, distinct, strict=False, dtype=None)
     values.read()
     wrong = loop.run(differing(core.cluster, core.model, values.arrays))
-    loop.run(aio.AsyncClient(core.cluster, aio.ROOM).pull(core.model, wrong, out=values.arrays))
-    values.fill(wrong)
+    pulled = list(values.arrays) if core.model.tracks_pulls else wrong
+    loop.run(aio.AsyncClient(core.cluster, aio.ROOM).pull(core.model, pulled, out=values.arrays))
+    values.fill(pulled)
     first: dict[str, torch.Tensor] = {}  # only that of a tied parameter's tensors was compared
     values.fill(
         {
