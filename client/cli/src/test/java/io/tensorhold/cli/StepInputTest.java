@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.within;
 
+import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.RowGradients;
@@ -101,6 +102,21 @@ class StepInputTest {
       worker.step(3, Map.of(), rows).join();
     }
     assertThat(RowsTest.pull(client, table, KEYS)).containsOnly(-2);
+  }
+
+  @Test
+  void stepZeroChangesNoRows() {
+    ModelHandle model = client.create(model("zero"));
+    try (Worker worker = client.joinModel("zero", Replicas.rank(0, 0))) {
+      List<RowGradients> rows = List.of(new RowGradients(model.table("rows"), KEYS, ones(64)));
+      Map<Parameter, MemorySegment> gradients =
+          Map.of(model.parameter("w"), MemorySegment.ofArray(ones(4)));
+      worker.step(1, gradients, rows).join(); // opens the streams
+      assertThatThrownBy(() -> worker.step(0, gradients, rows).join())
+          .hasMessageContaining("from 1");
+      worker.step(2, gradients, rows).join();
+    }
+    assertThat(RowsTest.pull(client, model.table("rows"), KEYS)).containsOnly(-2);
   }
 
   @Test

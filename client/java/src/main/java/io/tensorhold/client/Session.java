@@ -313,6 +313,12 @@ public final class Session implements AutoCloseable {
     List<PushMessage> messages = new ArrayList<>(ofBlocks);
     rows.forEach(message -> messages.add(factors == null ? message : message.with(factors, true)));
     wrong = messages.size() > 1 ? PushCheck.wrong(model, Operation.GRADIENT, blocks) : null;
+    if (step.step() < 1 && !ofBlocks.isEmpty()) { // servers would take its rows for a plain push
+      wrong =
+          new TensorholdException(
+              "REQUEST_INVALID",
+              "step: value=%d allowed=from 1; begin with lastStep() + 1".formatted(step.step()));
+    }
     if (wrong != null) {
       return CompletableFuture.failedFuture(wrong);
     }
