@@ -39,6 +39,35 @@ class ForkedStepsTest {
   @ParameterizedTest
   @CsvSource({"LOGGED,1,ASP", "LOGGED,2,ASP", "CHECKPOINTED,1,ASP", "LOGGED,1,BSP", "LOGGED,2,BSP"})
   void repeatedStepsCountOnce(Durability durability, int generations, Consistency consistency) {
+    ModelHandle model = ahead(durability, consistency);
+    for (int i = 0; i < generations; i++) {
+      var _ = client.versions(model).seal("v");
+      model = client.versions(model).fork("v", "fork" + i);
+    }
+    assertThat(step(model, 2)).containsOnly(-2, -3);
+    client.delete("m", false, true);
+    assertThat(step(model, 3)).containsOnly(-3);
+    assertThat(step(model, 4)).containsOnly(-4);
+  }
+
+  @ParameterizedTest
+  @CsvSource({"ASP,false", "ASP,true", "BSP,false", "BSP,true"})
+  void theyOutliveAParentThatIsDeletedFirst(Consistency consistency, boolean forkedAgain) {
+    ModelHandle parent = ahead(Durability.LOGGED, consistency);
+    var _ = client.versions(parent).seal("v");
+    ModelHandle model = client.versions(parent).fork("v", "fork");
+    var _ = client.versions(model).seal("v");
+    client.delete("m", false, true);
+    Replicas.until("the parent to be freed", () -> client.measure(parent).isEmpty());
+    if (forkedAgain) {
+      model = client.versions(model).fork("v", "again");
+    }
+    assertThat(step(model, 2)).containsOnly(-2, -3);
+    assertThat(step(model, 3)).containsOnly(-3);
+  }
+
+  /** A model with three steps on one shard, and one on the others. */
+  private ModelHandle ahead(Durability durability, Consistency consistency) {
     Arrays.fill(ones, 1);
     NewModel spec =
         new NewModel("m").tensor("w", ELEMENTS).table("t", 1).optimizer("sgd", Map.of("lr", 1.0));
@@ -50,14 +79,7 @@ class ForkedStepsTest {
         StepPieces.pushOneShard(SharedServer.address(), worker, model.parameter("w"), step, ones);
       }
     }
-    for (int i = 0; i < generations; i++) {
-      var _ = client.versions(model).seal("v");
-      model = client.versions(model).fork("v", "fork" + i);
-    }
-    assertThat(step(model, 2)).containsOnly(-2, -3);
-    client.delete("m", false, true);
-    assertThat(step(model, 3)).containsOnly(-3);
-    assertThat(step(model, 4)).containsOnly(-4);
+    return model;
   }
 
   /** Makes the next step with a new worker, and returns the weights that it brings back. */

@@ -58,7 +58,7 @@ interface CleanupTask {
     long parameters = 0;
     for (PendingFlatten takeOver : catalog.pendingFlattens()) {
       if (parameters < Limits.PARAMETERS) {
-        due.add(new FlattenTask(takeOver, catalog.map().getShardCount()));
+        due.add(new FlattenTask(takeOver, catalog));
       }
       parameters += takeOver.fork().parameters() * (1L + takeOver.fork().parents().size());
     }

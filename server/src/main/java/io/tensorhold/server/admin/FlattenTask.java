@@ -3,6 +3,7 @@ package io.tensorhold.server.admin;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ShardLog;
@@ -16,6 +17,7 @@ import io.tensorhold.server.shard.command.ForkParent;
 import io.tensorhold.server.shard.command.LogEntry;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.row.RowScan;
+import io.tensorhold.server.training.ForkedSteps;
 import io.tensorhold.wire.ShardHash;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -38,14 +40,16 @@ final class FlattenTask implements CleanupTask {
   private static final int GAP_BLOCKS = 16;
 
   private final PendingFlatten due;
+  private final CatalogState catalog;
   private final List<ParameterRecord> heirs;
   private final int shards;
 
   /** The id whose hash places the blocks of each heir. */
   private final Map<Long, Long> placedAs = new HashMap<>();
 
-  FlattenTask(PendingFlatten due, int shards) {
-    this.shards = shards;
+  FlattenTask(PendingFlatten due, CatalogState catalog) {
+    this.catalog = catalog;
+    this.shards = catalog.map().getShardCount();
     this.due = due;
     this.heirs = due.fork().inspect(this::findHeirs);
   }
@@ -105,6 +109,8 @@ final class FlattenTask implements CleanupTask {
               space.accept(most);
               shard.append(LogEntry.of(entry)).join();
             });
+    ForkedSteps.keep(due.fork().inspect(fork -> fork), catalog, shard.state())
+        .forEach(claim -> entries.add(claim, 0));
     for (ParameterRecord heir : heirs) {
       if (dependsOnVersion(shard, heir)) {
         entries.add(EntryFormat.register(heir), 0); // changes nothing where the shard knows it

@@ -1,17 +1,22 @@
 package io.tensorhold.server.training;
 
 import io.tensorhold.proto.v1.Base;
+import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.server.catalog.CatalogState;
+import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.catalog.StoredModel;
 import io.tensorhold.server.shard.ShardState;
+import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.metadata.ModelSteps;
 import io.tensorhold.server.shard.metadata.RankProgress;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushSink;
 import io.tensorhold.wire.StepNeeds;
+import java.util.ArrayList;
+import java.util.List;
 
 /**
  * The whole steps that a shard of an ASP or BSP fork has from its parent, beyond those of all
@@ -19,20 +24,37 @@ import io.tensorhold.wire.StepNeeds;
  *
  * <p>A rank resumes after the last step of all shards, {@code made_steps}, and so repeats steps
  * that some of them have. Its claim logs how far the shard had come, which then outlives the
- * parent. The leader logs the repeated steps without their gradients, so they are counted like any
- * others.
+ * parent; if the parent goes first, a claim of no session does. The leader logs the repeated steps
+ * without their gradients, so they are counted like any others.
  *
  * <p>Under BSP the claim closes them, so that they are duplicates, as in the parent. Not if steps
  * have factors: a version keeps none, and the other shards could not follow.
  *
  * <p>Not for SSP: there a claim also moves a rank past steps that it has never made.
  */
-final class ForkedSteps {
+public final class ForkedSteps {
+  /** Older than all, so its claim changes nothing after a worker's. */
+  private static final long NO_SESSION = 0;
+
   private ForkedSteps() {}
 
   /** The last step of a rank in the version that a model forks; 0 if that is not known. */
   static long last(Model model, int rank, CatalogState catalog, ShardState shard) {
     return lastIn(resumed(model, rank), rank, catalog, shard);
+  }
+
+  /** The commands that keep the steps of a fork whose parent is about to be deleted. */
+  public static List<byte[]> keep(Model fork, CatalogState catalog, ShardState shard) {
+    ModelSpec spec = fork.getSpec();
+    boolean bsp = spec.getConsistency() == Consistency.BSP;
+    List<byte[]> claims = new ArrayList<>();
+    for (int rank = 0; rank < spec.getMadeStepsCount(); rank++) {
+      long last = last(fork, rank, catalog, shard);
+      if (last > spec.getMadeSteps(rank)) {
+        claims.add(EntryFormat.claim(ParameterIds.of(fork).first(), rank, NO_SESSION, bsp, last));
+      }
+    }
+    return claims;
   }
 
   /** The version whose steps a rank resumes; without one, the base of no model. */
@@ -51,10 +73,14 @@ final class ForkedSteps {
       return all.closedStep();
     }
     RankProgress sealed = all.rank(rank);
-    // A parent that the rank has never joined may be a fork itself.
-    return sealed != null
-        ? sealed.clock()
-        : lastIn(parent.inspect(one -> resumed(one, rank)), rank, catalog, shard);
+    if (sealed != null) {
+      return sealed.clock();
+    }
+    // A parent that the rank had not joined may be a fork itself.
+    boolean bsp = parent.inspect(one -> one.getSpec().getConsistency() == Consistency.BSP);
+    return Math.max(
+        shard.overlay().base(parent.ids().first(), rank, bsp),
+        lastIn(parent.inspect(one -> resumed(one, rank)), rank, catalog, shard));
   }
 
   /** Whether a push belongs to such a step. */

@@ -94,7 +94,8 @@ class ControllerTest {
         controller.start();
         SingleServerNode.until(
             "the other model to be freed", () -> catalog.byId(other.getId()) == null);
-        assertThat(new FlattenTask(catalog.pendingFlattens().getFirst(), 1).done(node.shard(0)))
+        assertThat(
+                new FlattenTask(catalog.pendingFlattens().getFirst(), catalog).done(node.shard(0)))
             .isFalse();
         SingleServerNode.until(
             "a report", () -> survey.work().toString().contains("lack of disk space"));

@@ -122,7 +122,7 @@ class RowEvictorTest {
 
       ShardLog shard = node.shard(0);
       for (PendingFlatten due : node.catalog().state().pendingFlattens()) {
-        new FlattenTask(due, 1).work(shard, bytes -> {});
+        new FlattenTask(due, node.catalog().state()).work(shard, bytes -> {});
         AtomicLong minutes = new AtomicLong(); // one pass for each reading of the clock
         try (RowEvictor _ =
             new RowEvictor(node, 1, () -> 60_000 * minutes.incrementAndGet(), () -> false)) {
@@ -148,7 +148,8 @@ class RowEvictorTest {
       node.catalog().append(delete.build()).join();
 
       ShardLog shard = node.shard(0);
-      new FlattenTask(node.catalog().state().pendingFlattens().getFirst(), 1).work(shard, _ -> {});
+      new FlattenTask(node.catalog().state().pendingFlattens().getFirst(), node.catalog().state())
+          .work(shard, _ -> {});
       assertThat(rows(shard, second)).isEqualTo(2);
       try (RowScan own = shard.state().rows().scanOwn(table(second), 0)) {
         assertThat(own.next()).isOne();

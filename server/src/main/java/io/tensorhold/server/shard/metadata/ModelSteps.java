@@ -325,6 +325,12 @@ public final class ModelSteps {
         : new RankProgress(rank.session, rank.progress.whole(), rank.clock());
   }
 
+  /** The step after which a rank has begun, or if they step together, all have; 0 if none has. */
+  public long base(int number, boolean together) {
+    return (together ? ranks : ranks.subMap(number, true, number, true))
+        .values().stream().mapToLong(rank -> rank.base).max().orElse(0);
+  }
+
   public long closedStep() {
     return closed.whole();
   }
