@@ -120,6 +120,8 @@ def test_habits_of_numpy_and_torch_optim_are_taken_or_named(client, name):
     ones = np.ones((2, 1), np.float32)
     with pytest.warns(UserWarning, match="masked rows of t"):
         client.push_rows(model.table("t"), [1, 2], np.ma.array(ones, mask=[0, 1]))
+    with pytest.warns(UserWarning, match="masked rows of t"), client.session() as session:
+        session.push_rows(model.table("t"), [1, 2], np.ma.array(ones, mask=[0, 1]))
     with pytest.warns(UserWarning, match="masked keys of t"):
         client.push_rows(model.table("t"), np.ma.array([1, 2], mask=[0, 1]), ones)
     with pytest.warns(UserWarning, match="filled as a flat array"):

@@ -40,3 +40,9 @@ def test_a_pattern_of_slots_alone_counts(client, name):
     dcp.save(trained(torch.optim.Adam), storage_writer=writer)
     rounded = [key for key, one in client.model(name).items() if one.codec.label == "bf16"]
     assert rounded == ["run.optim.state.0.weight.exp_avg"]
+
+
+def test_a_single_number_with_a_dimension_stays_exact(client, name):
+    saved = {"w": torch.ones(4), "count": torch.tensor([1001.0])}
+    dcp.save(saved, storage_writer=StoreWriter(client, name, codec="bf16"))
+    assert client.pull(name)["count"].tolist() == [1001]

@@ -29,7 +29,7 @@ def _copied(given: Any) -> Any:
     """A copy of keys or rows. Lists stay lists: NumPy would convert mixed keys to one type."""
     if isinstance(given, (list, tuple, collections.deque)):
         return [_copied(one) for one in given]
-    return given if isinstance(given, (int, str, np.generic)) else np.asarray(given).copy()
+    return given if isinstance(given, (int, str, np.generic)) else np.asanyarray(given).copy()
 
 
 class Session(Closing):

@@ -103,7 +103,7 @@ def _no_weights(tensors: Mapping[str, Tensor], names: Sequence[str]) -> set[str]
     return {
         name
         for name, one in tensors.items()
-        if name.startswith(states) or "exp_avg_sq" in name or not one.shape
+        if name.startswith(states) or "exp_avg_sq" in name or set(one.shape) <= {1}
     }
 
 

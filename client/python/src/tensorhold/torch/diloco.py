@@ -325,6 +325,7 @@ class DiLoCo:
         return self._optimizer.param_groups
 
     @property
+    @not_compiled
     def _step_supports_amp_scaling(self) -> bool:
         """Whether a GradScaler calls `step` after an overflow, too."""
         asking = stepping_scaler(self._worker)
