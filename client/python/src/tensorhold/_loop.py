@@ -6,6 +6,7 @@ import asyncio
 import atexit
 import concurrent.futures
 import contextlib
+import contextvars
 import gc
 import multiprocessing
 import operator
@@ -20,6 +21,7 @@ from multiprocessing import util
 from types import FrameType
 from typing import Any, ClassVar, Protocol, TypeVar
 
+from tensorhold import _turns
 from tensorhold._threads import IoThread, WorkThread, in_io_thread, require_free_to_wait
 
 T = TypeVar("T")
@@ -68,8 +70,12 @@ class Started(concurrent.futures.Future[T]):
 
     def _submit(self, wait: bool, interrupted: Interrupted | None = None) -> None:
         """Hands the coroutine to the loop. It has returned if this raises, wherever that was."""
+        lent: list[object] = []
         try:
-            self._thread.loop.call_soon_threadsafe(self._begin)
+            lent += _turns.held() if wait else ()
+            context = contextvars.copy_context()
+            context.run(_turns.LENT.set, lent)
+            context.run(self._thread.loop.call_soon_threadsafe, self._begin)
             if wait:
                 self._running.acquire()
         except BaseException:
@@ -82,6 +88,8 @@ class Started(concurrent.futures.Future[T]):
                 elif self._task is None:
                     self._work.close()
             raise
+        finally:
+            lent.clear()
 
     def _ends_within(self, seconds: float) -> bool:
         return self.done() or self._running.acquire(timeout=seconds)
@@ -516,9 +524,11 @@ async def in_thread(work: Callable[[], T]) -> T:
     `asyncio.to_thread` does nothing more while the process exits.
     """
     result: concurrent.futures.Future[T] = concurrent.futures.Future()
+    lent = _turns.LENT.get()
 
     def run() -> None:
         try:
+            _turns.LENT.set(lent)
             result.set_result(work())
         except BaseException as failure:
             result.set_exception(failure)

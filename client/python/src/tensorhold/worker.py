@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import TracebackType
 from typing import Any, TypeVar, overload
@@ -16,6 +15,7 @@ from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, closing_after, is_crash
 from tensorhold._steps import StepCore, StepRecord
 from tensorhold._threads import closes
+from tensorhold._turns import new_turn, to_take
 from tensorhold._waits import logger
 from tensorhold.errors import error
 from tensorhold.gradients import GradientCodec, StepPlan
@@ -71,7 +71,7 @@ class Worker(Closing):
     def __init__(self, loop: LoopThread, core: WorkerCore) -> None:
         self._loop = loop
         self.core = core
-        self._stepping = threading.RLock()
+        self._stepping = new_turn()
         loop.close_at_exit(core)
 
     def __copy__(self) -> Worker:
@@ -221,12 +221,9 @@ class Worker(Closing):
             self._run(self.core._make(gradients, targets, rows, hyper))
 
     def _turn(self) -> contextlib.AbstractContextManager[object]:
-        """Keeps other threads out until a step has ended or is withdrawn.
-
-        It is the lock itself: Ctrl-C within a wrapper would leave it held.
-        """
+        """Keeps other threads out until a step has ended or is withdrawn."""
         self._loop.require_process()  # a fork may have copied the lock while it was held
-        return self._stepping
+        return to_take(self._stepping)
 
     def _require_finished(self) -> None:
         if self.unfinished is not None:

@@ -21,7 +21,7 @@ from tensorhold import aio
 from tensorhold._catalog import Catalog
 from tensorhold._loop import Started, in_thread
 from tensorhold._push_check import check_range
-from tensorhold._threads import IN_STATE_DICT
+from tensorhold._threads import IN_STATE_DICT, in_io_thread
 from tensorhold._trainers import warn_of_unsent
 from tensorhold._waits import logger, training_status
 from tensorhold.errors import (
@@ -130,7 +130,7 @@ class Buffers:
         kept = {
             key
             for key, one in known.items()
-            if has_elements(one) and by_hand.get(key) == one.data_ptr()
+            if key in by_hand and has_elements(one) and by_hand[key] == one.data_ptr()
         }
         taken = {key: one for key, one in known.items() if key in worker.model and key not in kept}
         written = take_written(worker.model, module, taken)
@@ -246,7 +246,8 @@ class Buffers:
         if self._edits.kept is not None:
             self._edits.kept.stepped()
         idle = self._sending is None or self._sending.done()
-        if self._may_count and idle and time.monotonic() >= self._next:
+        # In the loop, which hooks of the module may wait for, `end_round` sends it next.
+        if self._may_count and idle and not in_io_thread() and time.monotonic() >= self._next:
             began, failure = time.monotonic(), self._sending and self._sending.failure()
             self._sending = self._loop.start(self._push_in_turn(self._changed(), began))
             if isinstance(failure, InvalidError):  # it would recur; others end by themselves
