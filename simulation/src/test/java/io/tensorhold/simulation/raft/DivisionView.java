@@ -1,7 +1,6 @@
 package io.tensorhold.simulation.raft;
 
 import java.io.File;
-import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.List;
@@ -23,6 +22,8 @@ import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.server.raftlog.RaftLog;
 import org.apache.ratis.server.storage.RaftStorage;
 import org.apache.ratis.server.storage.RaftStorageDirectory;
+import org.apache.ratis.server.storage.RaftStorageMetadata;
+import org.apache.ratis.server.storage.RaftStorageMetadataFile;
 import org.apache.ratis.statemachine.StateMachine;
 import org.apache.ratis.util.LifeCycle;
 import org.jspecify.annotations.Nullable;
@@ -43,13 +44,22 @@ final class DivisionView {
     return division;
   }
 
-  RaftStorage storage(Path folder) {
-    return Partial.of(RaftStorage.class, new Storage(folder.toFile()));
+  RaftStorage getRaftStorage() {
+    return Partial.of(RaftStorage.class, new Storage(member));
   }
 
-  private record Storage(File root) {
+  private record Storage(RaftMember member) {
     RaftStorageDirectory getStorageDir() {
-      return Partial.of(RaftStorageDirectory.class, new Directory(root));
+      return Partial.of(RaftStorageDirectory.class, new Directory(member.folder().toFile()));
+    }
+
+    RaftStorageMetadataFile getMetadataFile() {
+      return Partial.of(RaftStorageMetadataFile.class, this);
+    }
+
+    /** A simulated member never fails to write its vote. */
+    RaftStorageMetadata getMetadata() {
+      return RaftStorageMetadata.valueOf(member.term(), member.votedFor());
     }
   }
 
@@ -163,7 +173,17 @@ final class DivisionView {
 
     /** Without what a member knows of its leader's last message. */
     RoleInfoProto getRoleInfoProto() {
-      return RoleInfoProto.getDefaultInstance();
+      RoleInfoProto.Builder role = RoleInfoProto.newBuilder();
+      Leading leading = member.leading();
+      for (RaftPeer peer : member.conf().peers()) {
+        if (leading != null && !peer.getId().equals(member.self())) {
+          role.getLeaderInfoBuilder()
+              .addFollowerInfoBuilder()
+              .setId(peer.getRaftPeerProto())
+              .setLastRpcElapsedTimeMs(leading.silenceNanos(peer.getId()) / 1_000_000);
+        }
+      }
+      return role.build();
     }
 
     long[] getFollowerMatchIndices() {
@@ -188,6 +208,10 @@ final class DivisionView {
   private final class Log {
     long getStartIndex() {
       return member.files().first();
+    }
+
+    long getFlushIndex() {
+      return member.log().flushed();
     }
 
     long getLastCommittedIndex() {

@@ -1,5 +1,6 @@
 package io.tensorhold.simulation.raft;
 
+import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.protocol.RaftPeerId;
 import org.apache.ratis.server.protocol.TermIndex;
 
@@ -23,11 +24,12 @@ final class Installation {
     return fetching >= 0 || reloading;
   }
 
-  void notified(RaftPeerId from, long leaderTerm, TermIndex first) {
+  void notified(RaftPeerId from, long leaderTerm, TermIndex first, LogEntryProto members) {
     if (leaderTerm < member.term() || reloading) {
       return;
     }
     member.heard();
+    member.log().adopt(members);
     if (fetching < 0) {
       long here = member.updater().snapshotIndex();
       if (here + 1 < first.getIndex()) {

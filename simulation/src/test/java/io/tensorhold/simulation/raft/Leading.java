@@ -70,6 +70,11 @@ final class Leading {
         id.toString(), name -> new Follower(id, member.files().last() + 1, member.now()));
   }
 
+  /** Time since a follower's last answer. */
+  long silenceNanos(RaftPeerId id) {
+    return member.now() - follower(id).answeredAt;
+  }
+
   /** Caches an entry with the state machine's data, to send it. */
   void remember(LogEntryProto entry) {
     recent.put(entry.getIndex(), SegmentFiles.hasData(entry) ? copied(entry) : entry);
@@ -146,7 +151,8 @@ final class Leading {
       TermIndex first = TermIndex.valueOf(log.term(log.first()), log.first());
       RaftPeerId me = member.self();
       long term = member.term();
-      member.tell(to.id, there -> there.installation().notified(me, term, first));
+      LogEntryProto members = member.conf().entry(term, member.log().confIndex());
+      member.tell(to.id, there -> there.installation().notified(me, term, first, members));
     }
     List<LogEntryProto> entries = new ArrayList<>();
     for (long index = Math.max(to.next, log.first());

@@ -151,6 +151,26 @@ final class MemberLog {
     Files.write(folder.resolve(CONFIGURATION), configuration.toByteArray());
   }
 
+  /**
+   * Takes the configuration that a leader names with a snapshot, as Ratis does. The snapshot may
+   * replace its entry, and a start deletes a log that has neither members nor entries.
+   */
+  void adopt(LogEntryProto configuration) {
+    if (configuration.getIndex() >= confIndex) {
+      conf = Conf.of(configuration.getConfigurationEntry());
+      confIndex = configuration.getIndex();
+      try {
+        keep(configuration);
+      } catch (IOException e) {
+        throw new UncheckedIOException(e);
+      }
+    }
+  }
+
+  long flushed() {
+    return flushed;
+  }
+
   /** Advances the commit index, as far as entries are on disk here. */
   void commit(long index) {
     known = Math.max(known, index);

@@ -1,5 +1,6 @@
 package io.tensorhold.simulation.raft;
 
+import io.tensorhold.simulation.Simulation;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
@@ -32,8 +33,11 @@ final class Partial {
             case "equals" -> proxy == arguments[0];
             case "hashCode" -> has.hashCode();
             case "toString" -> has.toString();
-            default ->
-                throw new UnsupportedOperationException("the simulated Raft has no " + method);
+            default -> { // a finding too, since servers log what fails and go on
+              String lack = "the simulated Raft has no " + method;
+              Simulation.current().find(lack);
+              throw new UnsupportedOperationException(lack);
+            }
           };
         };
     return type.cast(

@@ -77,9 +77,13 @@ final class RaftMember {
     return folder.resolve("current");
   }
 
+  Path folder() {
+    return folder;
+  }
+
   /** Opens the state machine and joins the group; may block. */
   void start() throws IOException {
-    machine.initialize(server.asRaftServer(), group.getGroupId(), view.storage(folder));
+    machine.initialize(server.asRaftServer(), group.getGroupId(), view.getRaftStorage());
     updater.start();
     log.open(updater.applied());
     readVote();

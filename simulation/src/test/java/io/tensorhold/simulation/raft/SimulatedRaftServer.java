@@ -188,6 +188,17 @@ final class SimulatedRaftServer {
     return new Reconfiguration(require(request.getRaftGroupId())).transfer(request);
   }
 
+  /** Only to nobody: the leader steps down. */
+  CompletableFuture<RaftClientReply> transferLeadershipAsync(TransferLeadershipRequest request)
+      throws IOException {
+    RaftMember member = require(request.getRaftGroupId());
+    if (member.leading() != null) {
+      member.stepDown();
+    }
+    return CompletableFuture.completedFuture(
+        RaftClientReply.newBuilder().setRequest(request).setSuccess().build());
+  }
+
   RaftClientReply setConfiguration(SetConfigurationRequest request) throws IOException {
     return new Reconfiguration(require(request.getRaftGroupId())).change(request);
   }
