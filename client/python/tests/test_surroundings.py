@@ -123,6 +123,25 @@ def test_accumulated_batches_are_one_inner_step(client, name, accelerator):
             accumulate(accelerator, net, accelerator.prepare(DiLoCo(net, inner, worker, 2)))
 
 
+@pytest.mark.parametrize("prepared", ["inner", "outer", "unused", "by hand"])
+def test_gradients_that_accelerate_leaves_scaled_are_warned_of(client, name, accelerator, prepared):
+    accelerator.scaler = scaler = torch.amp.GradScaler("cpu")  # what fp16 makes on a GPU
+    net = counter(client, name, consistency="bsp", workers=1)
+    inner = torch.optim.SGD(net.parameters(), 1)
+    wrapper = None if prepared in ("outer", "by hand") else accelerator.prepare(inner)
+    with client.join(name, 0, 1) as worker, warnings.catch_warnings(record=True) as told:
+        warnings.simplefilter("always")
+        outer = accelerator.prepare(
+            DiLoCo(net, wrapper if prepared == "inner" else inner, worker, 1)
+        )
+        accelerator.backward(-4 * net.weight.sum())
+        scaler.step(outer) if prepared == "by hand" else outer.step()
+    warned = any("nothing unscales" in str(one.message) for one in told)
+    assert (warned, net.weight.item()) == (
+        (True, 65536) if prepared in ("outer", "unused") else (False, 1)
+    )
+
+
 def test_moving_in_tells_what_steps_would_do_otherwise(client, name):
     net = nn.Linear(2, 2)
     local = torch.optim.SGD([{"params": net.parameters(), "l1": 0.1}])

@@ -199,8 +199,8 @@ class Client(Closing):
         """Creates a model.
 
         Args:
-            parameters: by name a Tensor, a TableSpec, a shape (f32), or an array, whose values are
-                pushed before anyone sees the model. All other tensors are zeros.
+            parameters: by name a Tensor, a TableSpec, a shape (f32; also a list of integers), or an
+                array, whose values are pushed before anyone sees the model. All others are zeros.
             optimizer: what makes a step of a gradient; a kind or an Optimizer.
             consistency: asp, bsp, ssp or quorum; docs/training.md compares them.
             workers: ranks; 0: as many as join (not bsp).

@@ -14,8 +14,8 @@ import warnings
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache, partial
-from itertools import chain, compress, starmap
+from functools import cache
+from itertools import chain
 from typing import Any
 
 import torch
@@ -24,6 +24,7 @@ from tensorhold.errors import UnknownNameError, error
 from tensorhold.model import Model
 from tensorhold.torch._conversion import require_values
 from tensorhold.torch._creation import parameters_of, params_of
+from tensorhold.torch._instances import instances
 from tensorhold.torch._loading import held_by, state_of
 from tensorhold.torch._marks import is_copy
 from tensorhold.torch._parts import require_place
@@ -103,20 +104,6 @@ def contains(module: torch.nn.Module, part: torch.nn.Module) -> bool:
     return any(one is part for one in torch.nn.Module.modules(module))
 
 
-def _all_modules() -> list[Any]:
-    """The modules that the garbage collector knows.
-
-    Its list has the tuples that other threads are building, and CPython raises a SystemError there
-    if such a tuple has a second reference. So that list is made, filtered and emptied by lazy
-    built-ins within one call, during which no other thread runs.
-    """
-    objects: list[Any] = []
-    is_module = partial(type.__subclasscheck__, torch.nn.Module)
-    fill = map(objects.extend, starmap(gc.get_objects, [()]))
-    modules = compress(objects, map(is_module, map(type, objects)))
-    return list(chain(fill, modules, starmap(objects.clear, [()])))[1:-1]
-
-
 def _live_modules(*first: Any) -> Iterator[tuple[torch.nn.Module, dict[int, str]]]:
     """All modules of this process, with the names of their parameters by id.
 
@@ -127,7 +114,7 @@ def _live_modules(*first: Any) -> Iterator[tuple[torch.nn.Module, dict[int, str]
 
     def candidates() -> Iterator[Any]:
         yield from first
-        yield from _all_modules()
+        yield from instances(torch.nn.Module)
 
     seen: set[int] = set()
     for module in candidates():

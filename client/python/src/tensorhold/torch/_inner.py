@@ -11,6 +11,7 @@ import torch
 from torch.amp.grad_scaler import OptState
 from torch.optim import Optimizer
 
+from tensorhold.torch._instances import instances
 from tensorhold.torch._scaling import (
     drop_rows_on_overflow,
     has_waiting_ranks,
@@ -18,6 +19,11 @@ from tensorhold.torch._scaling import (
     unscale,
 )
 from tensorhold.worker import Worker
+
+_PREPARE = (
+    "give it the prepared inner optimizer, as in "
+    "DiLoCo(net, accelerator.prepare(inner), worker, 50)"
+)
 
 
 def unwrapped(optimizer: Optimizer) -> Optimizer:
@@ -48,10 +54,37 @@ def warn_of_accumulation() -> None:
     state = getattr(sys.modules.get("accelerate.state"), "GradientState", None)
     if not getattr(state, "_shared_state", {}).get("sync_gradients", True):
         warnings.warn(
-            "Accelerate accumulates this batch, but the DiLoCo makes a step of it: give it the "
-            "prepared inner optimizer, as in DiLoCo(net, accelerator.prepare(inner), worker, 50)",
+            f"Accelerate accumulates this batch, but the DiLoCo makes a step of it: {_PREPARE}",
             stacklevel=3,
         )
+
+
+def warn_of_scaled_gradients(outer: object, optimizer: Optimizer) -> None:
+    """Warns of an inner step that Accelerate's scaler, which has scaled a loss, knows nothing of.
+
+    Accelerate prepares no DiLoCo, since that is no Optimizer, and returns it without a word.
+    """
+    state = getattr(sys.modules.get("accelerate.state"), "AcceleratorState", None)
+    kind = getattr(sys.modules.get("accelerate.accelerator"), "Accelerator", None)
+    if kind is None or not getattr(state, "_shared_state", None):
+        return
+    layers = [optimizer]
+    while (inner := unwrapped(layers[-1])) not in layers:
+        layers.append(inner)
+    if any(getattr(one, "scaler", None) is not None for one in layers):
+        return
+    for scaler in (getattr(one, "scaler", None) for one in instances(kind)):
+        if (
+            isinstance(scaler, torch.amp.GradScaler)
+            and scaler.is_enabled()
+            and scaler._scale is not None
+            and scaler._per_optimizer_states.keys().isdisjoint(map(id, [outer, *layers]))
+        ):
+            warnings.warn(
+                f"Accelerate multiplies the loss by {scaler.get_scale():g}, and nothing unscales "
+                f"the gradients of this DiLoCo: {_PREPARE}. A Trainer can't do so: use bf16 there",
+                stacklevel=3,
+            )
 
 
 def share_overflow(optimizer: Optimizer, worker: Worker) -> None:

@@ -364,6 +364,8 @@ class DiLoCo:
             return None
         self._worker.core._fate = Fate.here()
         _inner.warn_of_accumulation()
+        if not self.inner_steps:
+            _inner.warn_of_scaled_gradients(self, self._optimizer)
         check_unasked(self._worker, "give it the DiLoCo itself, and wrap the inner optimizer")
         if self._worker.core.closed:
             self._warn_of_unsent("its worker is closed; make a new DiLoCo with the next one")
