@@ -32,6 +32,24 @@ def test_gradients_are_fresh_under_the_plan_of_a_former_worker(client, name, opt
     assert client.pull(name)["w"][0] == -3
 
 
+@pytest.mark.parametrize("options", [{}, {"consistency": "bsp", "workers": 1}])
+@pytest.mark.parametrize("first", [0, 1])
+def test_only_one_of_two_steps_with_a_number_sends(client, name, options, first):
+    client.create_model(name, {"a": (4,), "b": (4,)}, optimizer=SGD, **options)
+    with client.join(name, 0) as worker:
+        plan = worker.plan([[worker.model["a"]], [worker.model["b"]]])
+        steps = [worker.begin(plan), worker.begin(plan)]
+        counted, other = steps[first], steps[1 - first]
+        worker.send(counted, 0, {"a": ONES})
+        with pytest.raises(tensorhold.InvalidError, match="begun twice"):
+            worker.send(other, 1, {"b": 100 * ONES})
+        with pytest.raises(tensorhold.InvalidError, match="begun twice"):
+            worker.finish(other)
+        worker.complete(counted, {1: {"b": ONES}})
+        assert worker.last_step == 1
+    assert [one[0] for one in client.pull(name).values()] == [-1, -1]
+
+
 def test_plan_of_another_model_is_refused(client, name):
     client.create_model(name, {"w": (4,)}, optimizer=SGD)
     client.versions(name).seal("start")

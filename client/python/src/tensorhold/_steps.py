@@ -138,6 +138,8 @@ class StepCore:
         self.number = number
         self.answered = False
         """Whether all shards have made it, and its targets have the updated values."""
+        self._claim: Callable[[StepCore], None] = lambda _: None
+        """Called before anything of it leaves: refuses it if another step has its number."""
         self._session, self._plan, self._encoder = session, plan, encoder
         self._model = model = plan.model
         self._began = time.monotonic()
@@ -339,6 +341,7 @@ class StepCore:
         bucket %= len(self._plan.buckets)  # it may count from the end
         async with self._encoding:
             if bucket in self._unsent:
+                self._claim(self)
                 first = {**flat, **self._unsent[bucket]}
                 fill = partial(self._fill, bucket, first)
                 quick = _quick(self._encoder.codec)
@@ -386,6 +389,7 @@ class StepCore:
         return [BlockPush(one, header, self._updated, payload) for one in numbered]
 
     def _start(self, pushes: Sequence[Push]) -> asyncio.Task[list[data_pb2.PushResponse]]:
+        self._claim(self)
         for push in pushes:
             message = push.shard, push.header.part
             if message not in self._positions:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import operator
 import warnings
+import weakref
 from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from copy import copy, deepcopy
 from functools import partial
@@ -328,8 +329,25 @@ class WorkerCore:
         )
         if is_two_phase(self.model):  # the second phase names pushes of the first
             self.session.numbers.keep()
+        step._claim = partial(WorkerCore._claim, weakref.proxy(self))
         self._begun, self._postponed = step, None
         return step
+
+    def _claim(self, step: StepCore) -> None:
+        """Of steps that were begun with one number, only one sends: shards can't tell them apart.
+
+        A replaced one goes on if its successor was given nothing.
+        """
+        begun = self._begun
+        if begun is step or step.number <= self.last_step:
+            return
+        if begun is not None and begun._used:
+            raise error(
+                "REQUEST_INVALID",
+                f"step {step.number} was begun twice, and the other one has gradients: finish "
+                f"that, or begin anew",
+            )
+        self._begun = step
 
     def _own(self, plan: StepPlan) -> StepPlan:
         """A plan with this worker's handle of the model, which records what it has pulled."""
@@ -452,6 +470,7 @@ class WorkerCore:
     async def finish(self, step: StepCore) -> None:
         """Waits until every shard has made a step; `retry` sends one again that got no answer."""
         step._require_intact()
+        self._claim(step)
         try:
             self._add_kept_rows(step)
             await step.run()
