@@ -179,13 +179,13 @@ def test_no_memory_is_kept_for_gradients_of_a_step_that_was_given_up(short_serve
         _idle = client.join("given-up", 0)
         one = client.join("given-up", 1)
         plan = one.plan([list(model.values())])
-        step, later, before = one.begin(plan), one.begin(plan), received(short_server)
-        later._header.step = later._header.open_step = 2  # as after STEP_CLOSED
+        step, before = one.begin(plan), received(short_server)
         one.send(step, 0, gradients)
         until(lambda: received(short_server) >= before + (12 << 20))
         until(lambda: steps_with_dropped(client, model) == {1})
         one._loop.run(step.stop())
-        one.send(later, 0, gradients)
+        one.core.last_step = 1  # as after STEP_CLOSED, which withdraws nothing
+        one.send(one.core.begin(plan, None), 0, gradients)
         until(lambda: steps_with_dropped(client, model) == {2})
         client.delete_model("given-up")
 
