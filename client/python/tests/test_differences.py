@@ -319,9 +319,10 @@ def test_a_schedule_that_accelerate_has_prepared_is_resumed():
     assert new.optimizer.param_groups[0]["lr"] == 0.25
 
 
-def test_a_tensor_that_is_taken_for_a_shape_is_told(client, name):
+@pytest.mark.parametrize("counts", [torch.tensor([2, 3]), bytes([2, 3])])
+def test_values_that_are_taken_for_a_shape_are_told(client, name, counts):
     with pytest.warns(UserWarning, match="taken for the shape"):
-        client.create_model(name, {"counts": torch.tensor([2, 3])})
+        client.create_model(name, {"counts": counts})
 
 
 def test_closing_the_client_waits_for_the_last_backward_pass(client, server, name):

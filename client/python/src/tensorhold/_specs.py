@@ -340,7 +340,7 @@ def _parameter_spec(
             f"parameter {name}: value={kind} allowed=a NumPy array, a shape such "
             "as (2, 3), a Tensor or a TableSpec of tensorhold",
         ) from None
-    if hasattr(value, "__array__") and not isinstance(value, np.ndarray):
+    if not isinstance(value, (Tensor, TableSpec, np.ndarray, tuple, list)):
         warnings.warn(
             f"parameter {name}: a {type(value).__name__} is taken for the shape of zeros: give "
             f"values as a NumPy array, and a shape as a tuple",
