@@ -16,6 +16,7 @@ from test_training import RULES, difference, network
 from torch import nn
 from torch.distributed import checkpoint as dcp
 from torch.distributed.checkpoint.state_dict import get_state_dict, set_optimizer_state_dict
+from torch.utils._pytree import tree_map_only, tree_map_only_
 
 import tensorhold
 from tensorhold import Optimizer
@@ -280,3 +281,38 @@ def test_the_step_count_of_a_new_state_makes_no_gradient_stale(client, name, opt
         steps(net, remote, 2)
     steps(expected, adam, 2)
     assert difference(net, expected) < 1e-6
+
+
+def _load_after_reset(optimizer: Any) -> None:
+    saved = copy.deepcopy(optimizer.state_dict())
+    vars(optimizer).update(state=defaultdict(dict))
+    optimizer.load_state_dict(saved)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda one: setattr(one, "state", tree_map_only(torch.Tensor, torch.zeros_like, one.state)),
+        lambda one: tree_map_only_(torch.Tensor, torch.Tensor.zero_, one.state),
+        lambda one: vars(one).update(state=defaultdict(dict)),
+        _load_after_reset,
+    ],
+    ids=["mapped", "mapped in place", "past the property", "and loaded"],
+)
+def test_state_is_changed_by_generic_means(client, name, change):
+    rule, hyper = RULES["adamw"]
+    net, expected = network(), network()
+    create_from_module(client, name, net, optimizer=Optimizer("adamw", hyper), **BSP)
+    with client.join(name, 0, 1) as worker:
+        pairs = (
+            (net, RemoteOptimizer(net, worker)),
+            (expected, rule(expected.parameters(), **hyper)),
+        )
+        for module, optimizer in pairs:
+            for batch in range(6):
+                optimizer.zero_grad()
+                loss(module, batch).backward()
+                optimizer.step()
+                if batch == 2:
+                    change(optimizer)
+    torch.testing.assert_close(net.state_dict(), expected.state_dict())

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 import torch
+from torch.utils import _pytree
 
 from tensorhold import aio
 from tensorhold._optimizer_state import Slots, State, pull_states, push_states
@@ -282,6 +283,15 @@ class StoredState(defaultdict[torch.Tensor, Any]):
 
     def items(self) -> Any:
         return dict.items(self._look())
+
+
+_PLAIN = _pytree.SUPPORTED_NODES[defaultdict]
+_pytree.register_pytree_node(  # `tree_map` would take a subclass for a leaf, and change nothing
+    StoredState,
+    _PLAIN.flatten_fn,
+    _PLAIN.unflatten_fn,
+    flatten_with_keys_fn=_PLAIN.flatten_with_keys_fn,
+)
 
 
 class Origin:

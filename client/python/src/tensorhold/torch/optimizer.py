@@ -303,6 +303,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
     def _follow_groups(self) -> None:
         """Trains what is in `param_groups`, whose lists the program may have changed."""
+        self._follow_state()
         listed = dict.fromkeys(one for group in self.param_groups for one in group["params"])
         if len(listed) < sum(len(group["params"]) for group in self.param_groups):
             warnings.warn(
@@ -367,12 +368,20 @@ class RemoteOptimizer(torch.optim.Optimizer):
 
         The next step begins with what the program has changed there.
         """
+        self._follow_state()
         return self._stored_state
 
     @state.setter
     def state(self, _: Any) -> None:
         if self._made and _ is not self._stored_state:  # the base class sets it when it begins
-            self._stored_state.replace(_)
+            vars(self)["state"] = _
+            self._follow_state()
+
+    def _follow_state(self) -> None:
+        """Takes over a state that was assigned, be it through `__dict__`, past the property."""
+        if (given := vars(self).get("state", self._stored_state)) is not self._stored_state:
+            vars(self)["state"] = self._stored_state
+            self._stored_state.replace(given)
 
     @property
     @not_compiled
