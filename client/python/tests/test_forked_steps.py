@@ -6,6 +6,8 @@ import numpy as np
 import pytest
 from conftest import until
 
+from tensorhold import Tensor
+
 pytestmark = pytest.mark.long
 
 ONES = {f"w{i}": np.ones(1, np.float32) for i in range(16)}
@@ -31,3 +33,20 @@ def test_whoever_forks_a_part_of_a_step_is_told(server, client, name, tmp_path, 
     versions.seal("whole")
     versions.fork("whole", f"{name}-whole")  # a warning would be an error
     assert "step" not in server.run(("fork", f"{name}@whole", f"{name}-exact")).stderr
+
+
+def test_so_is_whoever_forks_blocks_of_bsp_messages_that_have_not_ended(server, client, name):
+    shapes = dict.fromkeys("abc", Tensor((1 << 15,), block_elements=256))
+    model = client.create_model(name, shapes, optimizer="sgd", consistency="bsp", workers=2)
+    workers = [client.join(name, rank) for rank in range(2)]
+    for worker, (beside, last) in zip(workers, ("bc", "cb"), strict=True):
+        step = worker.begin(worker.plan([[model["a"], model[beside]], [model[last]]]))
+        worker.send(step, 0, dict.fromkeys(("a", beside), np.ones(1 << 15, np.float32)))
+    until(lambda: client.pull(name)["a"].all())
+    for worker in workers:
+        worker.close()
+    client.versions(name).seal("part")
+    with pytest.warns(UserWarning, match="parts of a step on some shards"):
+        client.versions(name).fork("part", f"{name}-part")
+    done = server.run(("fork", f"{name}@part", f"{name}-java"))
+    assert (done.returncode, "parts of a step" in done.stderr) == (0, True), done.stderr

@@ -37,13 +37,13 @@ def clocks(steps: bytes) -> dict[int, Clock]:
         whole, latest, _, parts = COUNTER.unpack_from(steps, at)
         return whole, latest, at + COUNTER.size + parts * PART.size
 
-    *_, at = counter(0)
+    _, together, at = counter(0)  # BSP: blocks count before their messages have ended
     ranks = int.from_bytes(steps[at : at + 4], "big")
     at += 4
     for _ in range(ranks):
         rank, _, _, base = RANK.unpack_from(steps, at)
         whole, latest, at = counter(at + RANK.size)
-        found[rank] = Clock(max(whole, base), max(latest, base))
+        found[rank] = Clock(max(whole, base), max(latest, together, base))
     return found
 
 

@@ -114,14 +114,15 @@ final class SealedRanks {
     if (!steps.hasRemaining()) {
       return clocks;
     }
-    readCounter(steps);
+    long together = readCounter(steps).begun; // BSP: blocks count before their messages have ended
     for (int left = steps.getInt(); left > 0; left--) {
       int rank = steps.getInt();
       steps.getLong(); // the session that held it
       steps.getLong(); // steps of earlier sessions
       long base = steps.getLong();
       Clock own = readCounter(steps);
-      clocks.put(rank, new Clock(Math.max(base, own.whole), Math.max(base, own.begun)));
+      long begun = Math.max(own.begun, together);
+      clocks.put(rank, new Clock(Math.max(base, own.whole), Math.max(base, begun)));
     }
     return clocks;
   }
