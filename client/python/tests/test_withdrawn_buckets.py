@@ -10,7 +10,7 @@ import pytest
 import torch
 from conftest import until
 
-from tensorhold import InvalidError, Optimizer, UnavailableError
+from tensorhold import GradientCodec, InvalidError, Optimizer, Tensor, UnavailableError
 from tensorhold._steps import StepCore
 from tensorhold._waits import training_status
 from tensorhold.errors import error
@@ -127,3 +127,35 @@ def test_an_overflow_is_sent_again_only_if_it_met_a_former_batch(client, name, s
         with pytest.raises(InvalidError, match="NONFINITE"):
             worker.complete(step, {1: {"v": fresh * ONE}})
     assert [*Counter((one.shard, one.header.part) for one in step._pushes).values()] == sent
+
+
+def test_applied_blocks_of_an_unanswered_message_count(client, name, caplog):
+    """Rank 0 sends both tensors in each message, and rank 1 only one of them in time."""
+    shapes = dict.fromkeys("ab", Tensor((1 << 14,), block_elements=256))
+    model = client.create_model(name, shapes, optimizer=SGD, consistency="bsp", workers=2)
+    draw = np.random.default_rng(0).standard_normal
+    former, later = ({key: draw(1 << 14, "f4") for key in "ab"} for _ in range(2))
+    zeros = {key: np.zeros(1 << 14, "f4") for key in "ab"}
+    with (
+        client.join(name, 0) as first,
+        client.join(name, 1) as second,
+        ThreadPoolExecutor() as pool,
+    ):
+        first.encode_gradients(GradientCodec("bf16", error_feedback=True))
+        late = second.begin(second.plan([[model["a"]], [model["b"]]]))
+        second.send(late, 0, {"a": zeros["a"]})
+        first.send(first.begin(first.plan([[model["a"], model["b"]]])), 0, former)
+        until(lambda: client.pull(name)["a"].all())
+
+        step = first.begin(first.plan([[model["a"], model["b"]]]))
+        assert "parts of it may be applied" in caplog.text
+        other = pool.submit(second.complete, late, {1: {"b": zeros["b"]}})
+        first.finish(step, later)
+        other.result()
+        first.encode_gradients(GradientCodec("f32", error_feedback=True))  # sends the residuals
+        other = pool.submit(second.step, zeros)
+        first.step(zeros)
+        other.result()
+    weights = client.pull(name)
+    np.testing.assert_allclose(-2 * weights["a"], former["a"], atol=1e-6)
+    np.testing.assert_allclose(-2 * weights["b"], later["b"], atol=1e-6)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import NamedTuple
 
 from tensorhold._cluster import Cluster
 from tensorhold._loop import together, within
@@ -16,16 +17,25 @@ LEAVE_SECONDS = 2.0
 """Least timeout for telling the catalog that a worker leaves."""
 
 
+class Claimed(NamedTuple):
+    """What the shards have of a rank."""
+
+    last_step: int
+    """The last one that they have in common."""
+    terms: dict[int, int]
+    open_steps: list[training_pb2.OpenStep]
+
+
 async def claim(
-    cluster: Cluster, model: Model, joined: training_pb2.JoinModelResponse
-) -> tuple[int, dict[int, int]]:
-    """Claims the rank on every shard; returns their last common step and their terms."""
+    cluster: Cluster, model: Model, joined: training_pb2.JoinModelResponse, withdraws: bool = False
+) -> Claimed:
+    """Claims the rank on every shard; one that `withdraws` a step learns what they have of it."""
     request = training_pb2.ClaimRankRequest(
         model_id=model.id, session=joined.session, catalog_index=joined.catalog_index
     )
 
     async def on_shard(shard: int) -> training_pb2.ClaimRankResponse:
-        own = training_pb2.ClaimRankRequest(shard=shard)
+        own = training_pb2.ClaimRankRequest(shard=shard, with_open_step=withdraws)
         own.MergeFrom(request)
         answer = training_pb2.ClaimRankResponse
         return await cluster.shard_leader(shard, "Training/ClaimRank", own, answer, CALL_SECONDS)
@@ -33,7 +43,8 @@ async def claim(
     shards = model.shards()
     claims = await together(*map(on_shard, shards))
     last = min((claim.last_step for claim in claims), default=0)
-    return last, dict(zip(shards, (claim.term for claim in claims), strict=True))
+    terms = dict(zip(shards, (claim.term for claim in claims), strict=True))
+    return Claimed(last, terms, [one.open_step for one in claims if one.HasField("open_step")])
 
 
 def log_missed(

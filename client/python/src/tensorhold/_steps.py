@@ -180,6 +180,8 @@ class StepCore:
         """Number of messages for each shard; those of rows follow those of blocks."""
         self._announced: dict[int, int] | None = None
         """The same, as its first messages have told the shards."""
+        self._open: list[training_pb2.OpenStep] = []
+        """What shards had applied of it when it was withdrawn, also of unanswered messages."""
         self._told_partial = False
         self._to_repeat = False
         """Whether it was refused for a damaged block; the program mends that, and repeats it."""
@@ -626,6 +628,13 @@ class StepCore:
         for message in (one for bucket in self._buckets for one in bucket):
             if (message.shard, message.part) in applied:
                 yield from message.blocks
+            elif not self.skipped:
+                yield from filter(self._is_open, message.blocks)
+
+    def _is_open(self, part: BlockPart) -> bool:
+        byte, bit = divmod(part.block, 8)
+        bits = (one.blocks.get(part.parameter.id, b"") for one in self._open)
+        return any(byte < len(one) and one[byte] >> bit & 1 for one in bits)
 
     def keep(self) -> None:
         """Copies payloads out of the caller's arrays, which may change before `again`."""

@@ -144,7 +144,7 @@ class WorkerCore:
         worker = cls(cluster, model, joined, 0, room)
         worker._tenure.request = request
         try:
-            worker.last_step, terms = await _rank.claim(cluster, model, joined)
+            worker.last_step, terms, _ = await _rank.claim(cluster, model, joined)
         except BaseException:
             await worker.close(finished=False)  # frees the rank for the next attempt
             raise
@@ -168,7 +168,10 @@ class WorkerCore:
         joined = self.joined
         self.unfinished = None  # only the former session could send it again
         await former.aclose()
-        last, terms = await _rank.claim(self.cluster, self.model, joined)
+        begun = self._begun
+        last, terms, applied = await _rank.claim(self.cluster, self.model, joined, withdraws=True)
+        if begun is not None:
+            begun._open = [one for one in applied if one.step == begun.number]
         if last > self.last_step and self.model.checkpointed:  # made, and never acknowledged
             for shard, term in terms.items():
                 self.cluster.unsaved.acknowledged(self.model.id, shard, term)
@@ -286,14 +289,14 @@ class WorkerCore:
         begun = self._begun
         if begun is not None:
             await begun.stop()
-            self.encoder._count(begun._applied_blocks())
             if begun.taken:
                 await self._join_again()
+            self.encoder._count(begun._applied_blocks())
             if repeats and begun.number == self.last_step:
                 self.last_step -= 1
             if begun.number <= self.last_step:
                 self.encoder.made()
-            elif any(begun._applied_pushes()):
+            elif begun._open or any(begun._applied_pushes()):
                 begun._log_if_partial("given up")
             elif begun.taken:
                 self._withdrawn = begun.number

@@ -94,17 +94,9 @@ final class TrainingService extends TrainingGrpc.TrainingImplBase {
               .thenComposeAsync(
                   known -> {
                     CachedModel cached = cache.model(request.getModelId(), false);
-                    return server
-                        .writePath()
-                        .claim(cached.model(), request.getShard(), request.getSession());
+                    return server.writePath().claim(cached.model(), request);
                   },
-                  server.executor())
-              .thenApply(
-                  claimed ->
-                      ClaimRankResponse.newBuilder()
-                          .setLastStep(claimed.lastStep())
-                          .setTerm(claimed.term())
-                          .build());
+                  server.executor());
         });
   }
 

@@ -277,6 +277,11 @@ public final class Overlay {
     return read(() -> stepsOf(model).members(step));
   }
 
+  /** See {@link ModelSteps#openBlocks}. */
+  public @Nullable Map<Long, BitSet> openBlocks(long model, long step, int rank) {
+    return read(() -> stepsOf(model).openBlocks(step, rank));
+  }
+
   /**
    * Positions of the blocks of a push, or of the ranges of its rows, that a step which ranks make
    * together has already.

@@ -1,10 +1,12 @@
 package io.tensorhold.server.training;
 
+import com.google.protobuf.ByteString;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.Durability;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.OpenStep;
 import io.tensorhold.proto.v1.RankSteps;
 import io.tensorhold.proto.v1.ShardSteps;
 import io.tensorhold.proto.v1.WorkerSession;
@@ -33,8 +35,10 @@ import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushQueue;
 import io.tensorhold.server.training.sink.PushSink;
 import io.tensorhold.server.training.worker.Roster;
+import java.util.BitSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
@@ -227,6 +231,19 @@ final class PushPipeline {
               RankProgress step = queue.ranks(id).get(rank);
               return step == null ? 0 : step.clock();
             });
+  }
+
+  /** What is applied of a BSP step that has begun here with a rank. */
+  Optional<OpenStep> openStep(Model model, int rank) {
+    long id = ParameterIds.of(model).first();
+    long step = log.state().overlay().begunStep(id);
+    Map<Long, BitSet> blocks = log.state().overlay().openBlocks(id, step, rank);
+    if (blocks == null) {
+      return Optional.empty();
+    }
+    OpenStep.Builder open = OpenStep.newBuilder().setStep(step);
+    blocks.forEach((of, bits) -> open.putBlocks(of, ByteString.copyFrom(bits.toByteArray())));
+    return Optional.of(open.build());
   }
 
   /**

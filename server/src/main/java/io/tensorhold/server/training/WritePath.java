@@ -1,5 +1,7 @@
 package io.tensorhold.server.training;
 
+import io.tensorhold.proto.v1.ClaimRankRequest;
+import io.tensorhold.proto.v1.ClaimRankResponse;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
@@ -70,14 +72,6 @@ public final class WritePath implements AutoCloseable {
             thread.setDaemon(true);
             return thread;
           });
-
-  /**
-   * The last step of a rank on a shard.
-   *
-   * @param term of the leader; steps of a CHECKPOINTED model since its last checkpoint are lost
-   *     when it ends
-   */
-  public record Claimed(long lastStep, long term) {}
 
   /**
    * The write path of all shards.
@@ -265,12 +259,10 @@ public final class WritePath implements AutoCloseable {
         .with("value", number);
   }
 
-  /**
-   * Claims a rank for a worker's session on a shard.
-   *
-   * @return the last step of the rank there, with the leader's term
-   */
-  public CompletableFuture<Claimed> claim(Model model, int shard, long session) {
+  /** Claims a rank for a worker's session on a shard. */
+  public CompletableFuture<ClaimRankResponse> claim(Model model, ClaimRankRequest request) {
+    int shard = request.getShard();
+    long session = request.getSession();
     long term = node.shard(shard).leadership().requireLeads().term();
     WorkerSession worker = workers.require(session);
     if (worker.getModelId() != model.getId()) {
@@ -284,7 +276,14 @@ public final class WritePath implements AutoCloseable {
     return node.shard(shard)
         .fence()
         .thenCompose(led -> shards.get(shard).claim(model, worker, node.catalog().state()))
-        .thenApply(step -> new Claimed(step, term));
+        .thenApply(
+            step -> {
+              var claimed = ClaimRankResponse.newBuilder().setLastStep(step).setTerm(term);
+              if (request.getWithOpenStep()) {
+                shards.get(shard).openStep(model, worker.getRank()).ifPresent(claimed::setOpenStep);
+              }
+              return claimed.build();
+            });
   }
 
   /**

@@ -348,6 +348,15 @@ public final class ModelSteps {
   }
 
   /**
+   * Blocks by parameter that are applied of a step which ranks make together. Null unless the step
+   * is in progress, and the rank one of its {@link #members}.
+   */
+  public @Nullable Map<Long, BitSet> openBlocks(long step, int rank) {
+    Set<Integer> in = members(step);
+    return in != null && in.contains(rank) ? closed.contents.blocks() : null;
+  }
+
+  /**
    * Positions of the blocks of a push, or of the ranges of its rows, that a step which ranks make
    * together has already.
    */

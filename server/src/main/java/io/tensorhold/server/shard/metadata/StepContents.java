@@ -85,6 +85,13 @@ final class StepContents {
     blocks.computeIfAbsent(parameter, id -> new BitSet()).set(block);
   }
 
+  /** A copy of its blocks, by parameter. */
+  Map<Long, BitSet> blocks() {
+    Map<Long, BitSet> copy = new TreeMap<>(blocks);
+    copy.replaceAll((_, ofParameter) -> (BitSet) ofParameter.clone());
+    return copy;
+  }
+
   boolean hasBlock(long parameter, int block) {
     BitSet ofParameter = blocks.get(parameter);
     return ofParameter != null && ofParameter.get(block);
