@@ -336,6 +336,8 @@ def test_closing_the_client_waits_for_the_last_backward_pass(client, server, nam
 def test_an_embedding_tells_of_a_weight_that_it_does_not_use(client, name):
     words = RemoteEmbedding(client, client.create_model(name, {"rows": TableSpec(1)}).table("rows"))
     with pytest.warns(UserWarning, match="not the weight"):
+        words.load_state_dict({"weight": torch.ones(3, 1)}, strict=False)
+    with pytest.warns(UserWarning, match="not the weight"):
         words.weight = nn.Parameter(torch.ones(3, 1))
 
 

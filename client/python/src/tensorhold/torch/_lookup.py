@@ -147,14 +147,22 @@ class _Rows(torch.nn.Module):
             )
 
     def __setattr__(self, name: str, value: Any) -> None:
-        # A subclass may use a weight of its own.
-        if name == "weight" and type(self).__module__ == f"{__package__}.embedding":
+        if name == "weight":
+            self._warn_of_weight()
+        super().__setattr__(name, value)
+
+    def _load_from_state_dict(self, state_dict: dict[str, Any], prefix: str, *rest: Any) -> None:
+        if f"{prefix}weight" in state_dict and not hasattr(self, "weight"):  # as with strict=False
+            self._warn_of_weight()
+        super()._load_from_state_dict(state_dict, prefix, *rest)
+
+    def _warn_of_weight(self) -> None:
+        if type(self).__module__ == f"{__package__}.embedding":  # a subclass may use one of its own
             warnings.warn(
                 f"an embedding over {self.table.name} looks up the table's rows, and not the "
                 f"weight that it is given: store pretrained vectors with client.push_rows",
-                stacklevel=2,
+                stacklevel=3,
             )
-        super().__setattr__(name, value)
 
     @property
     def embedding_dim(self) -> int:
