@@ -213,6 +213,7 @@ class Buffers:
             if kept and filled(tensor):
                 self._marks[model[stored].name] = self._mark(model[stored].name, tensor)
                 self.pushed_over.forget(model[stored].name)
+                self._edits.doubts.forget([model[stored].name])
         if self.viewed:
             self.viewed -= {name for name, one in self.held().items() if filled(one)}
 
@@ -424,6 +425,7 @@ class Buffers:
     def _settle(self, changed: Changes) -> None:
         """Has later looks compare with these values."""
         self._marks.update({key: one.mark for key, one in changed.items()})
+        self._edits.doubts.forget(changed)
 
     def _send_later(self, changed: Changes, lost: bool = False) -> None:
         """Has changes found again at the next look; with `lost`, also all that were sent."""
@@ -489,9 +491,10 @@ class Buffers:
                 continue
             mark = self._marks.get(key)
             whole = exactly or stored in due or not isinstance(tensor, Parameter)
-            if mark is None or mark.differs(tensor, whole):
+            doubted = key in self._edits.doubts
+            if mark is None or doubted or mark.differs(tensor, whole):
                 now = tensor.detach().to("cpu", copy=True)  # another thread may be changing it
-                if mark is not None and mark.is_only_converted(now):
+                if mark is not None and not doubted and mark.is_only_converted(now):
                     self._marks[key] = self._mark(key, tensor, now)
                     continue
                 self._sent.add(key)

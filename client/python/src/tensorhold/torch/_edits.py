@@ -20,6 +20,7 @@ from tensorhold.errors import InvalidError, error
 from tensorhold.model import Model
 from tensorhold.torch._bulk import copy, same
 from tensorhold.torch._creation import parameters_of
+from tensorhold.torch._doubts import Doubts
 from tensorhold.torch._freed import FreedGradient
 from tensorhold.torch._holders import (
     Filled,
@@ -150,6 +151,7 @@ class Edits:
         """Ids of the `Overlap`s whose gradients have left, and whose `step()` is yet to come."""
         self.states_stored = 0
         """How often a state was stored: one that was read before may be the store's no more."""
+        self.doubts = Doubts(worker.core)
         self._latest: dict[str, torch.Tensor] = {}
         """What the store gave last, on the host. No step writes to it: one may never end."""
         self._of_last_step: dict[str, torch.Tensor] = {}
@@ -217,6 +219,7 @@ class Edits:
         """Takes a tensor's present values for the store's."""
         self.tensors[name] = tensor
         self._of_last_step.pop(name, None)
+        self.doubts.forget([name])
         self._pushed.forget(name)
         self._interrupted.forget(name)
         if self._counts:
@@ -451,11 +454,12 @@ class Edits:
             for name, one in self._latest.items()
             if (foreign or name not in changes)
             and name in self._of_last_step
-            and not self._is_of_last_step(name, one)
+            and (name in self.doubts or not self._is_of_last_step(name, one))
         ]
         if replaced:
+            has = "may have" if replaced[0] in self.doubts else "has"
             warnings.warn(
-                f"{ending} by an exception, and the model has what the program had set in "
+                f"{ending} by an exception, and the model {has} what the program had set in "
                 f"{', '.join(replaced[:5])} for a seal, checkpoint or pull, not the values of its "
                 f"last step",
                 stacklevel=1,
@@ -532,7 +536,9 @@ class Edits:
             self.tensors[name]
         ):
             latest, now = self._latest[name], self.tensors[name].detach().to("cpu")
-            if now.shape != latest.shape or same(now, self._unedited(name, latest, now.dtype)):
+            if now.shape != latest.shape:
+                break
+            if name not in self.doubts and same(now, self._unedited(name, latest, now.dtype)):
                 break
             values = now.clone()
             if self._stamps.get(name) is stamp and self._latest[name] is latest:
@@ -541,9 +547,11 @@ class Edits:
 
     async def _send(self, changes: Mapping[str, torch.Tensor]) -> None:
         """Sends changes; if this fails, they are changes still."""
-        await self.set_elements(changes, self._latest)
-        for name in changes:
-            self._of_last_step.setdefault(name, self._latest[name])
+        try:
+            await self.set_elements(changes, self._latest)
+        finally:
+            for name in changes:
+                self._of_last_step.setdefault(name, self._latest[name])
         self._sent.update(changes)  # first: `end_step` then leaves these in `_latest`
         self._latest.update(changes)  # in their own dtype, which may have more digits
 
@@ -552,15 +560,18 @@ class Edits:
     ) -> None:
         """Sets those elements in the store in which tensors differ from their former values."""
         model = self._core.model
+        await self.doubts.end_pushes(changes)
         stored = await self._stored(changes)
         together = model.consistency == "bsp"  # then nobody makes a step now
         assigned: dict[str, Array] = {}
         added: dict[str, Array] = {}
         rest: dict[str, Array] = {}
         narrowed: list[str] = []
+        elements: dict[str, torch.Tensor] = {}
         for name, now in changes.items():
             there, latest = torch.from_numpy(stored[name]), before[name]
-            changed = now != self._unedited(name, latest, now.dtype)
+            changed = self.doubts.beside(name, now != self._unedited(name, latest, now.dtype))
+            elements[name] = changed
             wanted = torch.where(changed, now.float(), there)
             if wanted.equal(there):
                 continue
@@ -570,7 +581,7 @@ class Edits:
             _, held_as = self._received.get(name, (None, latest.dtype))
             if now.itemsize < held_as.itemsize and model[name].dtype == "F32":
                 narrowed.append(name)
-            if not together and not self._told_of_overwriting:
+            if not together and not self._told_of_overwriting and name not in self.doubts:
                 self._tell_of_overwriting(name, latest, there, changed & (wanted != there))
             # No sum leads back from NaN or infinity.
             if together or not (difference := wanted - there).isfinite().all():
@@ -590,7 +601,9 @@ class Edits:
             await self._core._require_rank()
         for values, operation in (assigned, "assign"), (added, "add"), (rest, "add"):
             if values:
-                await self._core.change(values, operation)
+                with self.doubts.sending({name: elements[name] for name in values}):
+                    await self._core.change(values, operation)
+        self.doubts.forget(changes)
 
     def _tell_of_rounding(self, name: str, dtype: torch.dtype, edited: torch.Tensor) -> None:
         """Warns if rounded weights replace the store's step after step."""
@@ -631,6 +644,7 @@ class Edits:
 
     def pushed(self, values: Mapping[str, torch.Tensor]) -> None:
         """Has tensors be compared with pushed values, once the program writes to them."""
+        self.doubts.forget(values)
         for name in self._latest.keys() & values.keys():
             if has_elements(self.tensors[name]):
                 self._pushed.note(name, self.tensors[name], values[name])

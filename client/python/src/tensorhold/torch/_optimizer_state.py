@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import warnings
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -123,7 +124,12 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         }
         if any(not now.get(one) for one in edited):
             _warn_of_schedule(self._worker)
-        await store_states(self._worker, tensors, now, with_values=(), same_steps=same_steps)
+        try:
+            await store_states(self._worker, tensors, now, with_values=(), same_steps=same_steps)
+        except (ConnectionError, asyncio.CancelledError):  # the store may have it all the same
+            pulled.doubt(one for name, one in tensors.items() if name not in same_steps)
+            pulled.doubt((tensors[name] for name in same_steps), "slots")
+            raise
         model = self._worker.model
         for name in tensors.keys() - same_steps:  # a new step count is no number of missed steps
             model._renew_pulls(model[name])
@@ -307,6 +313,10 @@ class Origin:
     def become(self, other: Origin) -> None:
         """Stands for another state from now on."""
         self._checksums = other._checksums
+
+    def doubt(self, places: Iterable[Any], key: str = "step") -> None:
+        """Has some tensors' states differ from any other, in the entry of a key."""
+        self._checksums = self._checksums | {(place, key): object() for place in places}
 
     def is_of(self, states: Mapping[Any, Mapping[str, Any]]) -> bool:
         """Whether these have the values that it had, on whatever device."""
