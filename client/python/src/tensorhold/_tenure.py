@@ -36,8 +36,11 @@ class Tenure:
         self._begin_heartbeats()
 
     def _begin_heartbeats(self) -> None:
-        beats = keep_alive(self._cluster, self.joined, self.reports)
-        self._beat = asyncio.get_running_loop().create_task(beats)
+        async def beats() -> None:
+            unnamed = not self.request.HasField("rank")
+            await keep_alive(self._cluster, self.joined, self.reports, unnamed)
+
+        self._beat = asyncio.get_running_loop().create_task(beats())
         self._beat.add_done_callback(self._rest)
 
     def _rest(self, beat: asyncio.Task[None]) -> None:

@@ -437,6 +437,40 @@ class TrainingTest {
   }
 
   @Test
+  @Tag("long")
+  void sspWorkerWhoseLastAnswerOutlastsItsDeadlineHasFinished() {
+    model(Consistency.SSP, s -> s.setStaleness(1));
+    var options = new io.tensorhold.client.ClientOptions(List.of(SharedServer.address()));
+    try (TensorholdClient hasty =
+            TensorholdClient.connect(options.withDeadline(Duration.ofSeconds(5)));
+        Worker slow = join(1)) {
+      Worker first = hasty.joinModel(name, 0, 2);
+      step(first, 1, 1).join();
+      var _ = step(first, 2, 1);
+      assertThat(refused(first::close)).hasMessageContaining("may have been applied");
+      for (int step = 1; step <= 4; step++) {
+        step(slow, step, 1).orTimeout(60, TimeUnit.SECONDS).join();
+      }
+    }
+    assertThat(weights()).containsOnly(-6f);
+  }
+
+  /** The join of another such worker waits for it. */
+  @Test
+  void workerThatNamesNoRankSendsAHeartbeatLongBeforeAThirdOfItsLease() {
+    ModelHandle model = model(Consistency.BSP, s -> {});
+    try (Worker _ =
+        client.joinModel(name, new JoinOptions(null, 2).withLease(Duration.ofHours(1)))) {
+      long joined = System.nanoTime();
+      Replicas.until(
+          "a heartbeat",
+          () ->
+              TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - joined)
+                  > client.training(model).sessions().getFirst().getHeartbeatAgeMs() + 100);
+    }
+  }
+
+  @Test
   void ranksAreCheckedWhenTheyJoin() {
     model(Consistency.BSP, s -> {});
     assertThat(refused(() -> client.joinModel(name, 2, 2)).reason()).isEqualTo("RANK_INVALID");

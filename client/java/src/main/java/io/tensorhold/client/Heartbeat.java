@@ -16,6 +16,7 @@ import java.util.concurrent.locks.LockSupport;
  */
 final class Heartbeat {
   private static final int BEATS_PER_LEASE = 3;
+  private static final long FIRST_PAUSE_NANOS = 250_000_000;
 
   /** Limit on the reports of one heartbeat; if there are more, the latest are sent. */
   private static final int REPORTS = 64;
@@ -26,10 +27,17 @@ final class Heartbeat {
   private final Thread thread;
   private volatile boolean stopped;
 
-  Heartbeat(ClusterConnection cluster, JoinModelResponse joined) {
+  /**
+   * Begins to beat.
+   *
+   * @param unnamed the worker has named no rank. The joins of its job's other processes may then
+   *     wait for a heartbeat while their ranks' time runs out, so the first ones come soon
+   */
+  Heartbeat(ClusterConnection cluster, JoinModelResponse joined, boolean unnamed) {
     this.cluster = cluster;
     this.joined = joined;
-    this.thread = Thread.ofPlatform().daemon().name("tensorhold-heartbeat").start(this::run);
+    boolean soon = unnamed && joined.getWorkers() > 1;
+    this.thread = Thread.ofPlatform().daemon().name("tensorhold-heartbeat").start(() -> run(soon));
   }
 
   /** Sends a report with the next heartbeat. */
@@ -47,10 +55,14 @@ final class Heartbeat {
     LockSupport.unpark(thread);
   }
 
-  private void run() {
+  private void run(boolean soon) {
     Duration pause = Duration.ofMillis(joined.getLeaseMs() / BEATS_PER_LEASE);
+    long age = 0;
     while (!stopped && !cluster.closed()) {
-      LockSupport.parkNanos(pause.toNanos());
+      long nanos = pause.toNanos();
+      nanos = soon ? Math.min(nanos, Math.max(FIRST_PAUSE_NANOS, age / 4)) : nanos;
+      age += nanos;
+      LockSupport.parkNanos(nanos);
       try {
         if (!stopped) {
           HeartbeatRequest request = request();

@@ -85,6 +85,11 @@ public final class Worker implements AutoCloseable {
   private volatile boolean closed;
   private volatile boolean leftStep;
 
+  /**
+   * Its last SSP step if the shards have that, as seen while closing; else 0. Only answers wait.
+   */
+  private volatile long applied;
+
   private volatile List<HyperGroup> hyper = List.of();
   private volatile PushMessage.Work work = PushMessage.Work.NOT_SAID;
 
@@ -127,7 +132,7 @@ public final class Worker implements AutoCloseable {
     JoinModelResponse joined =
         cluster.training(cluster.deadlineNanos(), stub -> stub.joinModel(request.build()));
     // Before the claims, which take long while a shard has no leader.
-    Heartbeat heartbeat = new Heartbeat(cluster, joined);
+    Heartbeat heartbeat = new Heartbeat(cluster, joined, !request.hasRank() && !alone);
     try {
       Map<Integer, ClaimRankResponse> claimed = claim(cluster, model, joined);
       Session session = sessions.apply(joined.getSession());
@@ -504,6 +509,7 @@ public final class Worker implements AutoCloseable {
       session.close();
     } finally {
       abandon();
+      progress.madeWithoutAnswer(applied); // also if a slow rank has held it past the deadline
       if (!leftStep) { // with the session the servers would forget the step
         // Whatever else the session has pushed. Steps that were reported lost are to be repeated.
         if (progress.finished() && cluster.unsaved().refusals(model.id()) == refusals) {
@@ -528,18 +534,23 @@ public final class Worker implements AutoCloseable {
   private void leaveStepBehind() {
     long patience = Math.min(ABSENCE.toNanos(), cluster.options().deadline().toNanos() / 2);
     long since = System.nanoTime();
+    long last = progress.highest();
     int before = session.inFlight();
     while (!closed && !cluster.closed()) {
       try {
         TrainingView view = TrainingView.ask(cluster, cluster.map(), model.id());
         int inFlight = session.inFlight();
+        if (model.model().getSpec().getConsistency() == Consistency.SSP
+            && view.lastStep(model.id(), rank()) >= last) {
+          applied = last;
+        }
         if (inFlight != before
             || session.hasUnsent()
             || !view.waitsForAbsent(model.id(), rank(), inFlight)) {
           before = inFlight;
           since = System.nanoTime();
         } else if (System.nanoTime() - since >= patience) {
-          stopWaiting(view);
+          stopWaiting(last);
           return;
         }
       } catch (TensorholdException e) {
@@ -550,12 +561,8 @@ public final class Worker implements AutoCloseable {
   }
 
   /** Under SSP only answers wait, so the rank has finished if the shards have its last step. */
-  private void stopWaiting(TrainingView view) {
-    long last = progress.highest();
-    if (model.model().getSpec().getConsistency() == Consistency.SSP
-        && view.lastStep(model.id(), rank()) >= last) {
-      progress.madeWithoutAnswer(last);
-    } else {
+  private void stopWaiting(long last) {
+    if (applied < last) {
       leftStep = true;
       logger.warn(
           "rank {} of model \"{}\" is closed while step {} waits for absent ranks. It is missing when"
