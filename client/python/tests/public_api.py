@@ -73,6 +73,7 @@ class Api:
                     marks = "".join(f"@{ast.unparse(d)} " for d in member.decorator_list)
                     marks = marks.replace("@not_compiled ", "")  # it returns the same function
                     marks = marks.replace("@closes ", "")  # and this one of the same signature
+                    marks = marks.replace("@notes_unwinding ", "")  # so does this
                     yield f"{name}: {marks}{keyword(member)}{member.name}{signature(member)}"
             elif isinstance(member, ast.AnnAssign | ast.Assign):
                 text = ast.unparse(member)

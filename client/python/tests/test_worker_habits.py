@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
 
-from tensorhold import Optimizer, StepError, TableSpec, connect, session
+from tensorhold import Optimizer, StepError, TableSpec, aio, connect, session
 
 SGD = Optimizer("sgd", {"lr": 1})
 ONES = {"w": np.ones(2, np.float32)}
@@ -26,6 +28,52 @@ def test_a_restarted_worker_without_a_rank_gets_the_missing_one(client, name, mo
         assert next_epoch.rank == 0
     with client.join(name, label="restarted") as restarted:
         assert restarted.rank == 1
+
+
+@pytest.mark.long
+def test_a_restarted_job_without_ranks_waits_for_no_third_of_a_lease(server, name, monkeypatch):
+    with connect(server.address, deadline=10) as client:
+        client.create_model(name, {"w": [2]}, optimizer=SGD, consistency="bsp", workers=2)
+        finished, lost = (client.join(name, rank, label="former") for rank in range(2))
+        finished.close()
+        with pytest.raises(KeyboardInterrupt), lost:
+            raise KeyboardInterrupt
+        monkeypatch.setattr(session, "process_mark", lambda: 1)
+        first = client.join(name, label="first", lease=300)
+        monkeypatch.setattr(session, "process_mark", lambda: 2)
+        assert (first.rank, client.join(name, label="second").rank) == (1, 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("closed", ["worker", "client"])
+def test_a_crash_that_closes_in_another_task_leaves_its_rank_missing(
+    server, client, name, closed, caplog
+):
+    async def crash() -> None:
+        async with await aio.connect(server.address) as other:
+            ending = {"worker": await other.join(name, 1), "client": other}[closed]
+            assert inspect.iscoroutinefunction(ending.close)
+            try:
+                raise MemoryError
+            finally:
+                await asyncio.shield(ending.close())
+
+    client.create_model(name, {"w": [2]}, optimizer=SGD, consistency="bsp", workers=2)
+    with pytest.raises(MemoryError):
+        asyncio.run(crash())
+    assert "closed while an exception is raised" in caplog.text
+
+
+def test_a_generator_that_leaves_its_rank_missing_says_so(client, name, caplog):
+    def train():
+        with client.join(name, 0):
+            yield
+
+    client.create_model(name, {"w": [2]}, optimizer=SGD, consistency="bsp", workers=2)
+    steps = train()
+    next(steps)
+    steps.close()
+    assert "generator that was not run to its end: it has not finished" in caplog.text
 
 
 @pytest.mark.long

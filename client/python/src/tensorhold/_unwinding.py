@@ -7,16 +7,45 @@ closes a worker at StopIteration. Only the code of the handler tells them apart.
 from __future__ import annotations
 
 import dis
+import functools
 import sys
 import threading
 import traceback
-from types import FrameType
+from collections.abc import Callable
+from types import FrameType, MethodType
+from typing import Any, TypeVar, cast
 
 from tensorhold._loop import _bootstrap_frame, _uncaught, is_crash
 
 _JUMPS = frozenset(dis.hasjrel + dis.hasjabs)
 _RAISING = ("RERAISE", "RAISE_VARARGS")
 _HANDLED = ("POP_EXCEPT", "RETURN_VALUE", "RETURN_CONST")
+
+Close = TypeVar("Close", bound=Callable[..., Any])
+
+
+def notes_unwinding(close: Close) -> Close:
+    """Has an async method look for an exception where it is called.
+
+    Its body may run in another task, as under `asyncio.shield`, and there it sees none.
+    """
+    return cast(Close, _Noting(close))
+
+
+class _Noting:
+    """It has the attributes by which `inspect` knows a coroutine function."""
+
+    def __init__(self, close: Callable[..., Any]) -> None:
+        of_code = "__code__", "__defaults__", "__kwdefaults__"
+        functools.update_wrapper(self, close, (*functools.WRAPPER_ASSIGNMENTS, *of_code))
+        self._close = close
+
+    def __get__(self, owner: object, kind: type | None = None) -> Callable[..., Any]:
+        return self if owner is None else MethodType(self, owner)
+
+    def __call__(self, owner: Any, /, *arguments: Any, **named: Any) -> Any:
+        owner._note_unwinding()
+        return self._close(owner, *arguments, **named)
 
 
 def unwinding() -> bool:

@@ -43,6 +43,7 @@ from tensorhold._trainers import (
     send_unsent,
     trainers,
 )
+from tensorhold._unwinding import notes_unwinding
 from tensorhold.errors import ExistsError, TensorholdError, UnknownNameError, error
 from tensorhold.model import Model, Optimizer, Parameter, Quorum, Tensor, codec_of
 from tensorhold.serving import ModelSnapshot, ServingCopy
@@ -127,6 +128,7 @@ class AsyncClient:
         for worker in self._workers:
             worker._note_unwinding()
 
+    @notes_unwinding
     async def close(self) -> None:
         """Ends its sessions and connections; workers leave their models.
 

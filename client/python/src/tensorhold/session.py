@@ -25,7 +25,7 @@ from tensorhold._session import SessionCore, nonce, operation_of, process_mark, 
 from tensorhold._steps import REFUSED_FOR_ALL, StepCore, StepRecord
 from tensorhold._tenure import Tenure
 from tensorhold._two_phase import is_two_phase
-from tensorhold._unwinding import exits_by_crash, unwinding
+from tensorhold._unwinding import exits_by_crash, notes_unwinding, unwinding
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
     DamagedError,
@@ -579,8 +579,15 @@ class WorkerCore:
         return self
 
     async def __aexit__(self, kind: object, *details: object) -> None:
+        self._log_if_generator(kind)
         await self.close(finished=kind is None, crashed=is_crash(*details[:1]))
 
+    def _log_if_generator(self, kind: object) -> None:
+        """Tells of the one exception in its `with` block that the program doesn't see."""
+        if kind is GeneratorExit and not self.closed:
+            self._log_missing("with a generator that was not run to its end")
+
+    @notes_unwinding
     async def close(
         self, leave: bool = True, finished: bool = True, patient: bool = True, crashed: bool = False
     ) -> None:
@@ -679,8 +686,10 @@ class WorkerCore:
         if leave:
             lost = self.cluster.unsaved.refusals[self.model.id] != self._refusals
             done = finished and not (self._has_failed() or lost or self._unwinds)
-            if finished and not done and self.model.consistency in ("bsp", "ssp"):
-                self._log_missing()
+            if finished and not done:
+                self._log_missing(
+                    "while an exception is raised" if self._unwinds else "with a step not made"
+                )
             await _rank.leave(
                 self.cluster,
                 self.model,
@@ -692,9 +701,8 @@ class WorkerCore:
             )
             self._has_finished = done
 
-    def _log_missing(self) -> None:
-        if self.model.spec.workers > 1:
-            why = "while an exception is raised" if self._unwinds else "with a step not made"
+    def _log_missing(self, why: str) -> None:
+        if self.model.spec.workers > 1 and self.model.consistency in ("bsp", "ssp"):
             logger.warning(
                 'rank %d of "%s" is closed %s: it has not finished, and is missing for the others',
                 self.joined.rank, self.model.name, why,

@@ -94,6 +94,7 @@ class Worker(Closing):
         trace: TracebackType | None,
     ) -> None:
         if value is not None and self._loop.process == os.getpid():
+            self.core._log_if_generator(kind)
             with closing_after(value):
                 self._loop.run(self.core.close(finished=False, crashed=is_crash(value)))
         super().__exit__(kind, value, trace)
