@@ -124,6 +124,8 @@ def test_habits_of_numpy_and_torch_optim_are_taken_or_named(client, name):
         session.push_rows(model.table("t"), [1, 2], np.ma.array(ones, mask=[0, 1]))
     with pytest.warns(UserWarning, match="masked keys of t"):
         client.push_rows(model.table("t"), np.ma.array([1, 2], mask=[0, 1]), ones)
+    with pytest.warns(UserWarning, match="masked keys of t"):
+        client.evict_rows(model.table("t"), np.ma.array([1, 2], mask=[0, 1]))
     with pytest.warns(UserWarning, match="filled as a flat array"):
         client.push_pull(model, {"w": ones[:, 0]}, out={"w": np.empty((2, 2), np.float32)})
     with pytest.raises(InvalidError, match="beta1 and beta2"):

@@ -445,6 +445,7 @@ def row_messages(
 
 def eviction_messages(table: Table, keys: object, shards: int) -> list[RowMessage]:
     """The messages that evict rows; they have no values."""
+    warn_if_masked(keys, f"keys of {table.name}")
     batch, made = RowBatch(table, table.checked_keys(keys), shards), []
     for shard, (start, stop) in enumerate(pairwise(batch.starts)):
         for first in range(start, stop, rows_of_message(table)):
