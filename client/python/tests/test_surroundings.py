@@ -203,6 +203,26 @@ def test_a_module_of_a_model_that_was_set_aside_is_warned_of(client, name, first
             trainer(second, net, worker)
 
 
+def test_a_module_of_which_two_models_train_different_parts_is_warned_of(client, name):
+    def made():
+        return nn.ModuleList([nn.Linear(2, 2), nn.Linear(2, 2)])
+
+    net = made()
+    with joined(client, name, net) as first, joined(client, f"{name}-2", made()) as second:
+        step(net[0], RemoteOptimizer(net[0].parameters(), first))
+        with pytest.warns(UserWarning, match=f'open worker of model "{name}" keeps 0'):
+            RemoteOptimizer(net[1].parameters(), second)
+
+
+def test_tensors_that_have_the_models_values_are_not_written(client, name):
+    net = nn.Linear(1, 1)
+    net.register_buffer("same", torch.zeros(1).expand(4))
+    create_from_module(client, name, net, optimizer="sgd", staleness_aware_rate=True)
+    with client.join(name) as worker:
+        RemoteOptimizer(net, worker)
+        assert net.same._version == 0
+
+
 def test_set_values_that_replace_steps_of_others_are_logged(client, name, caplog):
     net = counter(client, name)
     with client.join(name, 0) as worker:

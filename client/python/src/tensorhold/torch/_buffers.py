@@ -137,11 +137,11 @@ class Buffers:
         with warning_of_undone_writes(worker.model):
             self.overwritten = refresh(self._core, self._loop, taken)
             """Names of the tensors that had other values than the model."""
+        changed = {key: known[key] for key in self.overwritten if key in known}
+        edits.warn_of_other_models(changed)
         log_undone(worker.model, written.intersection(self.overwritten))
         if any(module is one for one, _ in edits.modules):
-            warn_of_overwritten(
-                {key: known[key] for key in self.overwritten if key in known}, edits
-            )
+            warn_of_overwritten(changed, edits)
         if module is not None and self.overwritten:
             filled = {key for key in state if names.get(key, key) in worker.model}
             tell_pulled(worker.core.cluster, worker.model, load_copies(module, state, filled))

@@ -11,7 +11,7 @@ import torch
 from tensorhold._model import TIED
 from tensorhold.errors import error
 from tensorhold.model import Model, Parameter
-from tensorhold.torch._bulk import are_writes_watched
+from tensorhold.torch._bulk import are_writes_watched, same
 from tensorhold.torch._conversion import (
     LAZY,
     Array,
@@ -111,6 +111,10 @@ class Destination:
             for target in self._targets(key)[:1]:
                 if target.data_ptr() != made.data_ptr():
                     made.copy_(target.detach())
+
+    def lacks(self, key: str) -> bool:
+        """Whether a parameter's tensors differ from what was pulled."""
+        return not all(same(one.detach(), self._made[key].to(one)) for one in self._written(key))
 
     @torch.no_grad()
     def fill(self, keys: Iterable[str]) -> None:

@@ -289,6 +289,23 @@ class Edits:
                     stacklevel=3,
                 )
 
+    def warn_of_other_models(self, written: Mapping[str, torch.Tensor]) -> None:
+        """Tells of tensors that have taken the model's values, and that another model stores."""
+        of_model = holders_of_model(self._core.cluster, self._core.model)
+        for other in holders_of_process() if written else ():
+            if not isinstance(other, Edits) or other in of_model or other._core.closed:
+                continue
+            held = other.buffers.held() if other.buffers and other._counts else {}
+            stored = {id(one) for one in held.values()}
+            if names := [name for name, one in written.items() if id(one) in stored]:
+                warnings.warn(
+                    f'an open worker of model "{other._core.model.name}" keeps '
+                    f"{', '.join(names[:5])}, too, so that model will get the values that they "
+                    f'have just taken from "{self._core.model.name}": close that worker before '
+                    f"this optimizer is made, or give each model a copy of the module",
+                    stacklevel=1,
+                )
+
     def tell_peers(self, name: str, tensor: torch.Tensor) -> None:
         """Tells other workers of a tensor that it has the values of a step."""
         for peer in list(self._peers) if self._peers else ():

@@ -38,7 +38,8 @@ def refresh(core: WorkerCore, loop: LoopThread, tensors: Mapping[str, torch.Tens
     wrong = loop.run(differing(core.cluster, core.model, values.arrays))
     pulled = list(values.arrays) if core.model.tracks_pulls else wrong
     loop.run(aio.AsyncClient(core.cluster, aio.ROOM).pull(core.model, pulled, out=values.arrays))
-    values.fill(pulled)
+    differed = set(wrong)  # the others may be in memory that can't be written
+    values.fill([one for one in pulled if one in differed or values.lacks(one)])
     first: dict[str, torch.Tensor] = {}  # only that of a tied parameter's tensors was compared
     values.fill(
         {
