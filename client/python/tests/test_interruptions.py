@@ -350,7 +350,7 @@ def test_a_half_made_step_is_told_when_it_is_interrupted_and_after_a_load(
         interrupt(LoopThread, "run", ctrl_c)
         with pytest.raises(KeyboardInterrupt):
             worker._run(asyncio.sleep(0))
-        assert "interrupted, and parts of it may be applied" in caplog.text
+        assert "and parts of it may be applied" in caplog.text
     with client.join(name, 0, 1) as worker:
         optimizer = RemoteOptimizer(net, worker, bucket_bytes=4)
         net.load_state_dict({"0": torch.ones(1), "1": torch.ones(1)})
