@@ -93,7 +93,7 @@ def test_heartbeats_do_not_repeat_that_no_server_answers(refusing, client, caplo
     known = client.core.cluster
     beats = Cluster([refusing], 0.5, known.files, known.token)
     joined = training_pb2.JoinModelResponse(lease_ms=3)
-    beating = client._loop.start(_beat(beats, joined, []))
+    beating = client._loop.start(_beat(beats, joined, [], soon=False))
     concurrent.futures.wait([beating], 1)
     beating.cancel()
     assert caplog.messages == []
