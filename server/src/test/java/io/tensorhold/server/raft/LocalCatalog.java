@@ -25,6 +25,9 @@ public final class LocalCatalog implements CatalogLog {
   /** How long this server has led it. */
   public long millisLed = Long.MAX_VALUE;
 
+  /** In which this server leads it. */
+  public long term = 1;
+
   /** Its voters; empty for a server without a replica. */
   public List<String> members = List.of("s1");
 
@@ -70,7 +73,7 @@ public final class LocalCatalog implements CatalogLog {
 
   @Override
   public Leadership leadership() {
-    return new Leadership(true, "s1", 1, "leader");
+    return new Leadership(true, "s1", term, "leader");
   }
 
   @Override

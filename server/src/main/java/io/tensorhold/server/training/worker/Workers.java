@@ -63,11 +63,17 @@ public final class Workers implements Roster {
   private final LongSupplier nanos;
 
   /**
-   * By session, when the last heartbeat came: memory of the catalog's leader, and no part of the
-   * replicated state. In a new term every lease starts anew: nobody knows what the former leader
-   * received.
+   * When a lease began.
+   *
+   * @param heard whether by a message of its worker; otherwise by a new leader
    */
-  private final Map<Long, Long> heartbeats = new HashMap<>();
+  private record Lease(long since, boolean heard) {}
+
+  /**
+   * By session: memory of the catalog's leader, and no part of the replicated state. In a new term
+   * every lease starts anew: nobody knows what the former leader received.
+   */
+  private final Map<Long, Lease> heartbeats = new HashMap<>();
 
   /** Guarded by {@link #heartbeats}, as it lives and dies with them. */
   private final WorkerReports reports = new WorkerReports();
@@ -310,8 +316,9 @@ public final class Workers implements Roster {
         firstAsked.pollFirstEntry();
       }
       for (WorkerSession holder : holders) {
-        if (heartbeats.getOrDefault(holder.getSession(), since) - since <= 0
-            && now - since < 1_000_000 * DOUBT_MILLIS) {
+        Lease lease = heartbeats.get(holder.getSession());
+        boolean alive = lease != null && lease.heard && lease.since - since > 0;
+        if (!alive && now - since < 1_000_000 * DOUBT_MILLIS) {
           throw new Refusal(
               Reason.UNAVAILABLE,
               "this worker may be the restart of rank %d, which has not been heard from yet: wait, or name the rank"
@@ -333,20 +340,22 @@ public final class Workers implements Roster {
                 .build())
         .thenApply(
             reply -> {
-              synchronized (heartbeats) { // a repeated request gets a session whose lease has run
-                heartbeats.put(reply.getJoined().getSession(), nanos.getAsLong());
-              }
+              renew(reply.getJoined().getSession()); // that of a repeated request has run
               return reply.getJoined();
             });
+  }
+
+  private void renew(long session) {
+    synchronized (heartbeats) {
+      heartbeats.put(session, new Lease(nanos.getAsLong(), true));
+    }
   }
 
   /** Renews a lease; this server must lead the catalog. */
   public HeartbeatResponse heartbeat(long session, List<WorkerReport> reported) {
     catalog.leadership().requireLeads();
     WorkerSession worker = require(session);
-    synchronized (heartbeats) {
-      heartbeats.put(session, nanos.getAsLong());
-    }
+    renew(session);
     WorkerReports.check(reported); // the worker is alive, whatever it reports
     synchronized (heartbeats) {
       reports.add(session, reported);
@@ -442,7 +451,7 @@ public final class Workers implements Roster {
     for (WorkerSession worker : live) {
       WorkerSession.Builder one = worker.toBuilder();
       synchronized (heartbeats) { // not around the loop: heartbeats would wait for it
-        long last = heartbeats.getOrDefault(worker.getSession(), now);
+        long last = heartbeats.getOrDefault(worker.getSession(), new Lease(now, false)).since;
         one.setHeartbeatAgeMs(Math.max(0, now - last) / 1_000_000);
         one.addAllReports(withReports ? reports.of(worker.getSession()) : List.of());
       }
@@ -516,8 +525,8 @@ public final class Workers implements Roster {
       return live.stream()
           .filter(
               worker -> {
-                Long last = heartbeats.putIfAbsent(worker.getSession(), now);
-                return last != null && now - last > 1_000_000L * worker.getLeaseMs();
+                Lease last = heartbeats.putIfAbsent(worker.getSession(), new Lease(now, false));
+                return last != null && now - last.since > 1_000_000L * worker.getLeaseMs();
               })
           .toList();
     }

@@ -343,6 +343,22 @@ class WorkersTest {
   }
 
   @Test
+  void leaseThatANewLeaderBeginsIsNoSignOfLife() {
+    long finished = joinAnyRank(1).getSession();
+    var _ = joinAnyRank(2);
+    end(joinAnyRank(4).getSession(), true);
+    end(finished, true);
+    pass(1);
+    assertThatThrownBy(() -> joinAnyRank(3)).hasMessageContaining("rank 1");
+
+    catalog.term++;
+    now++;
+    pass(1);
+
+    assertThatThrownBy(() -> joinAnyRank(3)).hasMessageContaining("rank 1");
+  }
+
+  @Test
   void newProcessGetsARankThatNobodyHasHadBeforeAFinishedOne() {
     long finished = joinAnyRank(1).getSession();
     joinAnyRank(2);
