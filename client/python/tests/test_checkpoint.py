@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import numpy as np
 import pytest
 import torch
@@ -66,6 +68,13 @@ def test_four_ranks_save_and_three_load(server, client, name, tmp_path):
     assert client.model(name)["model.rows"].shape == (ROWS, COLUMNS)
     np.testing.assert_array_equal(client.pull(name)["model.rows"], whole()["rows"].numpy())
     run(load, 3, tmp_path / "three", server.address, name)
+
+
+def test_a_path_names_a_checkpoint(client, name):
+    dcp.save({"w": torch.ones(2)}, storage_writer=StoreWriter(client, Path(name)))
+    loaded = {"w": torch.zeros(2)}
+    dcp.load(loaded, storage_reader=StoreReader(client, Path(name)))
+    assert loaded["w"].tolist() == [1, 1]
 
 
 def test_a_model_and_its_optimizer_come_back(client, name):

@@ -64,6 +64,13 @@ def test_numbers_and_lists_are_pushed_at_integer_indices(client, name):
     assert client.pull(name, "weight")["weight"].tolist() == [[1, 2], [0, 3]]
 
 
+def test_a_single_unknown_name_is_told_whole(client, name):
+    client.create_model(name, {"w": [1], "b": [1]})
+    with pytest.raises(KeyError, match="wieght"):
+        client.pull(name, "wieght")
+    assert list(client.pull(name, "wb")) == ["w", "b"]
+
+
 @pytest.mark.parametrize("ids", [np.array([1], object), np.array([1])[::-1]])
 def test_ids_are_any_array_of_integers(client, name, ids):
     table = client.create_model(name, {"rows": TableSpec(1)}, optimizer="sgd").table("rows")
@@ -126,6 +133,8 @@ def test_habits_of_numpy_and_torch_optim_are_taken_or_named(client, name):
         client.push_rows(model.table("t"), np.ma.array([1, 2], mask=[0, 1]), ones)
     with pytest.warns(UserWarning, match="masked keys of t"):
         client.evict_rows(model.table("t"), np.ma.array([1, 2], mask=[0, 1]))
+    with pytest.warns(UserWarning, match="masked keys of t"):
+        RemoteEmbedding(client, model.table("t"))(np.ma.array([1, 2], mask=[0, 1]))
     with pytest.warns(UserWarning, match="filled as a flat array"):
         client.push_pull(model, {"w": ones[:, 0]}, out={"w": np.empty((2, 2), np.float32)})
     with pytest.raises(InvalidError, match="beta1 and beta2"):

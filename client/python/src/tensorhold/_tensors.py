@@ -36,8 +36,8 @@ async def pull_tensors(
         version: id of the version to be read; 0: the model as it is now.
     """
     asked = None if codec is None else codec_of(codec)
-    if isinstance(names, str) and names in model:
-        names = [names]
+    if isinstance(names, str) and (names in model or any(one not in model for one in names)):
+        names = [names]  # otherwise its letters are names, as those of any iterable
     names = _with_tied(model, model if names is None else names, out)
     into, targets, copies = whole_targets(model, names, asked, out)
     _warn_of_unfilled(model, into, out)

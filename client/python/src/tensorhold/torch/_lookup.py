@@ -13,6 +13,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from tensorhold._arrays import warn_if_masked
 from tensorhold._hyper import Hyper
 from tensorhold._session import Terms
 from tensorhold._threads import closes, wait_for
@@ -295,6 +296,7 @@ class _Rows(torch.nn.Module):
     ) -> tuple[Keys, torch.Tensor]:
         """The distinct keys, and where each id's stands among them."""
         if not isinstance(ids, torch.Tensor):
+            warn_if_masked(ids, f"keys of {self.table.name}")
             ids = torch.as_tensor(self.table.checked_keys(ids).copy())  # it may be read-only
         if ids.dtype not in (torch.int64, torch.int32, torch.uint64, torch.uint32):
             raise error(

@@ -139,7 +139,7 @@ class StoreWriter(StorageWriter):
     def __init__(
         self,
         client: Client,
-        name: str,
+        name: str | os.PathLike[str],
         *,
         overwrite: bool = False,
         codec: str | Sequence[str] = "",
@@ -147,7 +147,7 @@ class StoreWriter(StorageWriter):
     ) -> None:
         self._given = client
         self._own: Client | None = None
-        self._name = name
+        self._name = os.fspath(name)
         self._overwrite = overwrite
         self._codec = codec
         self._allow_nonfinite = allow_nonfinite
@@ -390,9 +390,9 @@ class StoreWriter(StorageWriter):
 class StoreReader(StorageReader):
     """Reads a checkpoint, or any other model of the store, with the sharding that is asked for."""
 
-    def __init__(self, client: Client, name: str) -> None:
+    def __init__(self, client: Client, name: str | os.PathLike[str]) -> None:
         self._client = client
-        self._name = name
+        self._name = os.fspath(name)
         self._model: Model | None = None
         self._objects: dict[str, str] = {}
 
