@@ -12,6 +12,7 @@ from typing import Any
 from tensorhold import aio
 from tensorhold._arrays import Array
 from tensorhold._blocking import Session, close_all
+from tensorhold._compiler import methods_not_compiled
 from tensorhold._hyper import Hyper
 from tensorhold._loop import LoopThread, closing_after, is_crash
 from tensorhold._session import SessionCore
@@ -75,6 +76,7 @@ class Client(Closing):
         self._begin((loop, core))
 
     def _begin(self, here: tuple[LoopThread, aio.AsyncClient] | Settings) -> None:
+        methods_not_compiled(Client, Session, Versions, Worker)  # PyTorch may be imported after us
         self._here = here
         self._inherited: list[object] = []
         """What a forked process has of its parent's, whose destruction would run its cleanup."""

@@ -12,7 +12,7 @@ from typing import Any
 
 from torch.optim.lr_scheduler import ConstantLR, LinearLR, LRScheduler, ReduceLROnPlateau
 
-from tensorhold.torch._compiler import not_compiled
+from tensorhold._compiler import not_compiled
 from tensorhold.torch.resuming import _restore_groups
 
 Groups = Sequence[dict[str, Any]]

@@ -14,6 +14,7 @@ import torch
 from numpy.typing import NDArray
 
 from tensorhold._arrays import warn_if_masked
+from tensorhold._compiler import not_compiled
 from tensorhold._hyper import Hyper
 from tensorhold._session import Terms
 from tensorhold._threads import closes, wait_for
@@ -21,7 +22,6 @@ from tensorhold._trainers import has_ended
 from tensorhold.client import Client
 from tensorhold.errors import SessionExpiredError, error
 from tensorhold.tables import Table
-from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._row_gradients import Backward, Pending, failure_of
 from tensorhold.torch._scaling import drop_rows, note_divisor, report_rows, without_step
 from tensorhold.torch._schedules import present

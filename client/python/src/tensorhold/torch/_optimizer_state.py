@@ -13,6 +13,7 @@ import torch
 from torch.utils import _pytree
 
 from tensorhold import aio
+from tensorhold._compiler import methods_not_compiled
 from tensorhold._optimizer_state import Slots, State, pull_states, push_states
 from tensorhold.client import Client
 from tensorhold.errors import error
@@ -291,6 +292,7 @@ class StoredState(defaultdict[torch.Tensor, Any]):
         return dict.items(self._look())
 
 
+methods_not_compiled(StoredState)
 _PLAIN = _pytree.SUPPORTED_NODES[defaultdict]
 _pytree.register_pytree_node(  # `tree_map` would take a subclass for a leaf, and change nothing
     StoredState,

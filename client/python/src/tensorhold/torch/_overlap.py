@@ -9,11 +9,11 @@ from typing import Any
 
 import torch
 
+from tensorhold._compiler import not_compiled
 from tensorhold._hyper import Hyper
 from tensorhold._steps import StepCore
 from tensorhold.errors import TensorholdError, error
 from tensorhold.gradients import GradientCodec
-from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._edits import logger
 from tensorhold.torch._exchange import Exchange
 from tensorhold.torch._marks import sample

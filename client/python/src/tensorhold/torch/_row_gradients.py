@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import logging
+import sys
 import threading
 import warnings
 import weakref
@@ -14,12 +15,12 @@ import numpy as np
 import torch
 
 from tensorhold._cluster import Cluster
+from tensorhold._compiler import not_compiled
 from tensorhold._rows import Keys, Values, pending_key
 from tensorhold._threads import wait_for
 from tensorhold.client import Client
 from tensorhold.errors import ClosedError
 from tensorhold.tables import Table
-from tensorhold.torch._compiler import in_compiled_autograd, not_compiled
 
 if TYPE_CHECKING:
     from tensorhold.torch._lookup import _Rows
@@ -123,7 +124,7 @@ class Backward:
         of = (embedding._worker or embedding.client, embedding.table.id)
         self._tables.setdefault(of, []).append((embedding, keys, gradients))
         self._texts.append((embedding, texts))
-        if in_compiled_autograd():
+        if _in_compiled_autograd():
             if of in self._sent and embedding._worker is None:
                 warnings.warn(
                     f"with compiled autograd, each lookup in {embedding.table.name} is a step of "
@@ -146,3 +147,9 @@ class Backward:
         for embedding, texts in self._texts:
             embedding._noted.update(dict.fromkeys(texts, embedding._steps()))
         self._tables, self._texts = {}, []
+
+
+def _in_compiled_autograd() -> bool:
+    """Whether compiled autograd runs the present backward pass."""
+    module = sys.modules.get("torch._dynamo.compiled_autograd")
+    return bool(getattr(module, "in_compiled_autograd_region", False))

@@ -13,6 +13,7 @@ from typing import Any
 import torch
 
 from tensorhold import aio
+from tensorhold._compiler import not_compiled
 from tensorhold._fate import Fate
 from tensorhold._waits import logger
 from tensorhold.errors import InvalidError, StepError, error
@@ -20,7 +21,6 @@ from tensorhold.model import Model
 from tensorhold.torch import _inner
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._bulk import same
-from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._dilocos import DiLoCos
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._exchange import require_shapes, warn_of_fewer_digits

@@ -11,10 +11,10 @@ from typing import Any
 import numpy as np
 import torch
 
+from tensorhold._compiler import not_compiled
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.tables import Table
-from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._lookup import Ids as Ids
 from tensorhold.torch._lookup import Keys as Keys
 from tensorhold.torch._lookup import Values as Values

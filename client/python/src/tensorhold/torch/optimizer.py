@@ -10,11 +10,11 @@ from typing import Any
 
 import torch
 
+from tensorhold._compiler import not_compiled
 from tensorhold._steps import StepCore
 from tensorhold.errors import error
 from tensorhold.torch._allocator import keep_freed_memory
 from tensorhold.torch._buffers import Buffers
-from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch._creation import LOCAL
 from tensorhold.torch._exchange import Exchange
 from tensorhold.torch._freed import FreedGradient
@@ -210,6 +210,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         buffers.trains(self._exchange.tensors)
         return buffers
 
+    @not_compiled
     def add_param_group(self, param_group: dict[str, Any]) -> None:
         """Adds tensors, with the model's options where none are given.
 
@@ -554,6 +555,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             if one.grad is None and not set_to_none:
                 one.grad = freed.zeros(one)
 
+    @not_compiled
     def state_dict(self) -> dict[str, Any]:
         """As torch.optim's optimizer of the model's kind has it, with the state in the store."""
 
@@ -573,6 +575,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
             finally:
                 self._stored_state.forget()
 
+    @not_compiled
     def load_state_dict(self, state_dict: dict[str, Any]) -> None:
         """Goes on from a state of this class, or of torch.optim's optimizer of the model's kind.
 
@@ -651,6 +654,7 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if "state" in state and not self._loading:
             self.state = state["state"]
 
+    @not_compiled
     def close(self) -> None:
         """Takes its hooks off the parameters; the worker stays."""
         self._exchange.closed = True

@@ -18,12 +18,12 @@ from torchrec.modules.embedding_configs import EmbeddingBagConfig
 from torchrec.modules.embedding_modules import EmbeddingBagCollectionInterface
 from torchrec.sparse.jagged_tensor import KeyedJaggedTensor, KeyedTensor
 
+from tensorhold._compiler import not_compiled
 from tensorhold._threads import closes
 from tensorhold.client import Client
 from tensorhold.errors import error
 from tensorhold.model import Model
 from tensorhold.tables import TableSpec
-from tensorhold.torch._compiler import not_compiled
 from tensorhold.torch.embedding import RemoteEmbeddingBag
 from tensorhold.versions import Version
 from tensorhold.worker import Worker
