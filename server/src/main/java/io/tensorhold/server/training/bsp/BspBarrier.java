@@ -195,6 +195,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
     ClientPush former;
     synchronized (this) {
       steps.noteEnded(push);
+      steps.noteSender(key, push.rank());
       step = steps.get(key);
       arrival = step == null ? null : step.retriedBy(push);
       if (arrival == null

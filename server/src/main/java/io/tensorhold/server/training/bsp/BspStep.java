@@ -194,6 +194,9 @@ final class BspStep {
 
   boolean reported;
 
+  /** The ranks that it waited for at the last sweep, through their own delay. */
+  Set<Integer> stragglers = Set.of();
+
   /** Whether something of it is complete, and waits for what is under way. */
   boolean deferred;
 
@@ -212,6 +215,19 @@ final class BspStep {
   void progressed(long now) {
     since = now;
     reported = false;
+  }
+
+  /** Whether it waits for a rank, or has given up on it. */
+  boolean lacks(int rank) {
+    return stragglers.contains(rank) || without.contains(rank);
+  }
+
+  /** Goes on with the wait of the same step, whose pushes were all dropped. */
+  void resume(BspStep emptied) {
+    since = emptied.since;
+    reported = emptied.reported;
+    stragglers = emptied.stragglers;
+    without.addAll(emptied.without);
   }
 
   /** What a push is a gradient of. */

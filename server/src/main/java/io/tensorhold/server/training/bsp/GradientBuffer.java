@@ -251,7 +251,12 @@ public final class GradientBuffer {
       boolean isFirst = isFirst(place) || isWithHead(place);
       Predicate<SendPosition> yielding = one -> !urgent.test(one) && yields(one, place, isFirst);
       if (progressed.size() > 1) {
-        drop(incoming, false, one -> isStalled(one.model()) && yielding.test(one));
+        Predicate<SendPosition> stalled = yielding.and(one -> isStalled(one.model()));
+        Predicate<SendPosition> later =
+            one -> one.model() == place.model() || !(isFirst(one) || isWithHead(one));
+        drop(incoming, false, stalled.and(later));
+        drop(incoming, false, yielding.and(later));
+        drop(incoming, false, stalled);
       }
       drop(incoming, false, yielding);
       drop(incoming, false, displacedBy(place, urgent));

@@ -38,6 +38,7 @@ record Stragglers(BspStep step, Set<Integer> ranks, StragglerPolicy policy) {
     Set<Integer> excluded = steps.excluded(step);
     Set<Integer> before = steps.unfinished(step);
     Set<Integer> missing = step.stragglers(before, excluded, deferred);
+    step.stragglers = missing;
     boolean timedOut = now - step.since >= Roster.patience(step.spec);
     if (missing.isEmpty()
         && (step.leftOut.isEmpty() || !step.stragglers(before, excluded, Set.of()).isEmpty())) {

@@ -40,6 +40,13 @@ final class WaitingSteps {
    */
   private List<ClientPush> dropped = List.of();
 
+  /**
+   * Steps that waited for ranks when their last pushes were dropped, until those come again or one
+   * of these ranks does. Were the wait to begin anew each time, no straggler policy would apply
+   * beside a job that keeps filling the memory.
+   */
+  private final Map<BspStep.Key, BspStep> emptied = new HashMap<>();
+
   /** By session, the highest {@code acked_below} of its gradients. */
   private final Map<Long, Long> endedBelow = new HashMap<>();
 
@@ -54,6 +61,19 @@ final class WaitingSteps {
 
   void add(BspStep step) {
     steps.put(step.key, step);
+    BspStep former = emptied.remove(step.key);
+    if (former != null) {
+      step.resume(former);
+    }
+  }
+
+  /** Notes that a rank has sent something of a step, whether or not there is memory for it. */
+  void noteSender(BspStep.Key key, int rank) {
+    emptied.computeIfPresent(key, (_, step) -> step.lacks(rank) ? null : step);
+    BspStep step = steps.get(key);
+    if (step != null && step.stragglers.contains(rank)) {
+      step.stragglers = Set.of(); // until the next sweep
+    }
   }
 
   /** Notes which pushes of its session a push says have ended. */
@@ -106,6 +126,11 @@ final class WaitingSteps {
           new Alike(push.session(), step.number(), step.open(), first), push, WaitingSteps::later);
     }
     dropped = latest.values().stream().filter(push -> !roster.ended(push.session())).toList();
+    emptied.keySet().removeIf(key -> dropped.stream().noneMatch(push -> isOf(push, key)));
+  }
+
+  private static boolean isOf(ClientPush push, BspStep.Key key) {
+    return push.stepModel() == key.model() && push.ofStep().number() == key.number();
   }
 
   private static ClientPush later(ClientPush one, ClientPush other) {
@@ -222,6 +247,9 @@ final class WaitingSteps {
           }
           step.remove(arrival);
           removeIfEmpty(step);
+          if (step.isEmpty() && !(step.stragglers.isEmpty() && step.without.isEmpty())) {
+            emptied.put(step.key, step);
+          }
           return arrival.push;
         }
       }

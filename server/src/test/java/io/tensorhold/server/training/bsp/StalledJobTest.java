@@ -9,6 +9,8 @@ import io.tensorhold.numerics.Optimizer;
 import io.tensorhold.numerics.UpdateRule;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.ModelSpec;
+import io.tensorhold.proto.v1.StragglerPolicy;
+import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
@@ -36,7 +38,11 @@ class StalledJobTest {
   private static final int BLOCKS = 8;
   private static final long SECOND = 1_000_000_000;
   private static final ModelSpec SPEC =
-      ModelSpec.newBuilder().setConsistency(Consistency.BSP).setWorkers(2).build();
+      ModelSpec.newBuilder()
+          .setConsistency(Consistency.BSP)
+          .setWorkers(2)
+          .setOnStraggler(StragglerPolicy.PROCEED)
+          .build();
 
   private final Queue<Runnable> unsent = new ArrayDeque<>();
   private SimulatedShard shard;
@@ -47,13 +53,18 @@ class StalledJobTest {
   @BeforeEach
   void start(@TempDir Path folder) {
     shard = new SimulatedShard(folder, (_, _) -> {});
-    buffer = new GradientBuffer(2L * BLOCKS * BYTES, () -> shard.nanos);
+    holding(2 * BLOCKS);
+  }
+
+  private void holding(long blocks) {
+    buffer = new GradientBuffer(blocks * BYTES, () -> shard.nanos);
     barrier =
         new BspBarrier(buffer, Kernels.scalar(), shard, shard, () -> shard.nanos, () -> false);
   }
 
   @AfterEach
   void stop() {
+    shard.live.clear();
     barrier.sweep();
     shard.close();
   }
@@ -76,19 +87,48 @@ class StalledJobTest {
     assertThat(buffer.taken()).isZero();
   }
 
+  /** With memory for two pushes, the first ones of the two jobs don't fit together. */
+  @ParameterizedTest
+  @CsvSource({"1,2,2", "2,1,2", "1,2,4", "2,1,4"})
+  void itsStragglerPolicyAppliesInTime(long stalled, long running, int memory) {
+    holding(memory);
+    for (int session = 2; session < 6; session++) {
+      shard.live.put(session, WorkerSession.newBuilder().setSession(session).build());
+    }
+    step(stalled, 0, 1, 1);
+    long begun = 0;
+    while (shard.closedStep(stalled) == 0 && shard.nanos < 100 * SECOND) {
+      shard.nanos += SECOND / 10;
+      barrier.sweep();
+      if (shard.closedStep(running) == begun && shard.nanos % SECOND == 0) {
+        step(running, 0, ++begun, BLOCKS);
+        step(running, 1, begun, BLOCKS);
+      }
+      drain();
+    }
+    assertThat(shard.nanos).isBetween(30 * SECOND, 33 * SECOND);
+    assertThat(shard.closedStep(running)).isGreaterThan(10);
+  }
+
   /** Sends a rank's step, and whatever the server asks for meanwhile. */
   private void step(long model, int rank, long step, int blocks) {
     for (int block = 0; block < blocks; block++) {
       Message message = new Message(rank, block, blocks, block);
       unsent.add(() -> send(model, step, message));
     }
-    while (!unsent.isEmpty() && sent < 10_000) {
-      unsent.remove().run();
+    drain();
+  }
+
+  private void drain() {
+    do {
+      if (!unsent.isEmpty()) {
+        unsent.remove().run();
+      }
       while (!shard.idle()) {
         shard.commit(true);
       }
       buffer.sendAgain();
-    }
+    } while (!unsent.isEmpty() && sent < 10_000);
   }
 
   private void send(long model, long step, Message message) {
