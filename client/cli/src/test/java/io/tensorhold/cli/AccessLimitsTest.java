@@ -14,11 +14,13 @@ import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.Status.Code;
+import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.Table;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.TensorholdException;
+import io.tensorhold.client.Worker;
 import io.tensorhold.proto.v1.CatalogGrpc;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Durability;
@@ -34,9 +36,11 @@ import io.tensorhold.wire.BearerToken;
 import io.tensorhold.wire.channel.TokenHeader;
 import io.tensorhold.wire.frame.DataMethods;
 import io.tensorhold.wire.frame.Frame;
+import java.lang.foreign.MemorySegment;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Future;
@@ -188,6 +192,30 @@ class AccessLimitsTest {
       assertThat(client.pullFloats(parameter)).hasSize(4);
     }
     return System.nanoTime() - begun > TimeUnit.SECONDS.toNanos(1);
+  }
+
+  /** The other rank may wait for the last of them first. */
+  @Test
+  void gradientsThatWaitForOtherRanksAreNotInFlight() throws Exception {
+    int elements = 4 << 20;
+    try (LocalServer server = LocalServer.withGradientBuffer(data, "64MiB");
+        TensorholdClient open = server.connect();
+        TensorholdClient client = connect(server, BearerToken.of(open.access().init(false)))) {
+      client.access().limit("operator", IdentityLimits.newBuilder().setBytesInFlight(1).build());
+      NewModel two = new NewModel("two").tensor("w", elements).optimizer("sgd", Map.of()).bsp(2);
+      var gradient =
+          Map.of(client.create(two).parameter("w"), MemorySegment.ofArray(new float[elements]));
+      try (Worker first = client.joinModel("two", 0, 2);
+          Worker second = client.joinModel("two", 1, 2)) {
+        var step = first.step(1, gradient);
+        Replicas.until(
+            "the whole step of one rank to be read",
+            () ->
+                client.status(false).values().iterator().next().getPushedBytes() >= 4L * elements);
+        second.step(1, gradient).join();
+        step.join();
+      }
+    }
   }
 
   /** Who does not read answers gets no more of them, through no other connection either. */

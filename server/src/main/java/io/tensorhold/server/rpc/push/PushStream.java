@@ -154,10 +154,9 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     synchronized (this) {
       requested = false;
       withinStep = push.getPart() + 1 < push.getParts();
-      bytesInFlight += bytes;
       pushesInFlight++;
     }
-    window().addInFlight(bytes);
+    count(bytes);
     ClientPush checked = null;
     CompletableFuture<PushAck> done;
     PushMemory.Claim memory = claim(push, frame, payload);
@@ -219,7 +218,6 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
   /** Answers when a retry can succeed: until then the client would send its step over and over. */
   private void refuseLater(PushHeader push, Refusal why, CompletableFuture<?> end, long bytes) {
     order.postpone(push.getSession(), push.getShard(), push.getSeq(), end);
-    window().addInFlight(-bytes);
     count(-bytes);
     var _ = end.whenComplete((_, _) -> acknowledge(refusal(push, why), push, null, 0));
     requestNext();
@@ -289,8 +287,12 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
     pushesLimit = Math.clamp(messages, pushesLimit, Limits.STEP_PARTS);
   }
 
-  private synchronized void count(long bytes) {
-    bytesInFlight += bytes;
+  /** Counts bytes for the window of this stream, and for the limit of its identity alike. */
+  private void count(long bytes) {
+    synchronized (this) {
+      bytesInFlight += bytes;
+    }
+    window().addInFlight(bytes);
   }
 
   /** Asks for the memory of a push, which it has until it is applied or waits for other ranks. */
@@ -412,10 +414,9 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
 
   /** The acknowledgement of a push was sent. */
   final void acknowledged(long bytes) {
-    window().addInFlight(-bytes);
+    count(-bytes);
     boolean over;
     synchronized (this) {
-      bytesInFlight -= bytes;
       pushesInFlight--;
       over = halfClosed && pushesInFlight == 0;
     }
