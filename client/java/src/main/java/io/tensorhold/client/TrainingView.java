@@ -63,6 +63,15 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
     return new TrainingView(sessions, shards);
   }
 
+  /** Whether the leaders of some shards have all answered about a model. */
+  boolean knows(long modelId, Collection<Integer> wanted) {
+    return shards.stream()
+        .filter(shard -> shard.getModelId() == modelId)
+        .map(ShardSteps::getShard)
+        .toList()
+        .containsAll(wanted);
+  }
+
   /** The last step of a rank that all shards have which know the rank. */
   public long lastStep(long modelId, int rank) {
     return shards.stream()

@@ -541,6 +541,7 @@ public final class Worker implements AutoCloseable {
         TrainingView view = TrainingView.ask(cluster, cluster.map(), model.id());
         int inFlight = session.inFlight();
         if (model.model().getSpec().getConsistency() == Consistency.SSP
+            && view.knows(model.id(), model.shards(cluster.map().getShardCount()))
             && view.lastStep(model.id(), rank()) >= last) {
           applied = last;
         }
