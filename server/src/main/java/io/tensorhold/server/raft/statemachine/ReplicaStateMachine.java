@@ -247,6 +247,11 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
     if (firstInLog.getIndex() <= 0) {
       return CompletableFuture.completedFuture(null);
     }
+    if (getLifeCycleState() == State.PAUSED) {
+      // A fetch would delete the snapshot that the log is purged for, and Ratis can't pause twice.
+      return CompletableFuture.failedFuture(
+          new IllegalStateException("no failure: the last snapshot is not in use yet"));
+    }
     long minIndex = firstInLog.getIndex() - 1;
     TermIndex here = received;
     if (here != null && here.getIndex() >= minIndex) {
