@@ -2,6 +2,7 @@
  * Preloaded into a server. BAD_FILE: its byte at BAD_OFFSET can't be read. BAD_FOLDER: no table file can be
  * created below it. BAD_WHILE: that byte is readable, but only while this file does not exist; a read waits for that.
  * BAD_ONCE: it is readable, but wrong if this file exists; that read deletes the file.
+ * BAD_GATE: while this file exists, the creation of a table file waits, and has written to it.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -40,7 +41,17 @@ ssize_t pread(int fd, void *into, size_t bytes, off_t from) {
   return syscall(SYS_pread64, fd, into, bytes, from);
 }
 
+static void wait_at(const char *gate) {
+  int fd = syscall(SYS_openat, AT_FDCWD, gate, O_WRONLY, 0);
+  if (fd < 0) return;
+  if (write(fd, "waits", 5) > 0)
+    while (!access(gate, F_OK)) usleep(10000);
+  close(fd);
+}
+
 int open(const char *path, int flags, ...) {
+  const char *gate = getenv("BAD_GATE");
+  if (gate && (flags & O_CREAT) && strstr(path, ".sst")) wait_at(gate);
   const char *folder = getenv("BAD_FOLDER");
   if (folder && (flags & O_CREAT) && strstr(path, folder) && strstr(path, ".sst")) return fail();
   va_list rest;

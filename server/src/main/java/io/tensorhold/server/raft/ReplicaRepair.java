@@ -236,6 +236,10 @@ final class ReplicaRepair implements AutoCloseable {
       logs.fitTo(shard.group(), database);
       MembershipFile.adoptKept(logs.of(shard.group()));
       PayloadRecovery.run(logs.of(shard.group()), database.getIndex());
+      TermIndex ahead = machine.ahead();
+      if (ahead != null) {
+        logs.extend(shard.group(), database.getIndex(), ahead, raft.self().toString());
+      }
       return true;
     } catch (StoreException e) {
       if (!e.damage()) {

@@ -22,6 +22,7 @@ import io.tensorhold.server.shard.metadata.SealedVersion;
 import io.tensorhold.server.shard.metadata.ShardLock;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
 import io.tensorhold.server.shard.row.ShardRows;
+import io.tensorhold.server.store.AheadMark;
 import io.tensorhold.server.store.BlockBuffer;
 import io.tensorhold.server.store.ShardStore;
 import java.nio.ByteBuffer;
@@ -445,7 +446,11 @@ public final class ShardState implements ShardLock, AutoCloseable {
   public synchronized @Nullable ShardFlush beginFlush() {
     return unusable != null || flushed.index == metadata.index
         ? null
-        : ShardFlush.begin(store, metadata, blocks, rows);
+        : ShardFlush.begin(store, metadata, blocks, rows, this::applied);
+  }
+
+  private synchronized AheadMark.Entry applied() {
+    return new AheadMark.Entry(metadata.term, metadata.index);
   }
 
   /** Ends a flush. After a failed one, the state is as dirty as before. */

@@ -51,6 +51,7 @@ public final class ShardStore implements AutoCloseable {
   private final DeletedRanges deleted;
   private final Compactions compactions;
   private final DamagedFiles damagedFiles;
+  private final AheadMark ahead;
   private final RocksDbResources shared;
 
   private final AtomicInteger frees = new AtomicInteger();
@@ -88,6 +89,7 @@ public final class ShardStore implements AutoCloseable {
     try {
       FileUtil.createDirectories(directory);
       FileUtil.createDirectories(staging);
+      ahead = new AheadMark(directory);
       options.setUseDirectIoForFlushAndCompaction(DirectIo.isSupported(staging));
       database = new Database(directory, staging, options, faults);
       ingestion = new Ingestion(database, options, staging);
@@ -293,6 +295,11 @@ public final class ShardStore implements AutoCloseable {
       }
       return true;
     }
+  }
+
+  /** How far its rows may be ahead of its state. */
+  public AheadMark ahead() {
+    return ahead;
   }
 
   /** Writes a flush that waits for nothing. */

@@ -377,6 +377,39 @@ public record GroupLogs(DataFiles files) {
     }
   }
 
+  /**
+   * Fills the log of an only voter with empty entries, if it has lost some that rows of its
+   * database contain. New entries would get their indexes, and these rows would skip them.
+   *
+   * @param flushed index up to which the database holds everything; the log fits that
+   * @param ahead the last entry that its rows may contain
+   */
+  public void extend(RaftGroupId group, long flushed, TermIndex ahead, String server)
+      throws IOException {
+    GroupLog log = of(group);
+    List<RatisSegment> segments = RatisSegment.list(log);
+    long last = segments.isEmpty() ? flushed : segments.getLast().lastIndex();
+    MembershipFile members = last < ahead.getIndex() ? MembershipFile.last(log) : null;
+    if (members == null || !members.hasOnlyVoter(server)) {
+      return;
+    }
+    if (!segments.isEmpty() && segments.getLast().last() == null) {
+      RatisSegment open = segments.getLast();
+      if (last < open.first()) {
+        Files.delete(open.file());
+      } else {
+        FileUtil.move(open.file(), log.closedSegment(open.first(), last));
+      }
+    }
+    SegmentMark.of(log.openSegment(last + 1)).clear();
+    RatisSegment.writeEmptyEntries(log, last + 1, ahead);
+    logger.warn(
+        "{} has lost entries {} to {}, and goes on behind them. Some rows of tables have their pushes",
+        log.directory(),
+        last + 1,
+        ahead.getIndex());
+  }
+
   /** Whether a log has an entry of another term at an index. */
   private static boolean differs(List<RatisSegment> segments, TermIndex entry) throws IOException {
     for (RatisSegment segment : segments) {

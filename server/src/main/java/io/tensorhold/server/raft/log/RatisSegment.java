@@ -3,6 +3,9 @@ package io.tensorhold.server.raft.log;
 import io.tensorhold.server.base.DataFiles.GroupLog;
 import io.tensorhold.server.base.FileUtil;
 import io.tensorhold.server.base.Limits;
+import java.io.BufferedOutputStream;
+import java.io.ByteArrayOutputStream;
+import java.io.DataOutputStream;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
@@ -15,7 +18,9 @@ import java.util.List;
 import java.util.regex.Matcher;
 import java.util.stream.IntStream;
 import java.util.zip.CRC32C;
+import java.util.zip.CheckedOutputStream;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
+import org.apache.ratis.proto.RaftProtos.MetadataProto;
 import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.thirdparty.com.google.protobuf.CodedInputStream;
 import org.apache.ratis.thirdparty.com.google.protobuf.CodedOutputStream;
@@ -34,6 +39,7 @@ import org.slf4j.LoggerFactory;
  */
 record RatisSegment(Path file, long first, @Nullable Long last) {
   private static final Logger log = LoggerFactory.getLogger(RatisSegment.class);
+  private static final String HEADER = "RaftLog1";
   static final int HEADER_BYTES = 8;
   private static final int CRC_BYTES = 4;
 
@@ -254,6 +260,26 @@ record RatisSegment(Path file, long first, @Nullable Long last) {
 
   private static boolean isZero(ByteBuffer bytes, int from, int to) {
     return IntStream.range(from, to).allMatch(at -> bytes.get(at) == 0);
+  }
+
+  /** Writes a closed segment of entries that do nothing, from an index up to an entry. */
+  static void writeEmptyEntries(GroupLog group, long first, TermIndex last) throws IOException {
+    LogEntryProto.Builder entry = LogEntryProto.newBuilder().setTerm(last.getTerm());
+    entry.setMetadataEntry(MetadataProto.getDefaultInstance());
+    FileUtil.replace(
+        group.closedSegment(first, last.getIndex()),
+        file -> {
+          DataOutputStream out = new DataOutputStream(new BufferedOutputStream(file));
+          out.writeBytes(HEADER);
+          for (long index = first; index <= last.getIndex(); index++) {
+            CRC32C crc = new CRC32C();
+            ByteArrayOutputStream record = new ByteArrayOutputStream();
+            entry.setIndex(index).build().writeDelimitedTo(new CheckedOutputStream(record, crc));
+            record.writeTo(out);
+            out.writeInt((int) crc.getValue());
+          }
+          out.flush();
+        });
   }
 
   /** Ends a log before an entry. */

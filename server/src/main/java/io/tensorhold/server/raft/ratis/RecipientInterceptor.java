@@ -20,14 +20,12 @@ import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
 import org.apache.ratis.proto.RaftProtos.RaftRpcRequestProto;
 import org.apache.ratis.proto.RaftProtos.RequestVoteRequestProto;
 import org.apache.ratis.proto.RaftProtos.StartLeaderElectionRequestProto;
-import org.apache.ratis.proto.RaftProtos.TermIndexProto;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.protocol.RaftPeer;
 import org.apache.ratis.protocol.RaftPeerId;
 import org.apache.ratis.server.DivisionInfo;
 import org.apache.ratis.server.RaftConfiguration;
 import org.apache.ratis.server.RaftServer;
-import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.thirdparty.io.grpc.ForwardingServerCallListener.SimpleForwardingServerCallListener;
 import org.apache.ratis.thirdparty.io.grpc.Grpc;
 import org.apache.ratis.thirdparty.io.grpc.Metadata;
@@ -58,8 +56,7 @@ import org.jspecify.annotations.Nullable;
  * ({@link FirstCopy}). A member that has missed both moves still counts it, and with its vote would
  * lead without what was committed since.
  *
- * <p>A follower whose database ends with entries that the others have lost refuses what follows
- * without end. So its database is compared with what the leader sends.
+ * <p>A follower with entries that the others have lost takes no further ones ({@link LostEntries}).
  *
  * <p>Ratis takes entries however many its log has. Those that a replica has no heap for, since its
  * flushes fail, are rejected.
@@ -120,6 +117,11 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
         if (fault == null && request != null && isRestarted(request)) {
           fault = "server " + self + " has restarted its replica of this group";
         }
+        if (fault == null
+            && message instanceof AppendEntriesRequestProto some
+            && hasLostEntries(some)) {
+          fault = "server " + self + " has entries that its leader has lost, and is repaired";
+        }
         if (fault == null && message instanceof AppendEntriesRequestProto some && isFull(some)) {
           fault = "server " + self + " can't flush or apply its log of this group, which is full";
         }
@@ -129,8 +131,6 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
         if (fault == null) {
           if (message instanceof RequestVoteRequestProto) {
             letVote(request);
-          } else if (message instanceof AppendEntriesRequestProto append) {
-            compare(append);
           }
           super.onMessage(withoutStaleMembers(message));
         } else if (!refused) {
@@ -266,24 +266,18 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
         && machine.refusesEntries(member);
   }
 
-  /** Compares a database with the entry before those that its leader sends. */
-  private void compare(AppendEntriesRequestProto append) {
-    TermIndexProto previous = append.getPreviousLog();
-    try {
-      RaftServer.Division division =
-          Objects.requireNonNull(server.get())
-              .getDivision(ProtoUtils.toRaftGroupId(append.getServerRequest().getRaftGroupId()));
-      if (append.hasPreviousLog()
-          && division.getStateMachine() instanceof ShardStateMachine machine
-          && append.getLeaderTerm() >= division.getInfo().getCurrentTerm()) {
-        TermIndex own = division.getRaftLog().getTermIndex(previous.getIndex());
-        if (own == null || own.getTerm() != previous.getTerm()) {
-          machine.compareWithLeader(previous.getTerm(), previous.getIndex());
-        }
+  /** Whether a replica has entries that its leader lacks; it is repaired then. */
+  private boolean hasLostEntries(AppendEntriesRequestProto append) {
+    RaftServer.Division member =
+        started.get(ProtoUtils.toRaftGroupId(append.getServerRequest().getRaftGroupId()));
+    if (member != null && member.getStateMachine() instanceof ShardStateMachine machine) {
+      String fault = LostEntries.find(member, machine, append);
+      if (fault != null) {
+        machine.markDamaged(fault);
+        return true;
       }
-    } catch (IOException notHeld) {
-      // Ratis refuses the message.
     }
+    return false;
   }
 
   private static @Nullable RaftRpcRequestProto header(Object message) {

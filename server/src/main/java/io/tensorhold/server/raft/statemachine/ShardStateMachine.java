@@ -13,6 +13,7 @@ import io.tensorhold.server.raft.log.LogHeap;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
+import io.tensorhold.server.store.AheadMark;
 import io.tensorhold.server.store.ClosedDatabase;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
@@ -31,6 +32,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.function.Predicate;
 import java.util.function.ToLongFunction;
+import java.util.stream.Stream;
 import org.apache.ratis.proto.RaftProtos.LogEntryProto;
 import org.apache.ratis.proto.RaftProtos.RaftConfigurationProto;
 import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
@@ -220,18 +222,21 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     }
   }
 
-  /**
-   * Compares the end of the database with an entry of the leader that the log here lacks. A leader
-   * has all committed entries, and a database no others: if the two differ, a loss of power took
-   * the end of the log from a majority.
-   */
-  public void compareWithLeader(long term, long index) {
-    TermIndex end = flushed();
-    if (end != null && end.getIndex() == index && end.getTerm() != term) {
-      markDamaged(
-          "it has index %d of term %d, and the leader has index %d of term %d: a loss of power took entries from the others"
-              .formatted(end.getIndex(), end.getTerm(), index, term));
-    }
+  /** The last entry that rows on disk may contain; null unless the flushed state lacks it. */
+  public @Nullable TermIndex ahead() {
+    ShardStore open = store;
+    ShardState own = state;
+    AheadMark.Entry last = open == null ? null : open.ahead().entry();
+    return last == null || own == null || last.index() <= own.flushedIndex()
+        ? null
+        : TermIndex.valueOf(last.term(), last.index());
+  }
+
+  /** The last entries of the state on disk, of its rows and of the state in memory, if any. */
+  public List<TermIndex> lastEntries() {
+    return Stream.of(flushed(), ahead(), getLastAppliedTermIndex())
+        .filter(Objects::nonNull)
+        .toList();
   }
 
   /** What is damaged; null as long as nothing is known. */

@@ -186,6 +186,11 @@ public final class RowFlush implements FlushBatch.Rows {
     }
   }
 
+  /** Whether it has any, once the last one was read. */
+  public boolean hasRows() {
+    return !parts.isEmpty();
+  }
+
   @Override
   public long table() {
     return parts.get(part).table;
