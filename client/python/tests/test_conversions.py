@@ -64,6 +64,11 @@ def test_numbers_and_lists_are_pushed_at_integer_indices(client, name):
     assert client.pull(name, "weight")["weight"].tolist() == [[1, 2], [0, 3]]
 
 
+def test_a_memoryview_is_refused_as_a_parameter(client, name):
+    with pytest.raises(InvalidError, match="value=memoryview"):
+        client.create_model(name, {"w": memoryview(np.ones((2, 2), np.float32))})
+
+
 def test_a_single_unknown_name_is_told_whole(client, name):
     client.create_model(name, {"w": [1], "b": [1]})
     with pytest.raises(KeyError, match="wieght"):

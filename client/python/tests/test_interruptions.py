@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import inspect
 import signal
 import sys
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -387,3 +389,25 @@ def test_a_rank_finishes_whose_last_step_was_interrupted_when_it_was_made(client
         with pytest.raises(KeyboardInterrupt):
             worker.step(ones)
     assert (worker.last_step, worker.core._has_finished) == (1, True)
+
+
+def test_an_embedding_runs_no_python_in_which_ctrl_c_would_be_lost_or_changed(client, name):
+    """A condition's `wait` can make a RuntimeError of it; a weak reference's callback drops it."""
+    model = client.create_model(name, {"t": tensorhold.TableSpec(1)}, optimizer="sgd")
+    words, risky = RemoteEmbedding(client, model.table("t")), set()
+    words(torch.tensor([0])).sum().backward()  # opens its session
+    words.flush()
+
+    def watch(frame, event, _):
+        if frame.f_code is threading.Condition.wait.__code__:
+            risky.add("wait")
+        elif frame.f_code.co_name == "remove" and frame.f_code.co_filename == weakref.__file__:
+            risky.add("callback")
+
+    gc.collect()  # what other tests have left has callbacks, too
+    sys.setprofile(watch)
+    try:
+        words(torch.tensor([1])).sum().backward()
+    finally:
+        sys.setprofile(None)
+    assert not risky

@@ -150,6 +150,8 @@ class Started(concurrent.futures.Future[T]):
             self._thread.require_process()
             if timeout is None:
                 require_free_to_wait()
+                with self._running:
+                    pass
         failure = super().exception(timeout)
         self.asked = True  # not by a wait that has timed out, or was interrupted
         return failure

@@ -331,7 +331,7 @@ def _parameter_spec(
 ) -> types_pb2.ParameterSpec:
     try:
         spec = spec_of(value).to_proto(name)
-    except TypeError:
+    except (TypeError, NotImplementedError):  # the latter of a memoryview with several dimensions
         if isinstance(value, (Tensor, TableSpec)):
             raise
         kind = "a scalar" if isinstance(value, np.generic) else type(value).__name__

@@ -383,6 +383,7 @@ class Client(Closing):
             names: which; None: all.
             codec: what travels; None: the stored form, which is decoded here.
             out: contiguous arrays to pull into: float32, float16, or uint16 for the bits of bf16.
+                Those of tensors that `names` leaves out stay as they are.
             version: as they were in this one; None: as they are now.
         """
         return self._loop.run(self.core.pull(model, names, codec=codec, out=out, version=version))

@@ -9,7 +9,7 @@ import sys
 import threading
 import warnings
 import weakref
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 import torch
@@ -97,7 +97,8 @@ class Backward:
     """
 
     _lock = threading.Lock()
-    _running: weakref.WeakValueDictionary[int, Backward] = weakref.WeakValueDictionary()
+    _running: ClassVar[dict[int, weakref.ref[Backward]]] = {}
+    """No WeakValueDictionary: Ctrl-C would be lost in its callback at the end of a pass."""
 
     def __init__(self) -> None:
         self.ended = False
@@ -113,9 +114,11 @@ class Backward:
         if number < 0:
             return None
         with cls._lock:
-            found = cls._running.get(number)
+            found = cls._running[number]() if number in cls._running else None
             if found is None:
-                found = cls._running[number] = cls()
+                found = cls()
+                cls._running = {key: one for key, one in cls._running.items() if one() is not None}
+                cls._running[number] = weakref.ref(found)
                 engine = torch.autograd.Variable._execution_engine
                 engine.queue_callback(found._end)
         return found
