@@ -470,6 +470,21 @@ class TrainingTest {
     }
   }
 
+  /** A server that was started again waits for such ranks anew, in the middle of a job. */
+  @Test
+  void sspStepsThatAreSentAheadWaitForARankWithoutAWorker() {
+    model(
+        Consistency.SSP,
+        s -> s.setStaleness(1).setOnStraggler(StragglerPolicy.PROCEED).setStragglerTimeoutMs(2000));
+    try (Worker only = join(0)) {
+      LongStream.rangeClosed(1, 6)
+          .mapToObj(number -> step(only, number, 1))
+          .toList()
+          .forEach(CompletableFuture::join);
+    }
+    assertThat(weights()).containsOnly(-6f);
+  }
+
   @Test
   void ranksAreCheckedWhenTheyJoin() {
     model(Consistency.BSP, s -> {});

@@ -97,7 +97,7 @@ final class SspBarrier {
    * @param term in which this server leads the shard
    * @param part the step as it is logged
    * @throws Refusal STALE if an earlier step of the rank is unanswered, and this one would exceed
-   *     the bound
+   *     the bound to a rank that has a worker
    */
   CompletableFuture<PushAck> push(ClientPush push, long term, StepPart part) {
     enter(push);
@@ -141,7 +141,10 @@ final class SspBarrier {
         unanswered.computeIfAbsent(push.session(), session -> new TreeMap<>());
     long step = push.ofStep().number();
     boolean waited = steps.isEmpty() || steps.firstKey() >= step;
-    if (!waited && !behind(push, step - 1).isEmpty()) {
+    Set<Integer> behind = waited ? Set.of() : behind(push, step - 1);
+    if (!behind.isEmpty() && Collections.disjoint(behind, roster.of(push.modelId()).keySet())) {
+      throw untilAnswered(push);
+    } else if (!behind.isEmpty()) {
       throw new Refusal(
               Reason.STALE,
               "rank %d pushed step %d before step %d was acknowledged, and is more than %d steps ahead of %s: wait for the acknowledgement"
@@ -150,11 +153,26 @@ final class SspBarrier {
                       step,
                       steps.firstKey(),
                       push.spec().getStaleness(),
-                      roster.describe(push.modelId(), behind(push, step - 1))))
+                      roster.describe(push.modelId(), behind)))
           .with("step", step)
           .with("limit", push.spec().getStaleness());
     }
     steps.merge(step, 1, Integer::sum);
+  }
+
+  /**
+   * Has a step that is ahead only of ranks without a worker sent again, after the one before it.
+   * The worker could not foresee them: a server that has just started waits anew for ranks that
+   * steps have long gone on without.
+   */
+  private Refusal untilAnswered(ClientPush push) {
+    Refusal later =
+        new Refusal(Reason.UNAVAILABLE, "an earlier step waits for ranks without a worker");
+    return held.stream()
+        .filter(one -> one.push.session() == push.session())
+        .findFirst()
+        .map(one -> later.lastingUntil(one.free))
+        .orElse(later);
   }
 
   /** Bounds the payloads that wait for their turn. Each rank gets one in, and is seen to wait. */
