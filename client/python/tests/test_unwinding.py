@@ -20,8 +20,14 @@ GOES_UP = [
     "with contextlib.ExitStack() as stack:\n  stack.callback(close)\n  fail()",
     "async with contextlib.AsyncExitStack() as stack:\n  stack.callback(close)\n  fail()",
     "try: fail()\nfinally:\n  await asyncio.sleep(0)\n  close()\n  await asyncio.sleep(0)",
+    "try: fail()\nfinally:\n  try: fail()\n  except KeyError: close()",
+    "try: fail()\nexcept KeyError:\n  try: fail()\n  except KeyError as why: close()\n  raise",
+    "def save():\n  try: fail()\n  except KeyError: close()\ntry: fail()\nfinally: save()",
 ]
 ENDS = [
+    "try: fail()\nexcept KeyError:\n  try: fail()\n  except KeyError: close()",
+    "try:\n  try: fail()\n  except KeyError: fail()\nexcept KeyError: close()\nraise KeyError",
+    "def save():\n  try: fail()\n  except KeyError: close()\ntry: fail()\nexcept KeyError: save()",
     "try: pass\nfinally: close()",
     "try: fail()\nexcept KeyError: close()",
     "try: fail()\nexcept KeyError: pass\nfinally: close()",
@@ -43,3 +49,17 @@ def test_only_a_handler_that_raises_is_unwinding(program):
         while steps.send(None) is None:
             pass
     assert found == {program in GOES_UP}
+
+
+@pytest.mark.parametrize("raised", [MemoryError, StopIteration])
+def test_a_handler_that_may_raise_is_told_that_the_rank_has_finished(client, name, caplog, raised):
+    client.create_model(name, {"w": [1]}, optimizer="sgd", consistency="bsp", workers=2)
+    worker = client.join(name, 1)
+    with contextlib.suppress(MemoryError):
+        try:
+            raise raised
+        except Exception as why:
+            worker.close()
+            if not isinstance(why, StopIteration):
+                raise
+    assert ("counts as finished" in caplog.text) == (raised is MemoryError)

@@ -51,10 +51,29 @@ class _Noting:
 def unwinding() -> bool:
     """Whether the caller runs in a handler of a crash that can only end by raising."""
     raised = sys.exc_info()[1]
-    trace = None if raised is None else raised.__traceback__
-    if trace is None or not is_crash(raised):
+    frame = _handler(raised)
+    if raised is None or frame is None:
         return False
-    return not _is_of_parent(trace.tb_frame) and _raises(trace.tb_frame)
+    outer = _handler(raised.__context__)
+    if False not in _ends(frame) or (outer is frame and _ends(frame, nested=True) == {True}):
+        return True
+    callers = (one for one, _ in traceback.walk_stack(frame))
+    return outer is not None and outer is not frame and outer in callers and _passes_on(outer)
+
+
+def perhaps_unwinding() -> str:
+    """The name of the crash that the caller handles, if the handler raises under a condition."""
+    raised = sys.exc_info()[1]
+    frame = None if isinstance(raised, StopIteration | StopAsyncIteration) else _handler(raised)
+    return type(raised).__name__ if frame is not None and _ends(frame) == {False, True} else ""
+
+
+def _handler(raised: BaseException | None) -> FrameType | None:
+    """The frame of this process that a crash has come up to."""
+    trace = None if raised is None else raised.__traceback__
+    if trace is None or not is_crash(raised) or _is_of_parent(trace.tb_frame):
+        return None
+    return trace.tb_frame
 
 
 def exits_by_crash() -> bool:
@@ -68,21 +87,39 @@ def _is_of_parent(frame: FrameType) -> bool:
     return child is not None and any(one is frame for one, _ in traceback.walk_stack(child))
 
 
-def _raises(handler: FrameType) -> bool:
+def _passes_on(frame: FrameType) -> bool:
+    """Whether a frame that has had an exception is still in its handler, which raises it again."""
+    return _ends(frame, left=True) == {True}
+
+
+def _ends(handler: FrameType, *, nested: bool = False, left: bool = False) -> set[bool]:
+    """Of the ways in which a handler can end, whether they raise.
+
+    Args:
+        nested: it may be inside another handler of the frame, which decides then.
+        left: the frame may be in no handler. Only what raises again shows that it is.
+    """
     code = list(dis.get_instructions(handler.f_code))
     places = {one.offset: place for place, one in enumerate(code)}
     now = max(place for offset, place in places.items() if offset <= handler.f_lasti)
     if any(one.opname == "WITH_EXCEPT_START" for one in code[max(0, now - 4) : now + 1]):
-        return True  # as in contextlib.closing; an `async with` awaits some instructions later
-    ahead, seen = [now], set[int]()
+        return {True}  # as in contextlib.closing; an `async with` awaits some instructions later
+    ahead, seen, ends = [(now, left)], set[tuple[int, bool]](), set[bool]()
     while ahead:
-        if (place := ahead.pop()) in seen or (one := code[place]).opname in _RAISING:
+        if (at := ahead.pop()) in seen:
             continue
-        if one.opname in _HANDLED or place + 1 == len(code):
-            return False
-        seen.add(place)
-        if one.opcode in _JUMPS and not one.opname.startswith("SETUP_"):  # those of other handlers
-            ahead.append(places[one.argval])
-        if not one.opname.startswith("JUMP") or "_IF_" in one.opname:
-            ahead.append(place + 1)
-    return True
+        seen.add(at)
+        place, left = at
+        one = code[place]
+        if one.opname in _RAISING:
+            ends.add(not left or one.opname == "RERAISE" or one.arg == 0)
+        elif one.opname == "POP_EXCEPT" and nested and not left:
+            ahead.append((place + 1, True))
+        elif one.opname in _HANDLED or place + 1 == len(code):
+            ends.add(False)
+        else:
+            if one.opcode in _JUMPS and not one.opname.startswith("SETUP_"):  # of other handlers
+                ahead.append((places[one.argval], left))
+            if not one.opname.startswith("JUMP") or "_IF_" in one.opname:
+                ahead.append((place + 1, left))
+    return ends

@@ -25,7 +25,7 @@ from tensorhold._session import SessionCore, nonce, operation_of, process_mark, 
 from tensorhold._steps import REFUSED_FOR_ALL, StepCore, StepRecord
 from tensorhold._tenure import Tenure
 from tensorhold._two_phase import is_two_phase
-from tensorhold._unwinding import exits_by_crash, notes_unwinding, unwinding
+from tensorhold._unwinding import exits_by_crash, notes_unwinding, perhaps_unwinding, unwinding
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
     DamagedError,
@@ -90,6 +90,8 @@ class WorkerCore:
         self._on_close: Callable[[], None] = lambda: None
         self._is_replaced = False
         self._has_finished = self._unwinds = self._after_crash = False
+        self._handled = ""
+        """Name of the exception in whose handler it is closed, if that may pass it on."""
         self._closes_with: dict[WorkerCore, asyncio.Task[None]] = {}
         """Workers that are being closed, whose last steps may wait until this one has left."""
         self._fate: Fate | None = None
@@ -626,6 +628,7 @@ class WorkerCore:
         """Notes whether the caller closes it in the `finally` of a crash, or in an exit handler."""
         self._after_crash = self._after_crash or exits_by_crash()
         self._unwinds = self._unwinds or unwinding()
+        self._handled = self._handled or perhaps_unwinding()
 
     async def _end_deferred(self, wait: bool) -> None:
         try:
@@ -690,6 +693,12 @@ class WorkerCore:
                 self._log_missing(
                     "while an exception is raised" if self._unwinds else "with a step not made"
                 )
+            elif done and self._handled and self._is_awaited():
+                logger.warning(
+                    'rank %d of "%s" is closed in a handler of %s, and counts as finished even if '
+                    "that is raised again. A with block leaves it missing then",
+                    self.joined.rank, self.model.name, self._handled,
+                )  # fmt: skip
             await _rank.leave(
                 self.cluster,
                 self.model,
@@ -701,8 +710,11 @@ class WorkerCore:
             )
             self._has_finished = done
 
+    def _is_awaited(self) -> bool:
+        return self.model.spec.workers > 1 and self.model.consistency in ("bsp", "ssp")
+
     def _log_missing(self, why: str) -> None:
-        if self.model.spec.workers > 1 and self.model.consistency in ("bsp", "ssp"):
+        if self._is_awaited():
             logger.warning(
                 'rank %d of "%s" is closed %s: it has not finished, and is missing for the others',
                 self.joined.rank, self.model.name, why,
