@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import numpy as np
 import pytest
-from conftest import until
+from conftest import Server, until
 
 import tensorhold
 from tensorhold import Optimizer
@@ -41,6 +41,31 @@ def in_background(work: Callable[[], object]) -> threading.Thread:
     thread = threading.Thread(target=work, daemon=True)
     thread.start()
     return thread
+
+
+def test_a_new_leader_takes_no_scale_of_the_gradients_before_it(request):
+    own = Server("--shards=1").start()
+    request.addfinalizer(own.stop)
+
+    def send(worker, value):
+        step = worker.begin(worker.plan([[worker.model["t0"]]]))
+        worker.send(step, 0, filled(value, ["t0"]))
+        return step
+
+    with tensorhold.connect(own.address, deadline=60) as client:
+        optimizer = Optimizer("sgd", {"lr": 1}, clip_norm=1)
+        client.create_model("m", {"t0": [1000]}, optimizer=optimizer, consistency="bsp", workers=2)
+        first, second = (client.join("m", rank, lease=120) for rank in (0, 1))
+        step, _ = send(first, 0.001), send(second, 0.001)
+        until(lambda: any(push.answer for push in step._pushes))
+        own.kill()
+        second.abandon()
+        own.start()
+        with first, client.join("m", 1) as second:
+            other = send(second, 1000)
+            first.finish(step)
+            second.finish(other)
+        assert np.linalg.norm(client.pull("m")["t0"]) == pytest.approx(1, abs=1e-3)
 
 
 @pytest.mark.parametrize("killed", [False, True])

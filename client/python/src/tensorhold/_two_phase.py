@@ -240,6 +240,7 @@ class SecondPhase:
             if trust:
                 factors.trust.extend(self._ratios())
             first = min(waiting, key=lambda i: (self._messages[i].shard, self._messages[i].part))
+            factors.made_of = self._answers[first].sums.made_of
             await self._send([first], factors)
             if not self._answers[first].HasField("factors"):
                 # Another gradient has come since, of a rank that was started again. Or others have

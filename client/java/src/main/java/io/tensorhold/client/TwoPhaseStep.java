@@ -256,7 +256,7 @@ final class TwoPhaseStep {
       }
       addTrust(factors, sums);
       int first = Collections.min(waiting, Comparator.comparingInt(i -> messages.get(i).shard));
-      exchange(List.of(first), factors.build());
+      exchange(List.of(first), factors.setMadeOf(madeOf(first)).build());
       if (!answers[first].hasFactors()) {
         // Another gradient has come since, of a rank that was started again. Or others have made
         // this step and a later one: either way, the remaining answers are outdated.

@@ -90,6 +90,7 @@ public final class ClientPushes {
             ~message.crc(),
             all,
             factors,
+            0,
             withoutPayload,
             false,
             model.hyper()),

@@ -149,6 +149,7 @@ public abstract class RequestChecks<H extends Message> {
         numbered.value(),
         pieces,
         factors,
+        push.getFactors().getMadeOf(),
         push.getWithoutPayload(),
         push.getSkip(),
         hyper);

@@ -142,7 +142,10 @@ final class KnownNorms {
     if (factors == null) {
       return null;
     }
-    boolean outdated = false;
+    // The sums may be of a former leader, or earlier than those that the rank was told last.
+    long of = arrival.push.ofStep().factorsOf();
+    boolean outdated =
+        of != 0 && of != StepNorms.madeOf(arrival, item -> told(arrival.push.rank(), item));
     for (Item item : items) {
       Measured measured = told(arrival.push.rank(), item);
       // Equal bytes are not enough: another attempt may differ in any other message of the step.

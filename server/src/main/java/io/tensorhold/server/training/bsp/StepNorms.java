@@ -21,6 +21,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
+import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -153,7 +154,7 @@ final class StepNorms {
     for (Measured measured : all) {
       measured.rows().forEach((exponent, sum) -> rows.merge(exponent, sum, Long::sum));
     }
-    return new PushAck.Norms(scale, blocks, rows, madeOf(arrival));
+    return new PushAck.Norms(scale, blocks, rows, madeOf(arrival, item -> item.measured));
   }
 
   /** The sources that something was measured with, but for those of excluded ranks. */
@@ -166,11 +167,13 @@ final class StepNorms {
     return sources;
   }
 
-  private static long madeOf(Arrival arrival) {
+  /** Tells from which workers' gradients some norms of a push's items are; 0 without any. */
+  static long madeOf(Arrival arrival, Function<Item, @Nullable Measured> norms) {
     Set<Long> sources = new TreeSet<>();
     for (Item item : arrival.items) {
-      if (!item.isPresence() && item.measured != null) {
-        sources.addAll(item.measured.sources().values());
+      Measured measured = norms.apply(item);
+      if (!item.isPresence() && measured != null) {
+        sources.addAll(measured.sources().values());
       }
     }
     long hash = 0;

@@ -65,6 +65,8 @@ public record ClientPush(
    * @param numberedCrc the message's checksum for logs that know messages by their numbers alone
    * @param pieces of a push of rows: those of which it has all rows of its rank; null: not known
    * @param factors scale factors that it brings; null: none
+   * @param factorsOf tells the sums that its rank has made them of; 0: a shard has logged them, or
+   *     not known
    * @param withoutPayload whether the payload was sent before
    * @param skip whether no rank's gradients of its blocks or rows are to be applied
    * @param hyper hyper-parameters of the step, which the push has for its own parameters
@@ -79,6 +81,7 @@ public record ClientPush(
       int numberedCrc,
       @Nullable RowPieces pieces,
       @Nullable ScaleFactors factors,
+      long factorsOf,
       boolean withoutPayload,
       boolean skip,
       ModelHyper hyper) {
@@ -269,6 +272,7 @@ public record ClientPush(
             of.numberedCrc(),
             null,
             null,
+            0,
             true,
             of.skip(),
             ModelHyper.NONE);
@@ -290,6 +294,7 @@ public record ClientPush(
             of.numberedCrc(),
             of.pieces(),
             null,
+            0,
             of.withoutPayload(),
             of.skip(),
             of.hyper());
@@ -312,6 +317,7 @@ public record ClientPush(
             of.numberedCrc(),
             of.pieces(),
             retry.ofStep().factors(),
+            retry.ofStep().factorsOf(),
             false,
             of.skip(),
             of.hyper());

@@ -152,6 +152,7 @@ class SlicedNormsTest {
             message.crc(),
             pieces,
             factors,
+            0,
             false,
             false,
             ModelHyper.NONE);
