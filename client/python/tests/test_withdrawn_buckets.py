@@ -84,7 +84,10 @@ def test_a_bucket_that_is_made_just_before_it_is_withdrawn_is_told(client, name,
     other = begin(second, 0)
     until(lambda: client.pull(name)["u"].any())
     complete_both(ranks, other)
-    assert "gradients of its earlier attempt" in caplog.text
+    if len(first.model.shards()) == 1:  # it has half of the step, and says so in the withdrawal
+        assert "parts of it may be applied" in caplog.text
+    else:
+        assert "gradients of its earlier attempt" in caplog.text
 
 
 def test_a_retry_clips_by_the_norm_of_gradients_that_values_have_replaced(client, name):
