@@ -143,7 +143,7 @@ final class SspBarrier {
     boolean waited = steps.isEmpty() || steps.firstKey() >= step;
     Set<Integer> behind = waited ? Set.of() : behind(push, step - 1);
     if (!behind.isEmpty() && Collections.disjoint(behind, roster.of(push.modelId()).keySet())) {
-      throw untilAnswered(push);
+      throw untilAnswered(push, behind);
     } else if (!behind.isEmpty()) {
       throw new Refusal(
               Reason.STALE,
@@ -165,9 +165,11 @@ final class SspBarrier {
    * The worker could not foresee them: a server that has just started waits anew for ranks that
    * steps have long gone on without.
    */
-  private Refusal untilAnswered(ClientPush push) {
+  private Refusal untilAnswered(ClientPush push, Set<Integer> absent) {
     Refusal later =
-        new Refusal(Reason.UNAVAILABLE, "an earlier step waits for ranks without a worker");
+        new Refusal(
+            Reason.UNAVAILABLE,
+            "an earlier step waits for " + roster.describe(push.modelId(), absent));
     return held.stream()
         .filter(one -> one.push.session() == push.session())
         .findFirst()
