@@ -211,6 +211,11 @@ public final class CatalogState {
     return sessions.reached(session) && workers.ended(session);
   }
 
+  /** Whether this replica has come as far as the opening of a session. */
+  public synchronized boolean reached(long session) {
+    return sessions.reached(session);
+  }
+
   /** Whether a session that this replica knows has no live worker. */
   public synchronized boolean withoutWorker(long session) {
     return sessions.reached(session) && workers.live(session) == null;

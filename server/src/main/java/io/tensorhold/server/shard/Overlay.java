@@ -257,6 +257,11 @@ public final class Overlay {
     return read(() -> stepsOf(model).rank(rank));
   }
 
+  /** See {@link ModelSteps#newestSession}. */
+  public long newestSession(long model) {
+    return read(() -> stepsOf(model).newestSession());
+  }
+
   /** See {@link ModelSteps#base}. */
   public long base(long model, int rank, boolean together) {
     return read(() -> stepsOf(model).base(rank, together));

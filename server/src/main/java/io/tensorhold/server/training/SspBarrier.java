@@ -360,7 +360,8 @@ final class SspBarrier {
       counted.addAll(roster.of(push.modelId()).keySet());
       counted.retainAll(begun.keySet());
     } else {
-      counted.removeAll(roster.gone(push.modelId(), push.spec()));
+      counted.removeAll(
+          roster.gone(push.modelId(), push.spec(), () -> sink.newestSession(push.stepModel())));
     }
     return counted;
   }

@@ -44,6 +44,7 @@ public final class SimulatedShard implements PushSink, Roster, AutoCloseable {
   private final Set<ParameterRecord> registered = new java.util.HashSet<>();
   public final Map<Integer, WorkerSession> live = new HashMap<>();
   public final Set<Integer> gone = new HashSet<>();
+  public long lastKnownSession = Long.MAX_VALUE;
   public long term = 1;
   public long nanos;
   public boolean damaged;
@@ -150,6 +151,11 @@ public final class SimulatedShard implements PushSink, Roster, AutoCloseable {
   @Override
   public Set<Integer> gone(long modelId, boolean lost, long patience) {
     return gone;
+  }
+
+  @Override
+  public boolean knows(long session) {
+    return session <= lastKnownSession;
   }
 
   @Override

@@ -317,6 +317,11 @@ public final class ModelSteps {
     return steps;
   }
 
+  /** The newest session that holds a rank; 0 if there is none. */
+  public long newestSession() {
+    return ranks.values().stream().map(rank -> rank.session).max(Long::compareUnsigned).orElse(0L);
+  }
+
   /** Progress of one rank; null if no session has held it. */
   public @Nullable RankProgress rank(int number) {
     Rank rank = ranks.get(number);

@@ -161,7 +161,7 @@ final class WaitingSteps {
       Set<Integer> goneOn = givenUpBy(step.key.at(begun));
       members.stream().filter(rank -> !goneOn.contains(rank)).forEach(unfinished::add);
     }
-    unfinished.removeAll(roster.gone(step.modelId, step.spec));
+    unfinished.removeAll(gone(step));
     unfinished.removeAll(step.without);
     return unfinished;
   }
@@ -186,10 +186,14 @@ final class WaitingSteps {
     return ranks;
   }
 
+  private Set<Integer> gone(BspStep step) {
+    return roster.gone(step.modelId, step.spec, () -> sink.newestSession(step.key.model()));
+  }
+
   /** The ranks that a step is made without, if they do not come all the same. */
   Set<Integer> excluded(BspStep step) {
     Set<Integer> excluded = new RankSet();
-    excluded.addAll(roster.gone(step.modelId, step.spec));
+    excluded.addAll(gone(step));
     excluded.addAll(step.without);
     excluded.addAll(givenUpBy(step.key));
     Set<Integer> members = sink.members(step.key.model(), step.key.number());

@@ -42,6 +42,11 @@ public interface PushSink {
     return state().overlay().ranks(model);
   }
 
+  /** The newest session that holds a rank of a model here; 0 if there is none. */
+  default long newestSession(long model) {
+    return state().overlay().newestSession(model);
+  }
+
   /** The last step that the ranks of a model have made together. */
   default long closedStep(long model) {
     return state().overlay().closedStep(model);

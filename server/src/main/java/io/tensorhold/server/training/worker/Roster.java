@@ -8,6 +8,7 @@ import java.util.Collection;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
+import java.util.function.LongSupplier;
 import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
 
@@ -30,11 +31,24 @@ public interface Roster {
     return TimeUnit.MILLISECONDS.toNanos(millis == 0 ? Limits.STRAGGLER_DEFAULT_MS : millis);
   }
 
-  /** The ranks that a step of a model is made without, by its straggler policy. */
-  default Set<Integer> gone(long modelId, ModelSpec spec) {
+  /**
+   * The ranks that a step of a model is made without, by its straggler policy. None while the shard
+   * knows of a worker that this replica does not: that may be the return of any of them.
+   *
+   * @param newestSession of those that hold a rank of the model on the shard
+   */
+  default Set<Integer> gone(long modelId, ModelSpec spec, LongSupplier newestSession) {
     boolean lost = spec.getOnStraggler() == StragglerPolicy.PROCEED;
-    return gone(modelId, lost, patience(spec));
+    if (gone(modelId, lost, patience(spec)).isEmpty()) {
+      return Set.of();
+    }
+    long newest = newestSession.getAsLong();
+    // Read again: the replica may have caught up since.
+    return newest == 0 || knows(newest) ? gone(modelId, lost, patience(spec)) : Set.of();
   }
+
+  /** Whether this replica has come as far as the join of a session. */
+  boolean knows(long session);
 
   /** Whether a worker's session was opened and has ended, so that nobody waits for its answers. */
   boolean ended(long session);

@@ -252,6 +252,11 @@ public final class Workers implements Roster {
         });
   }
 
+  @Override
+  public boolean knows(long session) {
+    return catalog.state().reached(session);
+  }
+
   /** False for a session that this replica of the catalog does not have yet. */
   @Override
   public boolean ended(long session) {

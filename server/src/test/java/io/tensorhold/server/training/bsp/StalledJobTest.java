@@ -14,6 +14,7 @@ import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
+import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Push.Tag;
@@ -28,6 +29,7 @@ import java.util.Map;
 import java.util.Queue;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -108,6 +110,24 @@ class StalledJobTest {
     }
     assertThat(shard.nanos).isBetween(30 * SECOND, 33 * SECOND);
     assertThat(shard.closedStep(running)).isGreaterThan(10);
+  }
+
+  @Test
+  void rankThatIsBackIsWaitedForByALeaderWhoseCatalogIsBehind() {
+    shard.live.put(0, WorkerSession.newBuilder().setSession(2).build());
+    shard.gone.add(1);
+    shard.lastKnownSession = 2;
+    step(1, 0, 1, 1);
+    assertThat(shard.closedStep(1)).isEqualTo(1);
+
+    shard.command(EntryFormat.claim(1, 1, 3, true, 0)); // under the former leader
+    step(1, 0, 2, 1);
+    assertThat(shard.closedStep(1)).isEqualTo(1);
+
+    shard.lastKnownSession = 3; // and it has left again
+    barrier.sweep();
+    drain();
+    assertThat(shard.closedStep(1)).isEqualTo(2);
   }
 
   /** Sends a rank's step, and whatever the server asks for meanwhile. */
