@@ -71,11 +71,13 @@ final class UpdatedValues implements Consumer<Frame<PushPullHeader>> {
 
   /**
    * The gradients of a step, with copies of those that their values replace, if the model may need
-   * an answered message again: see {@link StepMessages}.
+   * an answered message again: see {@link StepMessages} and {@link TwoPhaseStep}.
    */
   Map<Parameter, @Nullable MemorySegment> apartFromTargets(
       Map<Parameter, @Nullable MemorySegment> gradients) {
-    if (!model.hasRounds() && !(model.checkpointed() && model.synchronous())) {
+    if (!model.hasRounds()
+        && !(model.checkpointed() && model.synchronous())
+        && !TwoPhaseStep.needed(model)) {
       return gradients;
     }
     Map<MemorySegment, MemorySegment> copies = new HashMap<>(); // two handles may name one
