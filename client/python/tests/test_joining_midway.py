@@ -11,8 +11,8 @@ import pytest
 from conftest import Server, until
 
 import tensorhold
-from tensorhold import Optimizer
-from tensorhold._layout import shards_of_keys
+from tensorhold import Optimizer, _two_phase
+from tensorhold._layout import shards_of, shards_of_keys
 from tensorhold._steps import StepCore
 from tensorhold._waits import training_status
 from tensorhold.v1.training_pb2 import ShardSteps
@@ -66,6 +66,67 @@ def test_a_new_leader_takes_no_scale_of_the_gradients_before_it(request):
             first.finish(step)
             second.finish(other)
         assert np.linalg.norm(client.pull("m")["t0"]) == pytest.approx(1, abs=1e-3)
+
+
+def by_shard(model: tensorhold.Model) -> tuple[list[str], list[str]]:
+    """The tensors of a model's lowest shard, and the others."""
+    at = {name: int(shards_of(model[name].placed_as, 0, 1, model.shard_count)[0]) for name in model}
+    lowest = [name for name in at if at[name] == min(at.values())]
+    return lowest, [name for name in at if name not in lowest]
+
+
+def norm(client: tensorhold.Client, name: str) -> float:
+    return float(np.linalg.norm(np.concatenate(list(client.pull(name).values()))))
+
+
+def test_a_shard_without_gradients_does_not_decide_the_scale(client, name):
+    optimizer = Optimizer("sgd", {"lr": 1}, clip_norm=1)
+    shapes = {f"t{i}": (1000,) for i in range(24)}
+    model = client.create_model(name, shapes, optimizer=optimizer, consistency="bsp", workers=2)
+    _, trained = by_shard(model)
+    with client.join(name, 0) as first:
+        killed = client.join(name, 1)
+        step = first.begin(first.plan([[model[one] for one in trained]]))
+        first.send(step, 0, filled(1e-4, trained))
+        lost = killed.begin(killed.plan([[model[one] for one in trained], []]))
+        killed.send(lost, 0, filled(1e-4, trained))  # its empty message is in the last bucket
+        until(lambda: sum(push.answer is not None for push in step._pushes) == len(lost._pushes) > 0)
+        killed.abandon()
+        with client.join(name, 1) as second:
+            other = second.begin(second.plan([[model[one] for one in trained]]))
+            second.send(other, 0, filled(1e3, trained))
+            first.finish(step)
+            second.finish(other)
+    assert norm(client, name) == pytest.approx(1, abs=1e-3)
+
+
+def test_a_step_waits_for_the_sums_of_a_slow_successor(client, name, monkeypatch):
+    monkeypatch.setattr(_two_phase, "JOINING_SECONDS", 0.05)
+    optimizer = Optimizer("sgd", {"lr": 1}, clip_norm=1)
+    shapes = {f"t{i}": (1000,) for i in range(24)}
+    model = client.create_model(name, shapes, optimizer=optimizer, consistency="bsp", workers=2)
+    lowest, rest = by_shard(model)
+
+    def begin_with_lowest(worker: Worker) -> StepCore:
+        step = worker.begin(worker.plan([[model[one] for one in some] for some in (lowest, rest)]))
+        worker.send(step, 0, filled(1e-4, lowest))
+        return step
+
+    with client.join(name, 0) as first:
+        killed = client.join(name, 1)
+        step = begin_with_lowest(first)
+        first.send(step, 1, filled(1e-4, rest))
+        killed.send(begin_with_lowest(killed), 1, filled(1e-4, rest))
+        until(lambda: len(step._pushes) > 1 and all(push.answer for push in step._pushes))
+        killed.abandon()
+        with client.join(name, 1) as second:
+            other = begin_with_lowest(second)
+            until(lambda: any(push.answer for push in other._pushes))
+            finished = in_background(lambda: first.finish(step))
+            finished.join(1)  # it would have taken the sums for final by now
+            second.complete(other, {1: filled(1e3, rest)})
+            finished.join(60)
+    assert norm(client, name) == pytest.approx(1, abs=1e-3)
 
 
 @pytest.mark.parametrize("killed", [False, True])

@@ -216,12 +216,15 @@ class SecondPhase:
     async def run(self) -> None:
         """Returns when every shard has made the step."""
         trust = has_trust(self._model)
-        ends = time.monotonic() + JOINING_SECONDS
+        ends, sources = 0.0, list[int]()
         while waiting := [i for i, one in enumerate(self._answers) if one.HasField("sums")]:
             made = self._made() if len(waiting) < len(self._answers) else None
             if made is not None:
                 await self._send(waiting, made)
                 continue
+            before, sources = sources, [self._answers[i].sums.made_of for i in waiting]
+            if sources != before:
+                ends = time.monotonic() + JOINING_SECONDS
             if self._mixed() and time.monotonic() < ends and (again := self._outdated(waiting)):
                 await asyncio.sleep(JOINING_POLL_SECONDS)
                 await self._send(again, None)
@@ -239,14 +242,21 @@ class SecondPhase:
                 continue
             if trust:
                 factors.trust.extend(self._ratios())
-            first = min(waiting, key=lambda i: (self._messages[i].shard, self._messages[i].part))
+            first = min(waiting, key=self._place)
             factors.made_of = self._answers[first].sums.made_of
             await self._send([first], factors)
             if not self._answers[first].HasField("factors"):
                 # Another gradient has come since, of a rank that was started again. Or others have
                 # made this step and a later one: either way, the remaining answers are outdated.
-                ends = time.monotonic() + JOINING_SECONDS
+                sources = []
                 await self._send([i for i in waiting if i != first], None)
+
+    def _place(self, i: int) -> tuple[bool, int, int]:
+        """Orders the parts: the shard of the first logs the factors that count.
+
+        An empty part can't tell whether they are of the present gradients.
+        """
+        return not self._answers[i].sums.made_of, self._messages[i].shard, self._messages[i].part
 
     def _outdated(self, waiting: Sequence[int]) -> Sequence[int]:
         """The parts of mixed sums that are measured anew.

@@ -38,8 +38,8 @@ import org.jspecify.annotations.Nullable;
  * second sends back the scale factors that are made of them. The protocol is that of StepSums in
  * data.proto.
  *
- * <p>Every rank does this for itself and computes the same factors; those that the shard of the
- * first message logs first count. If a shard answers that it has made its part already, before a
+ * <p>Every rank does this for itself and computes the same factors; those that the lowest shard
+ * with a gradient logs first count. If a shard answers that it has made its part already, before a
  * crash, its factors are used for the others.
  *
  * <p>A shard keeps a part that it has answered with sums in its leader's memory. If the leader
@@ -50,7 +50,7 @@ import org.jspecify.annotations.Nullable;
  * <p>One virtual thread runs the second phase, in {@link #finish}; {@link #renew} runs beside it.
  */
 final class TwoPhaseStep {
-  /** How long parts are measured anew because a rank has come in the middle of the step. */
+  /** How long sums of different workers must stay as they are, until they are taken for final. */
   private static final Duration JOINING = Duration.ofSeconds(5);
 
   private static final Duration JOINING_POLL = Duration.ofMillis(100);
@@ -232,15 +232,19 @@ final class TwoPhaseStep {
   /** Sends factors to the shards that have answered with sums, until all have made their parts. */
   private PushResult finish(List<PushResponse> firstPhase) {
     firstPhase.toArray(answers);
-    long measuredAt = System.nanoTime();
+    long changedAt = 0;
+    List<Long> sources = List.of();
     for (List<Integer> waiting = waiting(); !waiting.isEmpty(); waiting = waiting()) {
       StepFactors made = waiting.size() < answers.length ? made() : null;
       if (made != null) {
         exchange(waiting, made);
         continue;
       }
+      List<Long> before = sources;
+      sources = waiting.stream().map(this::madeOf).toList();
+      changedAt = sources.equals(before) ? changedAt : System.nanoTime();
       List<Integer> outdated = mixed() ? outdated(waiting) : List.of();
-      if (!outdated.isEmpty() && System.nanoTime() - measuredAt < JOINING.toNanos()) {
+      if (!outdated.isEmpty() && System.nanoTime() - changedAt < JOINING.toNanos()) {
         LockSupport.parkNanos(JOINING_POLL.toNanos());
         exchange(outdated, null);
         continue;
@@ -255,16 +259,25 @@ final class TwoPhaseStep {
         continue;
       }
       addTrust(factors, sums);
-      int first = Collections.min(waiting, Comparator.comparingInt(i -> messages.get(i).shard));
+      int first = deciding(waiting);
       exchange(List.of(first), factors.setMadeOf(madeOf(first)).build());
       if (!answers[first].hasFactors()) {
         // Another gradient has come since, of a rank that was started again. Or others have made
         // this step and a later one: either way, the remaining answers are outdated.
-        measuredAt = System.nanoTime();
+        sources = List.of();
         exchange(waiting.stream().filter(i -> i != first).toList(), null);
       }
     }
     return PushResult.of(List.of(answers));
+  }
+
+  /**
+   * The part whose shard logs the factors that count. An empty one can't tell whether they are of
+   * the present gradients.
+   */
+  private int deciding(List<Integer> waiting) {
+    Comparator<Integer> emptyLast = Comparator.comparing(i -> madeOf(i) == 0);
+    return Collections.min(waiting, emptyLast.thenComparingInt(i -> messages.get(i).shard));
   }
 
   /** The parts that wait for factors. */

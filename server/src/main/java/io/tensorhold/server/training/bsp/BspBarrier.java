@@ -366,7 +366,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
       for (Arrival arrival : some) {
         if (arrival.asksForNorms()
             && !measured.containsKey(arrival)
-            && step.known.isMeasured(arrival)) {
+            && step.known.isMeasured(arrival, roster::ended)) {
           measure(step, arrival, excluded, measured);
         }
       }

@@ -13,6 +13,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.function.LongPredicate;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -55,6 +56,9 @@ final class KnownNorms {
   /** The latest norms of each item. */
   private final Map<BlockKey, Measured> latest = new HashMap<>();
 
+  /** Of the sources that were measured. */
+  private final Map<Long, Long> sessions = new HashMap<>();
+
   KnownNorms(long modelId) {
     this.modelId = modelId;
   }
@@ -62,6 +66,7 @@ final class KnownNorms {
   /** Keeps the norms of an item that was just measured, for when its gradients are dropped. */
   void keep(Item item) {
     latest.put(item.key, Objects.requireNonNull(item.measured));
+    item.arrivals().forEach(one -> sessions.put(one.push.source(), one.push.session()));
   }
 
   /**
@@ -120,11 +125,17 @@ final class KnownNorms {
    * Whether all that a push has was measured before, with this gradient and those of the others
    * that are here. Then it needs no others: some may have been dropped, and come back with the
    * scale factors.
+   *
+   * @param ended tells the sessions whose gradients never come back. Norms of these are told to a
+   *     rank once, as they may be what the others have given the step up for. If it asks again, it
+   *     waits for those of the gradients that will be applied
    */
-  boolean isMeasured(Arrival arrival) {
+  boolean isMeasured(Arrival arrival, LongPredicate ended) {
     for (Item item : arrival.items) {
       Measured measured = of(item, arrival);
-      if (measured == null) {
+      if (measured == null
+          || (measured.equals(told(arrival.push.rank(), item))
+              && measured.sources().values().stream().map(sessions::get).anyMatch(ended::test))) {
         return false;
       }
       item.measured = measured;
