@@ -142,18 +142,20 @@ final class PayloadIndex {
   /**
    * Removes all records before a log index.
    *
-   * @return epochs of the segments that are empty now; the last segment stays, since no epoch is
-   *     used twice
+   * @return epochs of the segments that are empty now, each until it is {@linkplain #forget
+   *     forgotten}; the last segment stays, since no epoch is used twice
    */
   List<Long> removeBefore(long index) {
     records.headMap(Key.lowest(index)).clear();
-    List<Long> removed =
-        segments.headMap(nextEpoch() - 1).entrySet().stream()
-            .filter(segment -> segment.getValue() < index)
-            .map(Map.Entry::getKey)
-            .toList();
-    removed.forEach(segments::remove);
-    return removed;
+    return segments.headMap(nextEpoch() - 1).entrySet().stream()
+        .filter(segment -> segment.getValue() < index)
+        .map(Map.Entry::getKey)
+        .toList();
+  }
+
+  /** Forgets an empty segment, whose file is gone. */
+  void forget(long epoch) {
+    segments.remove(epoch);
   }
 
   @Nullable Location find(long term, long index) {

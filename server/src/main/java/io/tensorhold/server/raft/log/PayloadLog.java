@@ -377,11 +377,13 @@ final class PayloadLog implements AutoCloseable {
       }
     }
     for (long old : index.removeBefore(logStart.getAsLong())) {
-      if (spares.size() < MAX_SPARES) {
-        spares.add(Files.move(files.payloadSegment(old), files.spare(old)));
+      Path segment = files.payloadSegment(old);
+      if (spares.size() < MAX_SPARES && Files.exists(segment)) {
+        spares.add(Files.move(segment, files.spare(old)));
       } else {
-        Files.delete(files.payloadSegment(old));
+        Files.deleteIfExists(segment);
       }
+      index.forget(old);
     }
     return spares;
   }

@@ -255,6 +255,26 @@ class PayloadLogTest {
   }
 
   @Test
+  void fileThatCouldNotBeGivenUpIsTriedAgain() throws Exception {
+    try (PayloadLog log = open()) {
+      for (int i = 0; i < 70; i++) {
+        write(log, 1, i, payload(i, 1 << 20)).join();
+      }
+      Path obstacle = Files.createFile(new GroupLog(folder).spare(1)); // its renaming fails
+      logStart.set(69);
+      log.deleteSpares();
+      write(log, 1, 70, payload(70, 1 << 20)).join();
+      assertThat(files("payload-")).isGreaterThan(1);
+
+      Files.delete(obstacle);
+      log.deleteSpares();
+      write(log, 1, 71, payload(71, 1 << 20)).join();
+
+      assertThat(files("payload-")).isEqualTo(1);
+    }
+  }
+
+  @Test
   void idleLogKeepsNoSpareFiles() throws Exception {
     GroupLog files = new GroupLog(folder);
     Duration idle = Duration.ofMillis(10);
