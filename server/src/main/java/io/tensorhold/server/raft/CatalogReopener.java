@@ -93,7 +93,7 @@ final class CatalogReopener implements AutoCloseable {
   }
 
   private void check() {
-    if (raft.hasEnded() || !(stopped || machine.hasFailedLog() || raft.groups().isClosed(group))) {
+    if (raft.hasEnded() || !(stopped || machine.needsRestart() || raft.groups().isClosed(group))) {
       return;
     }
     try {

@@ -361,7 +361,7 @@ final class ReplicaRepair implements AutoCloseable {
   private boolean isStopped(ShardReplica shard) {
     return stopped.contains(shard)
         || holdsUpOthers(shard)
-        || (shard.stateMachine().hasFailedLog() && raft.holds(shard.group()))
+        || (shard.stateMachine().needsRestart() && raft.holds(shard.group()))
         || (raft.groups().isClosed(shard.group())
             && !(mayBeRemoved(shard) && diskFull.getAsBoolean())); // stopped, it could not leave
   }

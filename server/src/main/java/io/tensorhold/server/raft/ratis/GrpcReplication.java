@@ -92,6 +92,7 @@ public final class GrpcReplication implements RpcType {
 
     private final AppendWindow window;
     private final LostAcknowledgement lost = new LostAcknowledgement();
+    private final MatchSearch search = new MatchSearch();
 
     /** See {@link FirstCopy#index}. */
     private final long firstCopy;
@@ -123,6 +124,9 @@ public final class GrpcReplication implements RpcType {
     /**
      * Believes a follower that keeps saying that it has less than it acknowledged, as after a
      * restore. Ratis does so only when it has a new entry. A single such answer may just be late.
+     *
+     * <p>Does not believe one that has more than this log, as a former leader may. It would count
+     * as caught up, and never be told again to use the copy that it is fetching.
      */
     @Override
     protected long getNextIndexForInconsistency(long requestFirstIndex, long replyNextIndex) {
@@ -133,7 +137,12 @@ public final class GrpcReplication implements RpcType {
           return replyNextIndex;
         }
       }
-      return super.getNextIndexForInconsistency(requestFirstIndex, replyNextIndex);
+      long next = super.getNextIndexForInconsistency(requestFirstIndex, replyNextIndex);
+      return search.next(
+          requestFirstIndex,
+          Math.min(next, getRaftLog().getNextIndex()),
+          getFollower().getMatchIndex(),
+          getRaftLog().getStartIndex());
     }
 
     @Override

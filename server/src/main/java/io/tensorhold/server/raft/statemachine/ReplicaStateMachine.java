@@ -73,6 +73,9 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
   /** The last entry of the received snapshot until that is in use; null without one. */
   private volatile @Nullable TermIndex received;
 
+  /** Whether the received snapshot is left to the next start of the group. */
+  private volatile boolean awaitsStart;
+
   /**
    * A replica that is not opened yet.
    *
@@ -166,14 +169,23 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
       logFailure.complete(null);
       log.error(
           "the log of {} can't be written, and is opened again once the disk has space: {}",
-          shard == ReplicaSnapshot.CATALOG ? "the catalog" : "shard " + shard,
+          name(),
           cause.toString());
     }
+  }
+
+  private String name() {
+    return shard == ReplicaSnapshot.CATALOG ? "the catalog" : "shard " + shard;
   }
 
   /** Whether a write of the log has failed, after which only a restart of the group helps. */
   public boolean hasFailedLog() {
     return logFailure.isDone();
+  }
+
+  /** Whether the replica can only go on when its group is restarted. */
+  public boolean needsRestart() {
+    return awaitsStart || hasFailedLog();
   }
 
   /**
@@ -240,6 +252,9 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
    * <p>To Ratis the end of a fetch is a failure, so that it asks again: the answer is the snapshot
    * that is here by then. Ratis would keep the first leader's index together with a snapshot that
    * came later, and refuse every notification of a next leader whose log begins before that index.
+   *
+   * <p>Ratis never gets a snapshot that ends within the log. It would keep those entries without
+   * comparing terms, and send them to others as committed. A start makes the log fit the snapshot.
    */
   @Override
   public CompletableFuture<TermIndex> notifyInstallSnapshotFromLeader(
@@ -255,7 +270,18 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
     long minIndex = firstInLog.getIndex() - 1;
     TermIndex here = received;
     if (here != null && here.getIndex() >= minIndex) {
-      return CompletableFuture.completedFuture(here);
+      TermIndex last = Objects.requireNonNull(member).getRaftLog().getLastEntryTermIndex();
+      if (last == null || last.getIndex() < here.getIndex()) {
+        return CompletableFuture.completedFuture(here);
+      }
+      if (!awaitsStart) {
+        log.info(
+            "the log of {} reaches past its new copy, which a restart of the group puts in use",
+            name());
+      }
+      awaitsStart = true;
+      return CompletableFuture.failedFuture(
+          new IllegalStateException("no failure: the snapshot is used when the group starts"));
     }
     received = null; // the next fetch deletes it
     RaftPeerProto leader = role.getFollowerInfo().getLeaderInfo().getId();
