@@ -94,7 +94,9 @@ class Server:
         self._environment |= {"LD_PRELOAD": str(library)}
         self._environment |= {"LAB_DISK": str(self._data), "LAB_SYNCED": str(self._synced)}
 
-    def start(self) -> Server:
+    def start(self, *flags: str) -> Server:
+        """Starts it; with flags, these replace the former ones."""
+        self._flags = flags or self._flags
         with (self.folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 ["bash", "-c", LAUNCH.format(root=ROOT), "tensorhold", "server",

@@ -90,7 +90,9 @@ def test_a_shard_without_gradients_does_not_decide_the_scale(client, name):
         first.send(step, 0, filled(1e-4, trained))
         lost = killed.begin(killed.plan([[model[one] for one in trained], []]))
         killed.send(lost, 0, filled(1e-4, trained))  # its empty message is in the last bucket
-        until(lambda: sum(push.answer is not None for push in step._pushes) == len(lost._pushes) > 0)
+        until(
+            lambda: sum(push.answer is not None for push in step._pushes) == len(lost._pushes) > 0
+        )
         killed.abandon()
         with client.join(name, 1) as second:
             other = second.begin(second.plan([[model[one] for one in trained]]))

@@ -7,6 +7,8 @@ import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.log.GroupLogs;
 import java.io.IOException;
 import java.util.List;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /** What the first server of a cluster does at each start: {@link ClusterNode#createCluster}. */
 record ClusterCreation(
@@ -17,6 +19,8 @@ record ClusterCreation(
     List<ShardReplica> shards,
     GroupLogs logs,
     ReplicaRepair repair) {
+  private static final Logger log = LoggerFactory.getLogger(ClusterCreation.class);
+
   void run(int replication, ClusterSecret secret) throws IOException {
     if (!raft.holds(catalog.group())) {
       raft.groups().create(catalog.group(), me);
@@ -53,6 +57,9 @@ record ClusterCreation(
     if (accepted > catalog.state().formatLevel() && catalog.state().map().getServersCount() == 1) {
       CatalogCommand.Upgrade upgrade = secret.upgradeTo(accepted);
       catalog.append(CatalogCommand.newBuilder().setUpgrade(upgrade).build()).join();
+      log.info(
+          "the cluster has format level {}: servers of earlier releases are refused from now on",
+          accepted);
     }
   }
 

@@ -19,6 +19,7 @@ import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.shard.metadata.ModelSteps;
+import io.tensorhold.server.shard.metadata.NumberedStep;
 import io.tensorhold.server.shard.metadata.RankProgress;
 import io.tensorhold.server.shard.metadata.SessionTable;
 import io.tensorhold.server.shard.metadata.ShardMetadata;
@@ -255,6 +256,11 @@ public final class Overlay {
   /** Progress of one rank; null if the shard does not know it. */
   public @Nullable RankProgress rank(long model, int rank) {
     return read(() -> stepsOf(model).rank(rank));
+  }
+
+  /** See {@link ModelSteps#numberedStep}. */
+  public @Nullable NumberedStep numberedStep(long model, int rank, boolean together) {
+    return read(() -> stepsOf(model).numberedStep(rank, together));
   }
 
   /** See {@link ModelSteps#newestSession}. */

@@ -134,15 +134,19 @@ final class PushPipeline {
       }
       return sink.append(term, push.stepModel(), null, push.push(), push.parameters());
     }
+    boolean byNumber =
+        numbered.getAsBoolean()
+            || (push.push() instanceof RowPush && push.ofStep().pieces() == null);
+    if (!byNumber && UpgradedSteps.isCutAnew(push, log.state().overlay())) {
+      var factors = sink.factors(push.stepModel(), push.ofStep().number());
+      return CompletableFuture.completedFuture(new PushAck(0, term, true).with(factors, false));
+    }
     if (push.spec().getConsistency() == Consistency.BSP) {
       long begun = nanos.getAsLong();
       return (checkpointed ? overlaySteps : loggedSteps)
           .contribute(push, term)
           .whenComplete((done, failure) -> bspWaits.add(nanos.getAsLong() - begun));
     }
-    boolean byNumber =
-        numbered.getAsBoolean()
-            || (push.push() instanceof RowPush && push.ofStep().pieces() == null);
     if (ForkedSteps.contain(push, sink)) {
       ClientPush empty = push.withoutContent();
       return sink.append(
@@ -219,6 +223,7 @@ final class PushPipeline {
     if (model.getSpec().hasQuorum()) {
       rounds.joined(worker.getSession());
     }
+    UpgradedSteps.warnOfClaim(model, rank, log);
     byte[] command = EntryFormat.claim(id, rank, worker.getSession(), bsp, base);
     return queue
         .command(command, Set.of(), 0)

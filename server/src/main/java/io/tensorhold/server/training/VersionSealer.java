@@ -63,6 +63,13 @@ public final class VersionSealer {
     VersionChange seal = new VersionChange(kind(model), version, ids.first(), ids.last());
     Map<Long, ParameterRecord> records = node.catalogCache().model(model.getId(), true).records();
     long begun = shards.apply(shard).hold(model, records, term, seal, together);
+    long inherited =
+        together
+            ? ForkedSteps.last(model, 0, node.catalog().state(), node.shard(shard).state())
+            : 0;
+    if (inherited > 0 && begun <= inherited) { // a claim has closed them, and no worker sent them
+      begun = Math.min(begun, model.getSpec().getMadeSteps(0));
+    }
     return new Steps(
         begun,
         together

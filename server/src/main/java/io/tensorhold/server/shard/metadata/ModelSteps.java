@@ -317,6 +317,12 @@ public final class ModelSteps {
     return steps;
   }
 
+  /** The step of a rank, or of all together, if it is a {@link NumberedStep}; else null. */
+  public @Nullable NumberedStep numberedStep(int number, boolean together) {
+    Rank rank = ranks.get(number);
+    return together ? closed.numberedStep() : rank == null ? null : rank.progress.numberedStep();
+  }
+
   /** The newest session that holds a rank; 0 if there is none. */
   public long newestSession() {
     return ranks.values().stream().map(rank -> rank.session).max(Long::compareUnsigned).orElse(0L);

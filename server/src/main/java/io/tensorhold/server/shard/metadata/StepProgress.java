@@ -6,6 +6,7 @@ import java.io.DataOutput;
 import java.io.IOException;
 import java.util.BitSet;
 import java.util.TreeMap;
+import org.jspecify.annotations.Nullable;
 
 /**
  * Progress of one rank, or of all together, on one shard: the last complete step, and of the latest
@@ -74,6 +75,13 @@ final class StepProgress {
   /** Whether a message that it has is known by its number alone. */
   boolean hasNumbered(Message message) {
     return message.parts() == parts && numbered.get(message.part());
+  }
+
+  /**
+   * The latest step, if it is incomplete and has messages that are known by their numbers alone.
+   */
+  @Nullable NumberedStep numberedStep() {
+    return numbered.isEmpty() ? null : new NumberedStep(latest, parts);
   }
 
   /** Whether a message that it has has this checksum, or an unknown one. */

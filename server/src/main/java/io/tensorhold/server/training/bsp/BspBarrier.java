@@ -432,7 +432,14 @@ public final class BspBarrier implements GradientBuffer.Holder {
     if (numbered.getAsBoolean() && !batch.cutAlike()) {
       throw new Refusal(
           Reason.REQUEST_INVALID,
-          "the ranks cut their gradients into different messages, which a server of an earlier release can't apply: upgrade all servers, or give all ranks the same client");
+          "%s, which a server of an earlier release can't apply: finish the upgrade of the servers, or %s"
+              .formatted(
+                  batch.items().size() < items.size()
+                      ? "the rows of all ranks on one shard exceed one entry of its log"
+                      : "the ranks cut their gradients into different messages",
+                  batch.items().size() < items.size()
+                      ? "use the clients of that release"
+                      : "give all ranks the same client"));
     }
     step.deferred |= batch.items().size() < items.size();
     batch.items().forEach(item -> item.sent = true);

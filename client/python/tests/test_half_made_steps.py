@@ -1,0 +1,79 @@
+"""A job was killed in the middle of a step, and its model goes on elsewhere or in a new format."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import numpy as np
+import pytest
+from conftest import Server, until
+
+import tensorhold
+from tensorhold import Optimizer
+from tensorhold._waits import training_status
+
+pytestmark = pytest.mark.long
+
+NAMES = [f"t{i}" for i in range(24)]
+
+
+def counting(names: list[str]) -> dict[str, np.ndarray]:
+    """Gradients with which a weight counts its steps."""
+    return {name: np.full(4, -1, np.float32) for name in names}
+
+
+def kill_in_second_step(client: tensorhold.Client, name: str, consistency: str, sent: int) -> None:
+    model = client.create_model(
+        name,
+        dict.fromkeys(NAMES, (4,)),
+        optimizer=Optimizer("sgd", {"lr": 1}),
+        consistency=consistency,
+        workers=1,
+        staleness=int(consistency == "ssp"),
+    )
+    worker = client.join(name, 0, lease=1)
+    worker.step(counting(NAMES))
+    halves = NAMES[:sent], NAMES[sent:]
+    step = worker.begin(worker.plan([[model[one] for one in half] for half in halves]))
+    worker.send(step, 0, counting(halves[0]))
+    until(lambda: counts(client, name)[:sent] == [2] * sent)
+    worker.abandon()
+
+
+def counts(client: tensorhold.Client, name: str) -> list[float]:
+    values = client.pull(name)
+    return [float(values[one][0]) for one in NAMES]
+
+
+def test_a_step_from_before_an_upgrade_is_cut_anew(request):
+    own = Server("--upgrade.reversible=true").start()
+    request.addfinalizer(own.stop)
+    kinds = "bsp", "asp", "ssp"
+    with tensorhold.connect(own.address, deadline=60) as client:
+        for kind in kinds:
+            kill_in_second_step(client, kind, kind, 12)
+        own.kill()
+        own.start("--upgrade.reversible=false")
+        for kind in kinds:
+            with client.join(kind, 0) as worker:
+                while worker.last_step < 4:
+                    worker.step(counting(NAMES))
+            made = counts(client, kind)
+            assert made[:12] == [4] * 12
+            assert set(made[12:]) <= {3, 4}
+    log = (own.folder / "log").read_text()
+    assert "earlier releases are refused from now on" in log
+    assert log.count("has a part of step 2 of model") >= len(kinds)
+
+
+def test_a_fork_is_sealed_before_its_worker_has_made_a_step(client, name):
+    kill_in_second_step(client, name, "bsp", 23)
+    status = partial(training_status, client.core.cluster, client.model(name).id)
+    until(lambda: not client._loop.run(status()).sessions)
+    client.versions(name).seal("half")
+    with pytest.warns(UserWarning, match="parts of a step on some shards"):
+        client.versions(name).fork("half", f"{name}-fork")
+    with client.join(f"{name}-fork", 0) as worker:
+        assert client.versions(f"{name}-fork").seal("start").step == worker.last_step == 1
+        worker.step(counting(NAMES))
+        assert client.versions(f"{name}-fork").seal("next").step == 2
