@@ -12,6 +12,7 @@ import static io.tensorhold.cli.NormsJob.spec;
 import static io.tensorhold.cli.NormsJob.weights;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.withinPercentage;
 
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
@@ -22,6 +23,7 @@ import io.tensorhold.client.TensorholdException;
 import io.tensorhold.client.Worker;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.PushHeader;
@@ -34,7 +36,9 @@ import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.IntStream;
@@ -303,6 +307,72 @@ class StepFactorsTest {
         worker.step(1, gradients(worker.model(), 0, 1)).join();
       }
     }
+  }
+
+  @Test
+  void shardWithoutGradientsDoesNotDecideTheScale() throws Exception {
+    try (LocalServer server = LocalServer.shared();
+        TensorholdClient client = server.connect()) {
+      ModelSpec.Builder spec = clipped("m", 2).toBuilder().clearParameters();
+      for (int i = 0; i < 24; i++) {
+        spec.addParametersBuilder().setName("t" + i).setDtype(DType.F32).addDims(1);
+      }
+      var _ = client.create(spec.build());
+      Worker stays = client.joinModel("m", new JoinOptions(0, 2));
+      Worker killed = client.joinModel("m", new JoinOptions(1, 2));
+      var all = stays.model().parameters();
+      Parameter trained =
+          all.stream().max(Comparator.comparingInt(StepFactorsTest::shardOf)).orElseThrow();
+      float[] updated = new float[1];
+      CompletableFuture<?> made =
+          stays.stepAndPull(
+              1,
+              Map.of(trained, MemorySegment.ofArray(new float[] {1e-4f})),
+              Map.of(trained, MemorySegment.ofArray(updated)));
+      assertThat(pushOne(server, killed, shardOf(trained), trained, 1e-4f).hasSums()).isTrue();
+      killed.abandon();
+
+      Worker successor = client.joinModel("m", new JoinOptions(1, 2));
+      all.stream()
+          .mapToInt(StepFactorsTest::shardOf)
+          .distinct()
+          .sorted() // the gradient comes last
+          .forEach(shard -> pushOne(server, successor, shard, trained, 1e4f));
+      made.get(1, TimeUnit.MINUTES);
+
+      assertThat((double) updated[0]).isCloseTo(-LR * LIMIT, withinPercentage(1));
+      stays.abandon();
+      successor.abandon();
+    }
+  }
+
+  private static int shardOf(Parameter tensor) {
+    return ShardHash.shard(tensor.id(), 0, 4);
+  }
+
+  /** A shard's part of step 1, which names a tensor of one element and no other. */
+  private static PushResponse pushOne(
+      LocalServer server, Worker worker, int shard, Parameter tensor, float gradient) {
+    PushHeader.Builder header =
+        PushHeader.newBuilder()
+            .setSession(worker.session().id())
+            .setSeq(1)
+            .setAckedBelow(1)
+            .setModelId(worker.model().id())
+            .setShard(shard)
+            .setOperation(Operation.GRADIENT)
+            .setStep(1)
+            .setRank(worker.rank());
+    ByteBuffer payload = ByteBuffer.allocate(4).order(ByteOrder.LITTLE_ENDIAN);
+    if (shard == shardOf(tensor)) {
+      header
+          .addBlocksBuilder()
+          .setParameterId(tensor.id())
+          .setCodec(io.tensorhold.proto.v1.Codec.CODEC_F32)
+          .setPayloadBytes(4);
+      payload.putFloat(gradient);
+    }
+    return StepPieces.send(server.address(), header.build(), payload.flip());
   }
 
   @Test

@@ -270,7 +270,8 @@ public abstract class ReplicaStateMachine extends BaseStateMachine {
     long minIndex = firstInLog.getIndex() - 1;
     TermIndex here = received;
     if (here != null && here.getIndex() >= minIndex) {
-      TermIndex last = Objects.requireNonNull(member).getRaftLog().getLastEntryTermIndex();
+      RaftServer.Division own = member;
+      TermIndex last = own == null ? null : own.getRaftLog().getLastEntryTermIndex();
       if (last == null || last.getIndex() < here.getIndex()) {
         return CompletableFuture.completedFuture(here);
       }
