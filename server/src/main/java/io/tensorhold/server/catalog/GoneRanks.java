@@ -280,6 +280,23 @@ final class GoneRanks {
     return lost.isPresent() && own.isPresent() ? own : lost;
   }
 
+  /**
+   * The rank that the process of a request has finished, if its label is also another's. Under any
+   * other rank it could continue that one's rounds, since {@link #take} goes by labels.
+   *
+   * @param liveNamesake whether a live worker of another process has the label
+   */
+  OptionalInt rankAmongNamesakes(
+      JoinModelRequest request, boolean liveNamesake, IntPredicate offered) {
+    Predicate<Mark> labelled = one -> one.finished && one.program.equals(request.getLabel());
+    Predicate<Mark> own = one -> one.process == request.getProcess();
+    boolean shared =
+        liveNamesake || lowest(request, _ -> true, labelled.and(own.negate())).isPresent();
+    return shared && request.getProcess() != 0
+        ? lowest(request, offered, own.and(one -> one.continuedBy(request)))
+        : OptionalInt.empty();
+  }
+
   /** Whether the process of a request has had one of the ranks that are gone. */
   boolean knows(JoinModelRequest request) {
     return lowest(request, _ -> true, one -> one.process == request.getProcess()).isPresent();

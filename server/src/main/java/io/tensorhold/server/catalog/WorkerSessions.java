@@ -378,14 +378,23 @@ final class WorkerSessions {
 
   /**
    * The rank for a request that names none, if it is not the lowest free one: see {@link
-   * GoneRanks#rankAfterLoss}; or one that nobody has had, in place of a finished one.
+   * GoneRanks#rankAfterLoss} and {@link GoneRanks#rankAmongNamesakes}; or one that nobody has had,
+   * in place of a finished one.
    */
   OptionalInt missingRank(JoinModelRequest request, int workers, IntPredicate offered) {
     OptionalInt lost = gone.rankAfterLoss(request, offered);
-    if (lost.isPresent() || !wouldTakeFinishedRank(request)) {
+    if (lost.isPresent()) {
       return lost;
     }
     Map<Integer, WorkerSession> held = ranks(request.getModelId());
+    if (!wouldTakeFinishedRank(request)) {
+      boolean namesake =
+          held.values().stream()
+              .filter(one -> one.getLabel().equals(request.getLabel()))
+              .map(one -> Objects.requireNonNull(live.get(one.getSession())))
+              .anyMatch(one -> one.getProcess() != request.getProcess());
+      return gone.rankAmongNamesakes(request, namesake, offered);
+    }
     Map<Integer, GoneRank> marked = gone().getOrDefault(request.getModelId(), Map.of());
     return IntStream.range(0, workers)
         .filter(rank -> !held.containsKey(rank) && !marked.containsKey(rank))

@@ -31,6 +31,7 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.function.IntFunction;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.BeforeEach;
@@ -229,6 +230,28 @@ class WorkersTest {
     }
     pass(2);
     assertThat(finished()).isEmpty();
+  }
+
+  @Test
+  void processesWithOneLabelKeepTheirOwnEpochs() {
+    IntFunction<JoinModelResponse> join =
+        process -> {
+          var request = JoinModelRequest.newBuilder().setModelId(model).setLabel("job");
+          return workers.join(request.setProcess(process).build(), 1, "").join();
+        };
+    long quick = join.apply(1).getSession();
+    long slow = join.apply(2).getSession();
+    end(join.apply(3).getSession(), true);
+    end(quick, true);
+    end(join.apply(1).getSession(), true);
+    end(slow, true); // after one epoch, and the first process after two
+
+    JoinModelResponse second = join.apply(2);
+    var _ = join.apply(1);
+    end(second.getSession(), true);
+    pass(2);
+
+    assertThat(finished()).as("it has a third epoch to come").doesNotContain(second.getRank());
   }
 
   @Test
