@@ -20,6 +20,7 @@ import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.OptionalInt;
+import java.util.OptionalLong;
 import java.util.function.Function;
 import java.util.function.IntPredicate;
 import java.util.function.Predicate;
@@ -183,6 +184,11 @@ public final class CatalogState {
    */
   public synchronized @Nullable CatalogWorker lostWorker(long session) {
     return workers.lost(session);
+  }
+
+  /** See {@link WorkerSessions#outlived}. */
+  public synchronized OptionalLong outlived(JoinModelRequest request) {
+    return workers.outlived(request);
   }
 
   /** The known ranks of the model that a worker trains, with its own; empty if it is not live. */

@@ -16,11 +16,13 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.HashMap;
+import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.OptionalInt;
+import java.util.OptionalLong;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
@@ -52,6 +54,12 @@ final class WorkerSessions {
   /** Live workers by the nonce of their request. */
   private final Map<Long, WorkerSession> nonces = new HashMap<>();
 
+  /**
+   * The latest sessions that have ended, by the nonce of their request. Snapshots don't have it, so
+   * no command may depend on it.
+   */
+  private final LinkedHashMap<Long, Long> formerNonces = new LinkedHashMap<>();
+
   /** Numbers of live workers by {@link SessionNumber#group}. */
   private final int[] groups = new int[SessionNumber.GROUPS];
 
@@ -66,6 +74,17 @@ final class WorkerSessions {
   /** The session that an earlier attempt of the request made; null if there is none. */
   @Nullable WorkerSession repeated(JoinModelRequest request) {
     return request.getNonce() == 0 ? null : nonces.get(request.getNonce());
+  }
+
+  /**
+   * The session that an earlier attempt of the request made, if that has finished or has had a
+   * successor. The request is a late copy then, whose answer nobody waits for.
+   */
+  OptionalLong outlived(JoinModelRequest request) {
+    Long session = repeated(request) == null ? formerNonces.get(request.getNonce()) : null;
+    return session == null || lost(session) != null
+        ? OptionalLong.empty()
+        : OptionalLong.of(session);
   }
 
   /**
@@ -335,6 +354,12 @@ final class WorkerSessions {
     }
     loads.remove(model, session);
     nonces.remove(worker.getNonce());
+    if (worker.getNonce() != 0 && !worker.getSession().getAlone()) {
+      formerNonces.putLast(worker.getNonce(), session);
+      if (formerNonces.size() > Limits.ENDED_SESSIONS) {
+        formerNonces.pollFirstEntry();
+      }
+    }
     countRounds(worker, -1);
     groups[SessionNumber.group(session)]--;
     if (SessionNumber.plain(session)) {

@@ -31,6 +31,7 @@ import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.OptionalLong;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -292,6 +293,11 @@ public final class Workers implements Roster {
   public CompletableFuture<JoinModelResponse> join(
       JoinModelRequest request, int connection, String identity) {
     StoredModel model = catalog.state().byId(request.getModelId());
+    OptionalLong outlived = catalog.state().outlived(request);
+    if (model != null
+        && outlived.isPresent()) { // it would take the rank for a worker that nobody has
+      return CompletableFuture.failedFuture(PushRefusals.ended(outlived.getAsLong()));
+    }
     boolean chooses =
         !request.hasRank() && !request.getAlone() && model != null && model.workers() > 0;
     if (!chooses) {

@@ -255,6 +255,22 @@ class WorkersTest {
   }
 
   @Test
+  void lateCopyOfAJoinTakesNoRankThatHasGoneOn() {
+    join(0);
+    var request = JoinModelRequest.newBuilder().setModelId(model).setRank(1).setNonce(7).build();
+    end(workers.join(request, 1, "").join().getSession(), false); // its answer never came
+    end(workers.join(request, 1, "").join().getSession(), true);
+
+    assertThatThrownBy(workers.join(request, 1, "")::join).hasMessageContaining("has ended");
+    pass(2);
+    assertThat(finished()).containsExactly(1);
+
+    long next = join(1);
+    assertThatThrownBy(workers.join(request, 1, "")::join).hasMessageContaining("has ended");
+    assertThat(catalog.state().worker(next)).isNotNull();
+  }
+
+  @Test
   void ranksWithoutBatchesFinishAlike() {
     joinOwnProcess(0);
     workers.finishWithoutSteps(joinOwnProcess(1), 0).join();
