@@ -3,10 +3,10 @@ package io.tensorhold.server.raft.ratis;
 /**
  * A leader's search for the last entry that a follower has in common with it. Thread-safe.
  *
- * <p>Ratis goes back by one entry for each refusal, pauses for seconds once it has had some, and
- * goes forward again for each late one. A former leader with hundreds of uncommitted entries would
- * be without new ones for many minutes. This search takes strides that double. To go back too far
- * is harmless: a follower takes entries that it has, or says where its committed ones end.
+ * <p>Ratis goes back by one entry for each refusal, and forward again for each late one. After ten
+ * it pauses each time, here for a tenth of an election timeout, so a former leader would wait that
+ * long for each of its uncommitted entries. This search takes strides that double. To go back too
+ * far is harmless: a follower takes entries that it has, or says where its committed ones end.
  */
 final class MatchSearch {
   private long matchAtStart = Long.MIN_VALUE;
