@@ -235,6 +235,26 @@ class SspBarrierTest {
   }
 
   @Test
+  void rankThatIsBackIsWaitedForByALeaderWhoseCatalogIsBehind() throws Exception {
+    try (SimulatedShard shard = new SimulatedShard(folder, this::count)) {
+      SspBarrier gate = new SspBarrier(shard, shard, () -> shard.nanos);
+      Sim fast = ahead(shard, gate);
+      Sim back = new Sim(1);
+      restart(shard, gate, back, TWO_WORKERS, 1);
+      shard.live.remove(1);
+      shard.gone.add(1);
+      shard.lastKnownSession = fast.session;
+
+      gate.sweep();
+      assertThat(fast.waiting).isNotDone();
+
+      shard.lastKnownSession = back.session; // and it has left again
+      gate.sweep();
+      assertThat(fast.waiting).isCompleted();
+    }
+  }
+
+  @Test
   void rankThatOthersHaveGoneOnWithoutBeginsBesideThem() throws Exception {
     try (SimulatedShard shard = new SimulatedShard(folder, this::count)) {
       SspBarrier gate = new SspBarrier(shard, shard, () -> shard.nanos);
