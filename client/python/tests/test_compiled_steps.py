@@ -6,7 +6,7 @@ import copy
 
 import pytest
 import torch
-from test_habits import BSP, PLAIN
+from small_network import BSP, PLAIN
 
 from tensorhold import TableSpec
 from tensorhold.torch import RemoteEmbedding, RemoteOptimizer, create_from_module

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import torch
-from test_habits import BSP, PLAIN, network, train
+from small_network import BSP, PLAIN, network, train
 from torch import nn
 from torch.distributed.checkpoint.state_dict import (
     StateDictOptions,

@@ -9,7 +9,7 @@ import warnings
 
 import pytest
 import torch
-from test_habits import BSP, PLAIN
+from small_network import BSP, PLAIN
 from torch import nn
 from torch.optim import SGD, Adam
 from torch.utils.checkpoint import checkpoint

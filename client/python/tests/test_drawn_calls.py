@@ -6,7 +6,7 @@ import random
 
 import pytest
 import torch
-from test_habits import PLAIN
+from small_network import PLAIN
 from torch import nn
 
 import tensorhold

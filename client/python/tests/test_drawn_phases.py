@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import torch
-from test_habits import PLAIN
+from small_network import PLAIN
 from torch import nn
 
 import tensorhold

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import torch
 from conftest import until
-from test_habits import BSP, assert_stored, momentum, network, train
+from small_network import BSP, assert_stored, momentum, network, train
 
 import tensorhold
 from tensorhold import _push

@@ -8,7 +8,7 @@ import copy
 import pytest
 import torch
 from conftest import until
-from test_habits import BSP, assert_stored, momentum, network, train
+from small_network import BSP, assert_stored, momentum, network, train
 
 import tensorhold
 from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict

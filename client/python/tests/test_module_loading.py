@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import torch
-from test_habits import BSP, PLAIN
+from small_network import BSP, PLAIN
 from torch import nn
 
 from tensorhold.torch import (

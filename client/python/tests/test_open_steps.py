@@ -6,7 +6,7 @@ import copy
 
 import pytest
 import torch
-from test_habits import BSP, PLAIN, assert_stored, momentum, network, train
+from small_network import BSP, PLAIN, assert_stored, momentum, network, train
 from torch import nn
 
 import tensorhold

@@ -8,7 +8,7 @@ import copy
 import numpy as np
 import pytest
 import torch
-from test_habits import PLAIN
+from small_network import PLAIN
 from test_quorum import diloco, line, lower
 
 import tensorhold

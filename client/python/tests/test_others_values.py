@@ -11,7 +11,7 @@ import weakref
 import numpy as np
 import pytest
 import torch
-from test_habits import BSP, PLAIN, assert_stored, momentum, network, train
+from small_network import BSP, PLAIN, assert_stored, momentum, network, train
 from torch import nn
 
 import tensorhold

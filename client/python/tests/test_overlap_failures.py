@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import torch
 from conftest import until
-from test_habits import BSP
+from small_network import BSP
 from torch.utils.checkpoint import checkpoint
 
 from tensorhold import InvalidError

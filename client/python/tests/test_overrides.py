@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import torch
-from test_habits import BSP, PLAIN, assert_stored, momentum, network, train
+from small_network import BSP, PLAIN, assert_stored, momentum, network, train
 from torch import nn
 
 from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import torch
-from test_habits import PLAIN
+from small_network import PLAIN
 from test_quorum import diloco, line, lower
 from torch import nn
 

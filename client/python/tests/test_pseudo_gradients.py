@@ -7,7 +7,7 @@ import sys
 
 import pytest
 import torch
-from test_habits import BSP, PLAIN
+from small_network import BSP, PLAIN
 from torch import nn
 
 from tensorhold import InvalidError, Optimizer

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 import torch
-from test_habits import BSP, PLAIN
+from small_network import BSP, PLAIN
 from torch import nn
 
 from tensorhold.torch import DiLoCo, RemoteOptimizer, create_from_module

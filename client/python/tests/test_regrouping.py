@@ -7,7 +7,7 @@ import sys
 import numpy as np
 import pytest
 import torch
-from test_habits import BSP
+from small_network import BSP
 
 from tensorhold import Optimizer
 from tensorhold.torch import RemoteOptimizer, create_from_module

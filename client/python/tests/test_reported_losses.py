@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from conftest import Server
-from test_habits import BSP, PLAIN, network, train
+from small_network import BSP, PLAIN, network, train
 
 import tensorhold
 from tensorhold.torch import RemoteOptimizer, create_from_module

@@ -7,7 +7,7 @@ import copy
 import numpy as np
 import pytest
 import torch
-from test_habits import BSP, PLAIN, assert_stored, momentum, network, train
+from small_network import BSP, PLAIN, assert_stored, momentum, network, train
 from torch.distributed import checkpoint as dcp
 
 from tensorhold import GradientCodec, TableSpec

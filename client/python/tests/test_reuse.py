@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 import torch
-from test_habits import BSP, assert_stored, momentum, network, train
+from small_network import BSP, assert_stored, momentum, network, train
 from torch import nn
 from torch.optim import SGD, Adam
 

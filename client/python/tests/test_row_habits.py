@@ -8,7 +8,7 @@ from functools import partial
 import numpy as np
 import pytest
 import torch
-from test_habits import BSP, PLAIN, assert_stored, network, train
+from small_network import BSP, PLAIN, assert_stored, network, train
 from test_training import together
 from torch.optim import SGD
 from torch.utils.checkpoint import checkpoint, create_selective_checkpoint_contexts

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import torch
-from test_habits import PLAIN
+from small_network import PLAIN
 from test_quorum import diloco, line
 
 from tensorhold import InvalidError, LimitError, TableSpec

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
-from test_habits import PLAIN
+from small_network import PLAIN
 
 from tensorhold import InvalidError, Optimizer, TableSpec
 from tensorhold.torch import DiLoCo, RemoteEmbedding, RemoteOptimizer, create_from_module

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import torch
-from test_habits import BSP, assert_stored, momentum, network, train
+from small_network import BSP, assert_stored, momentum, network, train
 
 from tensorhold.torch import RemoteOptimizer, create_from_module
 

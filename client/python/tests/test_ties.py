@@ -6,7 +6,7 @@ import copy
 
 import pytest
 import torch
-from test_habits import BSP, assert_stored, momentum, train
+from small_network import BSP, assert_stored, momentum, train
 from torch import nn
 
 from tensorhold import InvalidError

@@ -8,7 +8,7 @@ import itertools
 import pytest
 import torch
 from conftest import until
-from test_habits import PLAIN
+from small_network import PLAIN
 from test_training import together
 from torch import nn
 

@@ -7,7 +7,7 @@ import pickle
 
 import pytest
 import torch
-from test_habits import PLAIN
+from small_network import PLAIN
 from test_quorum import diloco, line
 from torch import nn
 

@@ -7,7 +7,7 @@ import gc
 
 import pytest
 import torch
-from test_habits import BSP, PLAIN, assert_stored, momentum, network, train
+from small_network import BSP, PLAIN, assert_stored, momentum, network, train
 from torch import nn
 
 import tensorhold

@@ -6,7 +6,7 @@ import copy
 
 import pytest
 import torch
-from test_habits import BSP, PLAIN, assert_stored, network, train
+from small_network import BSP, PLAIN, assert_stored, network, train
 from torch.optim import SGD
 
 from tensorhold import InvalidError, TableSpec

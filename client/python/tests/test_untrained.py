@@ -6,8 +6,8 @@ import copy
 
 import pytest
 import torch
+from small_network import BSP, PLAIN
 from test_differences import step
-from test_habits import BSP, PLAIN
 from torch import nn
 from torch.nn.utils import prune
 
