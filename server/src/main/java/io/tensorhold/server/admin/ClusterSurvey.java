@@ -2,8 +2,6 @@ package io.tensorhold.server.admin;
 
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Server;
-import io.tensorhold.proto.v1.Shard;
-import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ClusterLogs;
@@ -22,17 +20,9 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.function.BooleanSupplier;
-import java.util.function.Predicate;
-import java.util.stream.Stream;
 
 /** The shards that each server of the cluster holds, as the servers report them. */
 public final class ClusterSurvey {
-  /** Detail of a refusal by {@link #requireReplaceable}: the id of the server, which it keeps. */
-  public static final String IRREPLACEABLE = "irreplaceable";
-
-  /** Further detail of such a refusal, if it may end once other servers answer. */
-  public static final String UNDECIDED = "undecided";
-
   /** Polls another server. */
   public interface Poll {
     /**
@@ -165,7 +155,8 @@ public final class ClusterSurvey {
                     held.members(),
                     done(held.shard(), chores),
                     node.replicaBytes(held.shard()),
-                    held.joining()))
+                    held.joining(),
+                    held.changing()))
         .toList();
   }
 
@@ -231,207 +222,9 @@ public final class ClusterSurvey {
     return leaders;
   }
 
-  /** Shards whose only replica is on a server. */
-  public List<Integer> onlyOn(String serverId) {
-    for (Server server : servers()) {
-      if (server.getId().equals(serverId)) {
-        try {
-          return polls.pollNow(server).shards().stream()
-              .filter(held -> held.members().equals(List.of(serverId)))
-              .map(ShardStatus::shard)
-              .toList();
-        } catch (IOException gone) {
-          return List.of();
-        }
-      }
-    }
-    return List.of();
-  }
-
-  /**
-   * Refuses the removal of a server if the catalog or a shard needs its vote. A removed server ends
-   * and can't return, so the group would be down until the others are back, or for good.
-   *
-   * @throws Refusal REQUEST_INVALID
-   */
-  public void requireMajorityWithout(String serverId) {
-    ClusterMap map = node.catalog().state().map();
-    Map<String, PeerStatus> reports = polls.pollAllNow(map.getServersList());
-    Set<String> responding = reports.keySet();
-    List<ShardStatus> held =
-        reports.values().stream().flatMap(report -> report.shards().stream()).toList();
-    if (!responding.contains(serverId)) {
-      List<ShardStatus> voting =
-          held.stream().filter(one -> one.leads() || !one.members().isEmpty()).toList();
-      Optional<String> loss =
-          withoutVoter(map, voting)
-              // The catalog itself refuses to remove the only server of a shard.
-              .filter(shard -> !shard.getReplicasList().equals(List.of(serverId)))
-              .map(
-                  shard ->
-                      "no other server that answers has a replica of shard %d, which is placed on %s"
-                          .formatted(shard.getShard(), shard.getReplicasList()))
-              .findFirst()
-              .or(() -> lostMajority(serverId, map, held));
-      if (loss.isPresent()) {
-        throw new Refusal(
-                Reason.REQUEST_INVALID,
-                "server %s can't be removed: %s; try again if another has just started. Else start the servers that are down, or if their data are lost, restore a backup into a new cluster"
-                    .formatted(serverId, loss.get()))
-            .with("value", serverId);
-      }
-      requireRunningReplicas(serverId, map, reports);
-      return;
-    }
-    List<List<String>> groups = new ArrayList<>(List.of(map.getCatalogReplicasList()));
-    map.getShardsList().forEach(shard -> groups.add(shard.getReplicasList()));
-    held.forEach(shard -> groups.add(shard.members())); // others than the catalog's during a move
-    for (List<String> members : groups) {
-      List<String> silent = members.stream().filter(id -> !responding.contains(id)).toList();
-      if (members.contains(serverId)
-          && !silent.isEmpty()
-          && 2 * silent.size() >= members.size() - 1) {
-        throw new Refusal(
-                Reason.REQUEST_INVALID,
-                "server %s can't be removed: it is needed for a majority while the servers %s don't answer; start or remove those first"
-                    .formatted(serverId, silent))
-            .with("value", serverId);
-      }
-    }
-    // The catalog keeps one of its last two servers until it has left the shards. Any other ends
-    // as soon as it has left the catalog, though a shard may be busy with a copy for hours.
-    Optional<String> needed =
-        map.getServersCount() > 2 ? lostMajority(serverId, map, held) : Optional.empty();
-    if (needed.isPresent()) {
-      throw new Refusal(
-              Reason.REQUEST_INVALID,
-              "server %s can't be removed yet: %s; drain it first, which waits until its replicas have moved"
-                  .formatted(serverId, needed.get()))
-          .with("value", serverId);
-    }
-    requireRunningReplicas(serverId, map, reports);
-  }
-
-  /**
-   * A server that answers may have lost its replica, or wait for a repair from the very server that
-   * is to be removed.
-   */
-  private static void requireRunningReplicas(
-      String serverId, ClusterMap map, Map<String, PeerStatus> reports) {
-    List<ShardStatus> held =
-        reports.values().stream().flatMap(report -> report.shards().stream()).toList();
-    for (Shard shard : map.getShardsList()) {
-      List<List<String>> known = voters(shard, held);
-      for (List<String> members : known.isEmpty() ? List.of(shard.getReplicasList()) : known) {
-        List<String> lacking =
-            members.stream()
-                .filter(id -> !id.equals(serverId) && reports.containsKey(id))
-                .filter(id -> reports.get(id).shards().stream().noneMatch(isOf(shard)))
-                .toList();
-        boolean needed = 2 * (members.size() - 1 - lacking.size()) <= members.size();
-        if (members.contains(serverId) && !lacking.isEmpty() && needed) {
-          throw new Refusal(
-                  Reason.REQUEST_INVALID,
-                  "server %s can't be removed yet: shard %d needs it while the servers %s have no replica of it that runs; wait for their repair, or remove those first"
-                      .formatted(serverId, shard.getShard(), lacking))
-              .with("value", serverId);
-        }
-      }
-    }
-  }
-
-  private static Predicate<ShardStatus> isOf(Shard shard) {
-    return one -> one.shard() == shard.getShard();
-  }
-
-  /** A shard's voters as its leader reports them, or else as each follower does. */
-  private static List<List<String>> voters(Shard shard, List<ShardStatus> held) {
-    List<ShardStatus> replicas = held.stream().filter(isOf(shard)).toList();
-    boolean led = replicas.stream().anyMatch(one -> one.leads() && !one.members().isEmpty());
-    return replicas.stream()
-        .filter(one -> one.leads() || !led) // followers may be behind
-        .map(ShardStatus::members)
-        .filter(one -> !one.isEmpty())
-        .toList();
-  }
-
-  /**
-   * Refuses to give the place of a server without logs to a new one, if a shard can't go on without
-   * those logs. They may come back, as a disk that was not mounted does; the former id never does.
-   *
-   * @throws Refusal REQUEST_INVALID, with the detail {@link #IRREPLACEABLE}
-   */
-  public void requireReplaceable(String serverId) {
-    ClusterMap map = node.catalog().state().map();
-    if (map.getServersList().stream().noneMatch(server -> server.getId().equals(serverId))) {
-      return; // a retry
-    }
-    Map<String, PeerStatus> reports = polls.pollAllNow(map.getServersList());
-    List<ShardStatus> held =
-        reports.values().stream().flatMap(report -> report.shards().stream()).toList();
-    Optional<String> loss =
-        withoutVoter(map, held)
-            .filter(
-                shard ->
-                    shard.getReplicasList().stream()
-                        .allMatch(id -> id.equals(serverId) || reports.containsKey(id)))
-            .map(shard -> "it has the only replica of shard " + shard.getShard())
-            .findFirst()
-            .or(() -> lostMajority(serverId, map, held));
-    if (loss.isPresent()) {
-      throw new Refusal(
-              Reason.REQUEST_INVALID,
-              "server %s has no logs, and can't be replaced: %s; mount the disk with its raft/, or restore its data directory. If both are lost, restore a backup into a new cluster"
-                  .formatted(serverId, loss.get()))
-          .with(IRREPLACEABLE, serverId);
-    }
-    Optional<Shard> unseen = withoutVoter(map, held).findFirst();
-    if (unseen.isPresent()) {
-      throw new Refusal(
-              Reason.REQUEST_INVALID,
-              "server %s has no logs, and can't be replaced yet: no server that answers has shard %d; start the others of %s"
-                  .formatted(serverId, unseen.get().getShard(), unseen.get().getReplicasList()))
-          .with(UNDECIDED, serverId)
-          .with(IRREPLACEABLE, serverId);
-    }
-  }
-
-  /**
-   * Shards of which no voter has answered. Any silent server may have the only copy: the catalog
-   * places a shard on servers before they have one, and does not record where it moves from.
-   */
-  private static Stream<Shard> withoutVoter(ClusterMap map, List<ShardStatus> held) {
-    return map.getShardsList().stream()
-        .filter(
-            shard ->
-                held.stream().noneMatch(one -> one.shard() == shard.getShard() && !one.joining()));
-  }
-
-  /** A shard needs a majority to change its voters, and removed servers still count among them. */
-  private static Optional<String> lostMajority(
-      String serverId, ClusterMap map, List<ShardStatus> held) {
-    Set<String> staying = new HashSet<>();
-    map.getServersList().forEach(server -> staying.add(server.getId()));
-    staying.remove(serverId);
-    for (Shard shard : map.getShardsList()) {
-      List<List<String>> groups = voters(shard, held);
-      int least = 0;
-      if (groups.isEmpty() && shard.getReplicasCount() > 1) {
-        // No replica reports its voters, and the catalog lacks those that were removed.
-        groups = List.of(shard.getReplicasList());
-        least = map.getReplication();
-      }
-      for (List<String> members : groups) {
-        if (members.contains(serverId)
-            && 2 * members.stream().filter(staying::contains).count()
-                <= Math.max(members.size(), least)) {
-          return Optional.of(
-              "shard %d would never have a majority again among its voters %s"
-                  .formatted(shard.getShard(), members));
-        }
-      }
-    }
-    return Optional.empty();
+  /** The checks of servers that are to be removed or replaced. */
+  public Removals removals() {
+    return new Removals(node.catalog(), polls);
   }
 
   /**

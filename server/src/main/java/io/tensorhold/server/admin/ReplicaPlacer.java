@@ -109,8 +109,8 @@ final class ReplicaPlacer {
   }
 
   /**
-   * Places shards where they still are if the servers that they move to have no space for them, or
-   * the only one is gone. The next rounds move them to others.
+   * Places shards where they still are if the servers that they move to have no space for them,
+   * were removed, or the only one is gone. The next rounds move them to others.
    */
   void abandonMoves() {
     ClusterMap map = catalog.state().map();
@@ -124,9 +124,15 @@ final class ReplicaPlacer {
     reports.forEach(
         (leader, report) -> {
           for (ShardStatus shard : report.shards()) {
-            if (shard.leads()
-                && isStuck(leader, shard, placed.get(shard.shard()), reports, isGone)) {
-              placed.set(shard.shard(), present(leader, shard, placed.get(shard.shard()), map));
+            if (!shard.leads()) {
+              continue;
+            }
+            List<String> before = placed.get(shard.shard());
+            boolean stuck = isStuck(leader, shard, before, reports, isGone);
+            List<String> now =
+                filled(stuck ? present(leader, shard, before, map) : before, shard, map);
+            if (!now.equals(before)) {
+              placed.set(shard.shard(), now);
               abandoned.add(shard.shard());
             }
           }
@@ -175,6 +181,18 @@ final class ReplicaPlacer {
                 .filter(id -> !id.equals(leader) && servers.contains(id))
                 .sorted(Comparator.comparing(placed::contains)))
         .limit(placed.size())
+        .toList();
+  }
+
+  /** Holders, and in the place of removed ones those that were to give the shard up. */
+  private static List<String> filled(List<String> holders, ShardStatus shard, ClusterMap map) {
+    Stream<String> leaving =
+        shard.members().stream()
+            .filter(idsOf(map)::contains)
+            .filter(id -> !holders.contains(id))
+            .sorted(Comparator.comparing(map.getDrainingList()::contains));
+    return Stream.concat(holders.stream(), leaving)
+        .limit(Math.max(holders.size(), map.getReplication()))
         .toList();
   }
 

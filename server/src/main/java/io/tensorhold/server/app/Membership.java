@@ -2,7 +2,7 @@ package io.tensorhold.server.app;
 
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Server;
-import io.tensorhold.server.admin.ClusterSurvey;
+import io.tensorhold.server.admin.Removals;
 import io.tensorhold.server.app.DataDirectory.Identity;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
@@ -245,14 +245,14 @@ final class Membership {
     try {
       return far.join(serverOf.apply(joiner.serverId()), joiner.clusterId(), former);
     } catch (Refusal e) {
-      if (e.details().containsKey(ClusterSurvey.IRREPLACEABLE)) {
+      if (e.details().containsKey(Removals.IRREPLACEABLE)) {
         data.identify(
             before != null
                 ? before
                 : new Identity(
                     former, joiner.clusterId(), joiner.shardCount(), false, false, null));
       }
-      throw e.details().containsKey(ClusterSurvey.UNDECIDED)
+      throw e.details().containsKey(Removals.UNDECIDED)
           ? new Refusal(Reason.UNAVAILABLE, e.text())
           : e;
     }

@@ -481,7 +481,8 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
                     raft.groups().committedMembers(shard.group()),
                     List.of(),
                     0,
-                    !shard.members().contains(raft.self().toString())))
+                    !shard.members().contains(raft.self().toString()),
+                    raft.groups().changing(shard.group())))
         .toList();
   }
 

@@ -305,10 +305,10 @@ final class MembershipReconciler {
     List<Server> members = withMe(servers(catalog.state().map(), holders));
     boolean changed = !groups.members(shard.group()).equals(ids(members));
     if (changed) {
-      catalog.fence().join(); // a replica that lags may still have a former placement
-      if (!holders.equals(holders(shard))) {
+      if (!isPlaced(shard, holders)) {
         return;
       }
+      requireEnoughLeft(shard, ids(members));
       if (holders.size() > 1 && groups.members(shard.group()).size() == 1) {
         requireIntact(shard);
       }
@@ -317,12 +317,34 @@ final class MembershipReconciler {
         // From now on its lead depends on others, and a slow one can cost it the overlays.
         beforeHandOver.accept(shard.shard());
       }
-      groups.reconfigure(shard.group(), members, List.of());
+      if (!groups.reconfigureIf(shard.group(), members, () -> isPlaced(shard, holders))) {
+        return;
+      }
     }
     if (!holders.contains(me.getId())) {
       var _ = handOver(shard, hasSpace, TRANSFER_MILLIS);
     } else if (changed && hasSpace.test(holders.getFirst())) {
       handOver(shard, holders.getFirst());
+    }
+  }
+
+  private boolean isPlaced(ShardReplica shard, List<String> holders) {
+    catalog.fence().join(); // a replica that lags may still have a former placement
+    return holders.equals(holders(shard));
+  }
+
+  /**
+   * A replica is given up only for a full set of others. If servers are removed that a shard was
+   * moving to, its placement is short until the catalog's leader has taken the former ones back.
+   */
+  private void requireEnoughLeft(ShardReplica shard, List<String> staying) throws IOException {
+    ClusterMap map = catalog.state().map();
+    List<String> leaving = new ArrayList<>(ids(servers(map, groups.members(shard.group()))));
+    leaving.removeAll(staying);
+    if (!leaving.isEmpty() && servers(map, holders(shard)).size() < map.getReplication()) {
+      throw new IOException(
+          "stays on the servers %s, since it is placed on fewer than %d"
+              .formatted(leaving, map.getReplication()));
     }
   }
 

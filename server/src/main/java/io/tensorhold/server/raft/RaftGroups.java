@@ -10,9 +10,13 @@ import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Comparator;
 import java.util.List;
+import java.util.Map;
 import java.util.UUID;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.BooleanSupplier;
 import java.util.function.Predicate;
+import java.util.stream.Stream;
 import org.apache.ratis.client.RaftClient;
 import org.apache.ratis.proto.RaftProtos.CommitInfoProto;
 import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
@@ -43,6 +47,9 @@ final class RaftGroups {
   private static final int POLLS_PER_MESSAGE = 2000;
 
   private final RaftNode raft;
+
+  /** By group, the voters that this server is changing it to; its log has them only at the end. */
+  private final Map<RaftGroupId, List<String>> announced = new ConcurrentHashMap<>();
 
   RaftGroups(RaftNode raft) {
     this.raft = raft;
@@ -124,6 +131,42 @@ final class RaftGroups {
                     raft.nextCall(),
                     voters.stream().map(RaftGroups::peer).toList(),
                     listeners.stream().map(RaftGroups::peer).toList())));
+  }
+
+  /**
+   * Changes the voters of a shard that this server leads, unless that is no longer wanted.
+   *
+   * @param wanted asked once {@link #changing} tells of the change. So a server's removal is either
+   *     known to it, or the next removal knows of the change
+   * @return whether it was wanted
+   */
+  boolean reconfigureIf(RaftGroupId group, List<Server> voters, BooleanSupplier wanted)
+      throws IOException {
+    announced.put(group, voters.stream().map(Server::getId).sorted().toList());
+    try {
+      if (!wanted.getAsBoolean()) {
+        return false;
+      }
+      reconfigure(group, voters, List.of());
+      return true;
+    } finally {
+      announced.remove(group);
+    }
+  }
+
+  /** See {@link ShardStatus#changing}. */
+  List<List<String>> changing(RaftGroupId group) {
+    List<String> next = announced.get(group); // first: it ends after the log has the change
+    RaftServer.Division division = raft.division(group);
+    if (division == null || (next == null && !committedMembers(group).isEmpty())) {
+      return List.of();
+    }
+    RaftConfiguration configuration = division.getRaftConf();
+    return Stream.of(
+            ids(configuration.getPreviousPeers()), ids(configuration.getCurrentPeers()), next)
+        .filter(voters -> voters != null && !voters.isEmpty())
+        .distinct()
+        .toList();
   }
 
   /** A server as a member of its groups. */

@@ -122,7 +122,7 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
     CatalogLog catalog = server.node().catalog();
     catalog.leadership().requireLeads();
     catalog.fence().join();
-    survey.requireReplaceable(request.getReplaces());
+    survey.removals().requireReplaceable(request.getReplaces());
     CatalogCommand.Builder command = CatalogCommand.newBuilder();
     command.getReplaceBuilder().setFormer(request.getReplaces()).setServer(request.getServer());
     return append(command, what).join();
@@ -135,7 +135,7 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
 
   /** One at a time, as replacements are. */
   private synchronized ClusterMap remove(String id) {
-    List<Integer> only = survey.onlyOn(id);
+    List<Integer> only = survey.removals().onlyOn(id);
     if (!only.isEmpty()) {
       throw new Refusal(
               Reason.REQUEST_INVALID,
@@ -143,7 +143,7 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
                   .formatted(id, only))
           .with("value", id);
     }
-    survey.requireMajorityWithout(id);
+    survey.removals().requireMajorityWithout(id);
     CatalogCommand.Builder command = CatalogCommand.newBuilder();
     command.getRemoveBuilder().setServerId(id);
     return append(command, "server %s is removed".formatted(id)).join();

@@ -52,11 +52,11 @@ class ClusterSurveyTest {
     }
     return id.equals("s2") && !held.isEmpty()
         ? held
-        : List.of(new ShardStatus(0, false, List.of(), List.of(), 0, true));
+        : List.of(new ShardStatus(0, false, List.of(), List.of(), 0, true, List.of()));
   }
 
   private static List<ShardStatus> shardOn(String... members) {
-    return List.of(new ShardStatus(0, false, List.of(members), List.of(), 0, false));
+    return List.of(new ShardStatus(0, false, List.of(members), List.of(), 0, false, List.of()));
   }
 
   /** The catalog is on s1, s2 and s3, the shard on s1, s2 and s4. */
@@ -79,12 +79,13 @@ class ClusterSurveyTest {
 
   @Test
   void serverThatAMajorityNeedsIsNotRemoved() {
+    held = shardOn("s1", "s2", "s4");
     for (String silent : List.of("s3", "s4")) {
       down.add(silent);
-      assertThatThrownBy(() -> survey.requireMajorityWithout("s2"))
+      assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s2"))
           .hasMessageContaining("needed for a majority while the servers [%s]", silent);
       down.clear();
-      survey.requireMajorityWithout("s2");
+      survey.removals().requireMajorityWithout("s2");
     }
   }
 
@@ -92,19 +93,20 @@ class ClusterSurveyTest {
   void serverThatAnswersWithoutItsReplicaIsNoVoter() {
     held = shardOn("s1", "s2", "s4");
     stopped.add("s4");
-    assertThatThrownBy(() -> survey.requireMajorityWithout("s2"))
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s2"))
         .hasMessageContaining("the servers [s4] have no replica of it that runs");
-    survey.requireMajorityWithout("s3");
-    survey.requireMajorityWithout("s4");
+    survey.removals().requireMajorityWithout("s3");
+    survey.removals().requireMajorityWithout("s4");
     down.add("s1");
-    assertThatThrownBy(() -> survey.requireMajorityWithout("s1")).hasMessageContaining("[s4]");
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s1"))
+        .hasMessageContaining("[s4]");
   }
 
   @Test
   void votersOfAShardThatIsMovingCount() {
     held = shardOn("s2", "s3", "s4");
     down.add("s4");
-    assertThatThrownBy(() -> survey.requireMajorityWithout("s3"))
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s3"))
         .hasMessageContaining("needed for a majority while the servers [s4]");
   }
 
@@ -112,11 +114,11 @@ class ClusterSurveyTest {
   void lastServerThatCanRestoreAMajorityIsNotRemoved() {
     held = shardOn("s2", "s3", "s4");
     down.addAll(List.of("s3", "s4"));
-    survey.requireMajorityWithout("s3");
+    survey.removals().requireMajorityWithout("s3");
     CatalogCommand.Builder remove = CatalogCommand.newBuilder();
     remove.getRemoveBuilder().setServerId("s3");
     catalog.append(remove.build()).join();
-    assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s4"))
         .hasMessageContaining("shard 0 would never have a majority again");
   }
 
@@ -124,12 +126,12 @@ class ClusterSurveyTest {
   void lastServerThatCanRestoreAMajorityIsNotReplaced() {
     held = shardOn("s2", "s3", "s4");
     down.addAll(List.of("s3", "s4"));
-    survey.requireReplaceable("s3");
+    survey.removals().requireReplaceable("s3");
     CatalogCommand.Builder replace = CatalogCommand.newBuilder();
     replace.getReplaceBuilder().setFormer("s3").setServer(server("s5"));
     catalog.append(replace.build()).join();
-    survey.requireReplaceable("s3"); // a retry
-    assertThatThrownBy(() -> survey.requireReplaceable("s4"))
+    survey.removals().requireReplaceable("s3"); // a retry
+    assertThatThrownBy(() -> survey.removals().requireReplaceable("s4"))
         .hasMessageContaining("shard 0 would never have a majority again");
   }
 
@@ -137,7 +139,7 @@ class ClusterSurveyTest {
   void serverIsReplacedWhileTheOtherReplicasStillElect() {
     held = shardOn();
     down.add("s4");
-    survey.requireReplaceable("s4");
+    survey.removals().requireReplaceable("s4");
   }
 
   @Test
@@ -146,10 +148,10 @@ class ClusterSurveyTest {
     place.getPlaceBuilder().addReplicas("s1").addShardsBuilder().addServers("s4");
     catalog.append(place.build()).join();
     down.add("s4");
-    assertThatThrownBy(() -> survey.requireReplaceable("s4"))
+    assertThatThrownBy(() -> survey.removals().requireReplaceable("s4"))
         .hasMessageContaining("only replica of shard 0");
     held = shardOn("s2");
-    survey.requireReplaceable("s4");
+    survey.removals().requireReplaceable("s4");
   }
 
   @Test
@@ -162,19 +164,19 @@ class ClusterSurveyTest {
     down.addAll(List.of("s2", "s3", "s4", "s5"));
 
     for (String id : List.of("s2", "s5")) { // it may still be moving from s2
-      assertThatThrownBy(() -> survey.requireMajorityWithout(id))
+      assertThatThrownBy(() -> survey.removals().requireMajorityWithout(id))
           .hasMessageContaining("no other server that answers has a replica of shard 0");
-      assertThatThrownBy(() -> survey.requireReplaceable(id))
+      assertThatThrownBy(() -> survey.removals().requireReplaceable(id))
           .hasMessageContaining("can't be replaced yet");
     }
   }
 
   @Test
   void serverIsNotReplacedWhileTheOthersCopyFromIt() {
-    held = List.of(new ShardStatus(0, false, List.of(), List.of(), 0, true));
+    held = List.of(new ShardStatus(0, false, List.of(), List.of(), 0, true, List.of()));
     down.add("s4");
 
-    assertThatThrownBy(() -> survey.requireReplaceable("s4"))
+    assertThatThrownBy(() -> survey.removals().requireReplaceable("s4"))
         .hasMessageContaining("only replica of shard 0");
   }
 
@@ -183,10 +185,10 @@ class ClusterSurveyTest {
   void serverThatIsDownIsNotRemovedWhileAShardGrowsFromIt() {
     held = shardOn();
     down.add("s4");
-    assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s4"))
         .hasMessageContaining("no other server that answers has a replica of shard 0");
     held = shardOn("s1", "s2", "s4");
-    survey.requireMajorityWithout("s4");
+    survey.removals().requireMajorityWithout("s4");
   }
 
   @Test
@@ -196,10 +198,58 @@ class ClusterSurveyTest {
     place.getPlaceBuilder().addReplicas("s1").addShardsBuilder().addServers("s2");
     catalog.append(place.build()).join();
     down.add("s4");
-    assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s4"))
         .hasMessageContaining("no other server that answers has a replica of shard 0");
     held = shardOn("s2");
-    survey.requireMajorityWithout("s4");
+    survey.removals().requireMajorityWithout("s4");
+  }
+
+  /** Its disk is not mounted, or the replica waits for a repair. */
+  @Test
+  void serverThatAnswersIsNotRemovedWhileNoReplicaOfAShardRuns() {
+    CatalogCommand.Builder place = CatalogCommand.newBuilder();
+    place.getPlaceBuilder().addReplicas("s1").addShardsBuilder().addServers("s2");
+    catalog.append(place.build()).join();
+    stopped.add("s4");
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s4"))
+        .hasMessageContaining("no other server that answers has a replica of shard 0");
+    held = shardOn("s2");
+    survey.removals().requireMajorityWithout("s4");
+  }
+
+  private void remove(String id) {
+    CatalogCommand.Builder remove = CatalogCommand.newBuilder();
+    remove.getRemoveBuilder().setServerId(id);
+    catalog.append(remove.build()).join();
+  }
+
+  @Test
+  void oneOfTwoServersGoesBeforeItsShardsOnlyIfTheCatalogWaitsForIt() {
+    remove("s3");
+    remove("s4");
+    held = shardOn("s1", "s2");
+    catalog.members = List.of("s1");
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s2"))
+        .hasMessageContaining("drain it first");
+    catalog.members = List.of("s1", "s2");
+    survey.removals().requireMajorityWithout("s2");
+  }
+
+  @Test
+  void votersThatAShardIsAboutToGetKeepTheirMajority() {
+    catalog.append(CatalogCommand.newBuilder().setJoin(server("s5")).build()).join();
+    List<String> now = List.of("s1", "s2", "s4");
+    List<List<String>> change = List.of(now, List.of("s2", "s3", "s5"));
+    held = List.of(new ShardStatus(0, true, now, List.of(), 0, false, change));
+    survey.removals().requireMajorityWithout("s3");
+    remove("s3");
+
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s5"))
+        .hasMessageContaining("needs it for a majority of [s2, s3, s5]");
+    assertThatThrownBy(() -> survey.removals().requireReplaceable("s5"))
+        .hasMessageContaining("can't be replaced yet");
+    held = shardOn("s1", "s2", "s4");
+    survey.removals().requireMajorityWithout("s5");
   }
 
   @Test
@@ -217,21 +267,22 @@ class ClusterSurveyTest {
   void serverThatIsDownOrInOtherGroupsCanBeRemoved() {
     held = shardOn("s1", "s2", "s4");
     down.add("s3");
-    survey.requireMajorityWithout("s3");
-    survey.requireMajorityWithout("s4");
+    survey.removals().requireMajorityWithout("s3");
+    survey.removals().requireMajorityWithout("s4");
   }
 
   /** The shard has a leader, which is busy with the copy for a third voter. */
   @Test
   void oneOfTwoVotersIsNeitherRemovedNorReplaced() {
-    held = List.of(new ShardStatus(0, true, List.of("s2", "s4"), List.of(), 0, false));
-    assertThatThrownBy(() -> survey.requireMajorityWithout("s4")).hasMessageContaining("drain it");
-    survey.requireMajorityWithout("s3");
+    held = List.of(new ShardStatus(0, true, List.of("s2", "s4"), List.of(), 0, false, List.of()));
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s4"))
+        .hasMessageContaining("drain it");
+    survey.removals().requireMajorityWithout("s3");
 
     down.add("s4");
-    assertThatThrownBy(() -> survey.requireMajorityWithout("s4"))
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s4"))
         .hasMessageContaining("shard 0 would never have a majority again");
-    assertThatThrownBy(() -> survey.requireReplaceable("s4"))
+    assertThatThrownBy(() -> survey.removals().requireReplaceable("s4"))
         .hasMessageContaining("shard 0 would never have a majority again");
   }
 }

@@ -21,7 +21,7 @@ import org.junit.jupiter.api.Test;
 class ReplicaPlacerTest {
   private static final ReplicaSpace ENOUGH = new ReplicaSpace(1000, 0);
 
-  private final LocalCatalog catalog = new LocalCatalog();
+  private LocalCatalog catalog = new LocalCatalog();
 
   /** What the servers besides the catalog's leader report, by their ids. */
   private final Map<String, PeerStatus> reports = new HashMap<>();
@@ -34,7 +34,7 @@ class ReplicaPlacerTest {
   }
 
   private static ShardStatus replica(boolean leads, String... members) {
-    return new ShardStatus(0, leads, List.of(members), List.of(), 100, false);
+    return new ShardStatus(0, leads, List.of(members), List.of(), 100, false, List.of());
   }
 
   private void report(String id, boolean diskFull, ReplicaSpace space, ShardStatus... shards) {
@@ -62,16 +62,21 @@ class ReplicaPlacerTest {
 
   @BeforeEach
   void move() {
+    move(1, List.of("s3"));
+  }
+
+  private void move(int replication, List<String> holders) {
+    catalog = new LocalCatalog();
     CatalogCommand.Builder found = CatalogCommand.newBuilder();
     found.getFoundBuilder().setClusterId("c").setServer(server("s1")).setShardCount(1);
-    found.getFoundBuilder().setReplication(1);
+    found.getFoundBuilder().setReplication(replication);
     catalog.append(found.build()).join();
-    for (String id : List.of("s2", "s3", "s4")) {
+    for (String id : List.of("s2", "s3", "s4", "s5", "s6")) {
       catalog.append(CatalogCommand.newBuilder().setJoin(server(id)).build()).join();
       report(id, false, ENOUGH);
     }
     CatalogCommand.Builder place = CatalogCommand.newBuilder();
-    place.getPlaceBuilder().addReplicas("s1").addShardsBuilder().addServers("s3");
+    place.getPlaceBuilder().addReplicas("s1").addShardsBuilder().addAllServers(holders);
     catalog.append(place.build()).join();
     survey =
         new ClusterSurvey(
@@ -127,6 +132,38 @@ class ReplicaPlacerTest {
     assertThat(catalog.state().map().getCatalogReplicasList()).containsExactly("s1");
     var _ = placer.place();
     assertThat(placed()).containsExactly("s3");
+  }
+
+  private void remove(String id) {
+    CatalogCommand.Builder remove = CatalogCommand.newBuilder();
+    remove.getRemoveBuilder().setServerId(id);
+    catalog.append(remove.build()).join();
+  }
+
+  @Test
+  void votersTakeThePlacesOfRemovedServersThatWereToFollowThem() {
+    move(3, List.of("s4", "s5", "s6"));
+    report("s2", false, ENOUGH, replica(true, "s2", "s3", "s4"));
+    CatalogCommand.Builder drain = CatalogCommand.newBuilder();
+    drain.getDrainBuilder().setServerId("s2");
+    catalog.append(drain.build()).join();
+
+    remove("s5");
+    placer.abandonMoves();
+    assertThat(placed()).containsExactly("s4", "s6", "s3");
+    remove("s6");
+    placer.abandonMoves();
+    assertThat(placed()).containsExactly("s4", "s3", "s2");
+  }
+
+  @Test
+  void abandonedMoveKeepsAllVotersThoughItsPlacementWasShort() {
+    move(3, List.of("s4", "s5", "s6"));
+    report("s2", false, ENOUGH, replica(true, "s2", "s3", "s4"));
+    report("s6", false, new ReplicaSpace(90, 10), replica(false));
+    remove("s5");
+    placer.abandonMoves();
+    assertThat(placed()).containsExactlyInAnyOrder("s2", "s3", "s4");
   }
 
   /** It would give the leadership back as often as it gets it. */

@@ -29,7 +29,7 @@ class DamagedWhileMovingTest {
 
   @Test
   void newReplicaKeepsTheFormerOneAndIsRepairedFromIt(@TempDir Path directory) throws IOException {
-    try (LocalNodes nodes = new LocalNodes(directory)) {
+    try (LocalNodes nodes = new LocalNodes(directory, 1)) {
       ClusterNode a = nodes.node("a");
       ClusterNode b = nodes.node("b");
       a.shard(0).append(Tensors.register()).join();

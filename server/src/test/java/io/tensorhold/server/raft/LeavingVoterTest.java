@@ -59,6 +59,22 @@ class LeavingVoterTest {
   }
 
   @Test
+  void replicaStaysIfTheServerThatWasToGetItIsRemoved(@TempDir Path directory) throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode a = nodes.node("a");
+      addListener(nodes);
+      place(a, List.of("a", "b", "d"));
+      remove(a, "d");
+
+      until(
+          "a refusal",
+          () -> a.align(any -> true, any -> true).getOrDefault("shard 0", "").contains("[c]"));
+
+      assertThat(a.shard(0).members()).containsExactly("a", "b", "c");
+    }
+  }
+
+  @Test
   void voterThatHasMissedAMoveVotesForTheNewMember(@TempDir Path directory) throws IOException {
     try (LocalNodes nodes = new LocalNodes(directory)) {
       ClusterNode a = nodes.node("a");

@@ -56,8 +56,13 @@ final class LocalNodes implements PeerReplicas, AutoCloseable {
 
   /** Servers "a", "b" and "c", which vote on the catalog and the shard. */
   LocalNodes(Path directory) throws IOException {
+    this(directory, 3);
+  }
+
+  /** The same in a cluster whose shard may be placed on fewer servers. */
+  LocalNodes(Path directory, int replication) throws IOException {
     this.directory = directory;
-    start("a").createCluster(3, SingleServerNode.secret(false));
+    start("a").createCluster(replication, SingleServerNode.secret(false));
     node("a").awaitLeadingAlone();
     join("b");
     join("c");

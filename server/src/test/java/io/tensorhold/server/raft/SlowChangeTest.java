@@ -22,7 +22,7 @@ class SlowChangeTest {
   /** A server has joined whose Raft port does not answer, as behind a firewall. */
   @Test
   void shardsMoveWhileTheCatalogTriesToReachIt(@TempDir Path directory) throws IOException {
-    try (LocalNodes nodes = new LocalNodes(directory);
+    try (LocalNodes nodes = new LocalNodes(directory, 1);
         ServerSocket silent = new ServerSocket(0, 50, InetAddress.getLoopbackAddress())) {
       ClusterNode leader = nodes.node("a");
       Server.Builder joiner =
@@ -48,7 +48,7 @@ class SlowChangeTest {
   @Test
   void catalogChangesItsVotersWhileAShardMoves(@TempDir Path directory) throws IOException {
     CompletableFuture<Void> moved = new CompletableFuture<>();
-    try (LocalNodes nodes = new LocalNodes(directory)) {
+    try (LocalNodes nodes = new LocalNodes(directory, 1)) {
       ClusterNode leader = nodes.node("a");
       leader.beforeHandOver(_ -> moved.join());
       place(leader, List.of("a", "b", "c"), List.of("b", "c"));

@@ -51,6 +51,7 @@ class SlowCopyTest {
           CompletableFuture.runAsync(
               () -> until("the move", () -> aligns(a) && a.shard(0).members().equals(moved)));
       asked.join();
+      assertThat(a.held().getFirst().changing()).containsExactly(List.of("a", "b", "c"), moved);
 
       Duration took = awaitReplacements(nodes.shardLog("d").members());
       released.complete(null);
@@ -58,6 +59,7 @@ class SlowCopyTest {
       Duration pause = LocalNodes.SETTINGS.electionTimeoutMin().dividedBy(10);
       assertThat(took).isGreaterThan(pause.multipliedBy(QUESTIONS - 3));
       move.join();
+      until("the end of the change", () -> a.held().getFirst().changing().isEmpty());
     }
   }
 

@@ -25,6 +25,7 @@ import io.tensorhold.server.rpc.replication.ReplicationGrpc;
 import io.tensorhold.server.rpc.replication.StateChecksum;
 import io.tensorhold.server.rpc.replication.SurveyAnswer;
 import io.tensorhold.server.rpc.replication.SurveyRequest;
+import io.tensorhold.server.rpc.replication.Voters;
 import java.io.IOException;
 import java.net.InetSocketAddress;
 import java.net.Socket;
@@ -184,7 +185,10 @@ public final class ReplicaClient implements PeerReplicas {
                         held.getMembersList(),
                         held.getDoneList(),
                         held.getBytes(),
-                        held.getJoining()))
+                        held.getJoining(),
+                        held.getChangingList().stream()
+                            .<List<String>>map(Voters::getIdsList)
+                            .toList()))
             .toList(),
         level,
         answer.getDiskFull(),

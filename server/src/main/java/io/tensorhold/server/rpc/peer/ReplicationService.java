@@ -22,6 +22,7 @@ import io.tensorhold.server.rpc.replication.ReplicationGrpc;
 import io.tensorhold.server.rpc.replication.StateChecksum;
 import io.tensorhold.server.rpc.replication.SurveyAnswer;
 import io.tensorhold.server.rpc.replication.SurveyRequest;
+import io.tensorhold.server.rpc.replication.Voters;
 import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.util.OptionalLong;
@@ -117,6 +118,10 @@ public final class ReplicationService extends ReplicationGrpc.ReplicationImplBas
                 .addAllDone(held.done())
                 .setBytes(held.bytes())
                 .setJoining(held.joining())
+                .addAllChanging(
+                    held.changing().stream()
+                        .map(ids -> Voters.newBuilder().addAllIds(ids).build())
+                        .toList())
                 .setCopyBytes(node.copyBytes(held.shard()));
           }
           return answer.build();
