@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import numpy as np
@@ -66,14 +67,40 @@ def test_a_step_from_before_an_upgrade_is_cut_anew(request):
     assert log.count("has a part of step 2 of model") >= len(kinds)
 
 
-def test_a_fork_is_sealed_before_its_worker_has_made_a_step(client, name):
+@pytest.mark.parametrize("flattened", [False, True])
+def test_a_fork_is_sealed_before_its_worker_has_made_a_step(client, server, name, flattened):
     kill_in_second_step(client, name, "bsp", 23)
     status = partial(training_status, client.core.cluster, client.model(name).id)
     until(lambda: not client._loop.run(status()).sessions)
     client.versions(name).seal("half")
     with pytest.warns(UserWarning, match="parts of a step on some shards"):
         client.versions(name).fork("half", f"{name}-fork")
+    if flattened:
+        client.delete_model(name, flatten=True)
+        until(lambda: name not in server.command("status"))  # which names the work that is left
     with client.join(f"{name}-fork", 0) as worker:
         assert client.versions(f"{name}-fork").seal("start").step == worker.last_step == 1
         worker.step(counting(NAMES))
         assert client.versions(f"{name}-fork").seal("next").step == 2
+
+
+def test_a_repeated_step_does_not_set_the_rate_of_a_later_round(client, name):
+    sgd = Optimizer("sgd", {"lr": 1})
+    model = client.create_model(name, dict.fromkeys(NAMES, (4,)), optimizer=sgd, quorum=2)
+    killed = client.join(name, 0)
+    halves = NAMES[:23], NAMES[23:]
+    step = killed.begin(killed.plan([[model[one] for one in half] for half in halves]))
+    killed.send(step, 0, counting(halves[0]))
+    until(lambda: counts(client, name)[:23] == [1] * 23)
+    killed.abandon()
+    status = partial(training_status, client.core.cluster, model.id)
+    with ThreadPoolExecutor() as threads, client.join(name, 0) as again:
+        with client.join(name, 1) as other:
+            client.pull(again.model)
+            client.pull(other.model)
+            waiting = threads.submit(other.step, counting(NAMES), hyper={"": {"lr": 1}})
+            until(lambda: all(shard.waits for shard in client._loop.run(status()).shards))
+            again.step(counting(NAMES), hyper={"": {"lr": 100}})
+            again.close()
+            waiting.result()
+    assert counts(client, name)[:23] == [2] * 23

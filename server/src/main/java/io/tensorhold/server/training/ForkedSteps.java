@@ -43,6 +43,13 @@ public final class ForkedSteps {
     return lastIn(resumed(model, rank), rank, catalog, shard);
   }
 
+  /** The last step of a BSP fork that a claim closes or has closed here, also without a parent. */
+  static long lastTogether(Model model, CatalogState catalog, ShardState shard) {
+    long claimed =
+        resumes(model, 0) ? shard.overlay().base(ParameterIds.of(model).first(), 0, true) : 0;
+    return Math.max(claimed, last(model, 0, catalog, shard));
+  }
+
   /** The commands that keep the steps of a fork whose parent is about to be deleted. */
   public static List<byte[]> keep(Model fork, CatalogState catalog, ShardState shard) {
     ModelSpec spec = fork.getSpec();

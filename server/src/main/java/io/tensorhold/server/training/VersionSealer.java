@@ -65,7 +65,7 @@ public final class VersionSealer {
     long begun = shards.apply(shard).hold(model, records, term, seal, together);
     long inherited =
         together
-            ? ForkedSteps.last(model, 0, node.catalog().state(), node.shard(shard).state())
+            ? ForkedSteps.lastTogether(model, node.catalog().state(), node.shard(shard).state())
             : 0;
     if (inherited > 0 && begun <= inherited) { // a claim has closed them, and no worker sent them
       begun = Math.min(begun, model.getSpec().getMadeSteps(0));

@@ -28,6 +28,7 @@ import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.OptionalLong;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.BooleanSupplier;
@@ -123,17 +124,15 @@ public final class BspBarrier implements GradientBuffer.Holder {
     }
     shard = push.shard();
     push.push().retain();
-    boolean held;
+    OptionalLong firstCame;
     try {
-      held = buffer.take(push, this);
+      firstCame = buffer.take(push, this);
     } catch (Refusal full) {
       push.push().release();
       push.done().completeExceptionally(full);
       return push.done();
     }
-    if (held) {
-      admit(key, push);
-    }
+    firstCame.ifPresent(time -> admit(key, push, time));
     return push.done();
   }
 
@@ -205,6 +204,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
       former = arrival.push;
       arrival.push = former.retry(push);
       arrival.since = nanos.getAsLong();
+      arrival.firstCame = arrival.since;
     }
     former.answerBeside(push);
     buffer.waits(former);
@@ -213,11 +213,11 @@ public final class BspBarrier implements GradientBuffer.Holder {
   }
 
   /** Adds a push, whose payload is held, to its step, or answers it and frees the payload. */
-  private void admit(BspStep.Key key, ClientPush push) {
+  private void admit(BspStep.Key key, ClientPush push, long firstCame) {
     List<ClientPush> replaced = new ArrayList<>();
     Runnable next;
     try {
-      next = place(key, push, replaced);
+      next = place(key, push, firstCame, replaced);
     } catch (RuntimeException e) {
       next = () -> refuse(push, e);
     }
@@ -232,7 +232,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
    * @return what is to be done without the lock
    * @throws Refusal if it can't be in the step
    */
-  private synchronized Runnable place(BspStep.Key key, ClientPush push, List<ClientPush> replaced) {
+  private synchronized Runnable place(
+      BspStep.Key key, ClientPush push, long firstCame, List<ClientPush> replaced) {
     BspStep known = steps.get(key);
     BspStep step =
         known != null
@@ -285,6 +286,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
     if (arrival == null) {
       return () -> end(key, push);
     }
+    arrival.firstCame = firstCame;
     steps.add(step);
     return () -> proceed(step, List.of(arrival), push.ofStep().factors());
   }
@@ -527,12 +529,12 @@ public final class BspBarrier implements GradientBuffer.Holder {
     for (Arrival arrival : refused) {
       arrival.refused = false;
       if (failure == null || PushRefusals.ofOneRank(failure)) {
-        admit(step.key, arrival.push);
+        admit(step.key, arrival.push, nanos.getAsLong());
       } else {
         refuse(arrival.push, failure);
       }
     }
-    late.forEach(push -> admit(step.key, push));
+    late.forEach(push -> admit(step.key, push, nanos.getAsLong()));
     leftOut.forEach(GradientBuffer::askFor); // they learn then what has become of the step
     if (again) {
       proceed(step, step.arrivals, null);
@@ -633,16 +635,9 @@ public final class BspBarrier implements GradientBuffer.Holder {
   }
 
   private List<StepWait> presentWaits(long model) {
-    List<StepWait.Builder> waits = locked(() -> steps.waits(model, nanos.getAsLong()));
-    buffer
-        .dropped(model, shard)
-        .forEach(
-            (number, ranks) ->
-                waits.add(
-                    StepWait.newBuilder()
-                        .setStep(number)
-                        .addAllWaiting(ranks)
-                        .addAllMissing(ranks)));
-    return waits.stream().map(StepWait.Builder::build).toList();
+    Map<Long, Set<Integer>> dropped = buffer.dropped(model, shard);
+    return locked(() -> steps.waits(model, dropped, nanos.getAsLong())).stream()
+        .map(StepWait.Builder::build)
+        .toList();
   }
 }

@@ -61,11 +61,15 @@ final class BspStep {
     /** When it came, or came again. */
     long since;
 
+    /** The same without drops for memory, which may follow one another for as long as it waits. */
+    long firstCame;
+
     private @Nullable SlicedRows rows;
 
     Arrival(ClientPush push, long since) {
       this.push = push;
       this.since = since;
+      this.firstCame = since;
     }
 
     /** Of a push of rows. Means are made without the barrier's lock, so this has its own. */

@@ -59,7 +59,7 @@ final class Dispute {
     if (asked.contains(ids)) {
       return true;
     }
-    if (arrivals.stream().anyMatch(one -> one.underWay() || now - one.since < DELAY_NANOS)) {
+    if (arrivals.stream().anyMatch(one -> one.underWay() || now - one.firstCame < DELAY_NANOS)) {
       return false;
     }
     asked.add(ids);

@@ -38,8 +38,9 @@ final class DroppedPushes {
    *
    * @param bytes of the buffer that it will take when it has come again
    * @param heapBytes the same of the heap
+   * @param firstCame when, however often it was dropped since
    */
-  record Dropped(ClientPush push, long bytes, long heapBytes) {}
+  record Dropped(ClientPush push, long bytes, long heapBytes, long firstCame) {}
 
   private final LongSupplier nanos;
   private final Map<Integer, NavigableMap<SendPosition, Dropped>> byShard = new HashMap<>();
@@ -68,8 +69,9 @@ final class DroppedPushes {
     this.nanos = nanos;
   }
 
-  void add(SendPosition place, ClientPush push, long heapBytes) {
-    Dropped record = new Dropped(push.withoutContent(), push.push().heldBytes(), heapBytes);
+  void add(SendPosition place, ClientPush push, long heapBytes, long firstCame) {
+    Dropped record =
+        new Dropped(push.withoutContent(), push.push().heldBytes(), heapBytes, firstCame);
     byShard.computeIfAbsent(place.shard(), _ -> new TreeMap<>()).put(place, record);
     all.add(place);
     unasked.add(place);
@@ -94,7 +96,7 @@ final class DroppedPushes {
   }
 
   /** Removes and returns the pushes of the same rank and message as one that has just come. */
-  List<ClientPush> removeRepeatedBy(SendPosition place) {
+  List<Dropped> removeRepeatedBy(SendPosition place) {
     List<SendPosition> same = new ArrayList<>();
     for (SendPosition other : all.headSet(place, false).reversed()) { // its id is the highest
       if (other.compareMessage(place) != 0) {
@@ -103,7 +105,7 @@ final class DroppedPushes {
         same.add(other);
       }
     }
-    List<ClientPush> pushes = same.stream().map(one -> get(one).push).toList();
+    List<Dropped> pushes = same.stream().map(this::get).toList();
     same.forEach(this::remove);
     return pushes;
   }

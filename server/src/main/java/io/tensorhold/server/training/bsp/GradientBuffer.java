@@ -14,6 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.NavigableSet;
 import java.util.Objects;
+import java.util.OptionalLong;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
@@ -86,7 +87,11 @@ public final class GradientBuffer {
   }
 
   private record Held(
-      RefCountedMemory payload, long bytes, GradientHeap.Share heap, Holder holder) {}
+      RefCountedMemory payload,
+      long bytes,
+      GradientHeap.Share heap,
+      Holder holder,
+      long firstCame) {}
 
   private final long limit;
   private final long heapLimit;
@@ -148,17 +153,17 @@ public final class GradientBuffer {
   /**
    * Takes memory for a push, whose payload is held already.
    *
-   * @return false if there is none for it now: its payload is released, and it is answered when it
-   *     is to be sent again
+   * @return when it first came, which is earlier than now if it was dropped. Empty if there is no
+   *     memory for it now: its payload is released, and it is answered when it is to be sent again
    * @throws Refusal LIMIT if the gradients of all ranks do not fit
    */
-  boolean take(ClientPush push, Holder holder) {
-    List<ClientPush> former = new ArrayList<>();
+  OptionalLong take(ClientPush push, Holder holder) {
+    List<Dropped> former = new ArrayList<>();
     try {
       return take(push, holder, former);
     } finally {
       Refusal replaced = new Refusal(Reason.UNAVAILABLE, "the push was sent again");
-      former.forEach(one -> one.done().completeExceptionally(replaced));
+      former.forEach(one -> one.push().done().completeExceptionally(replaced));
       trimDropped().forEach(GradientBuffer::turnAway);
     }
   }
@@ -182,7 +187,7 @@ public final class GradientBuffer {
             new Refusal(Reason.UNAVAILABLE, TOO_MANY).with("limit-name", "bsp-heap"));
   }
 
-  private synchronized boolean take(ClientPush push, Holder holder, List<ClientPush> former) {
+  private synchronized OptionalLong take(ClientPush push, Holder holder, List<Dropped> former) {
     ClientPush.Step of = push.ofStep();
     SendPosition place =
         new SendPosition(
@@ -195,11 +200,21 @@ public final class GradientBuffer {
             ++lastId,
             push.rank(),
             new BlockSet(BspStep.keys(push)));
+    long firstCame = nanos.getAsLong();
+    progressed.putIfAbsent(place.model(), firstCame);
+    former.addAll(dropped.removeRepeatedBy(place));
+    for (Dropped one : former) {
+      if (one.push().session() == push.session() && one.push().tag().seq() == push.tag().seq()) {
+        firstCame = one.firstCame();
+      }
+    }
     Held incoming =
         new Held(
-            payload(push), push.push().heldBytes(), GradientHeap.Share.of(push, place), holder);
-    former.addAll(dropped.removeRepeatedBy(place));
-    progressed.putIfAbsent(place.model(), nanos.getAsLong());
+            payload(push),
+            push.push().heldBytes(),
+            GradientHeap.Share.of(push, place),
+            holder,
+            firstCame);
     makeSpace(place, incoming);
     boolean fits = fits(incoming);
     if (fits && !overtakes(place, push)) {
@@ -208,14 +223,14 @@ public final class GradientBuffer {
       held.put(place, incoming);
       waiting.add(place);
       places.put(payload(push), place);
-      return true;
+      return OptionalLong.of(firstCame);
     }
     if (!fits && isFilledByPartners(place)) {
       throw taken + incoming.bytes > limit ? full(incoming.bytes) : heapFull(incoming);
     }
     push.push().release();
-    dropped.add(place, push, heap.needed(incoming.heap));
-    return false;
+    dropped.add(place, push, heap.needed(incoming.heap), firstCame);
+    return OptionalLong.empty();
   }
 
   private boolean fits(Held incoming) {
@@ -390,7 +405,7 @@ public final class GradientBuffer {
           remove(gradients.payload);
           push.push().release();
           if (!answered) {
-            dropped.add(candidate, push, heap.needed(gradients.heap));
+            dropped.add(candidate, push, heap.needed(gradients.heap), gradients.firstCame);
           }
         }
       }

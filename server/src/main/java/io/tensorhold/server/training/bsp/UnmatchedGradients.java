@@ -39,7 +39,7 @@ final class UnmatchedGradients {
 
   /** Whether a push has waited long enough to be looked at. */
   static boolean isDue(Arrival arrival, long now) {
-    return now - arrival.since >= AGE_NANOS && !arrival.underWay();
+    return now - arrival.firstCame >= AGE_NANOS && !arrival.underWay();
   }
 
   /**

@@ -20,6 +20,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
@@ -339,8 +340,12 @@ final class WaitingSteps {
     return all;
   }
 
-  /** Who waits for whom in the steps of a model. */
-  List<StepWait.Builder> waits(long model, long now) {
+  /**
+   * Who waits for whom in the steps of a model.
+   *
+   * @param toSendAgain by step, the ranks with pushes that were dropped
+   */
+  List<StepWait.Builder> waits(long model, Map<Long, Set<Integer>> toSendAgain, long now) {
     List<StepWait.Builder> waits = new ArrayList<>();
     Set<Integer> before = new RankSet();
     MissingRanks names = new MissingRanks();
@@ -353,6 +358,22 @@ final class WaitingSteps {
         before.addAll(step.missing(excluded));
       }
     }
+    toSendAgain.forEach((step, ranks) -> waits.add(waitOfDropped(model, step, ranks, now, names)));
     return waits;
+  }
+
+  /** Dropped pushes wait for the ranks that their step lacks; if it lacks none, for themselves. */
+  private StepWait.Builder waitOfDropped(
+      long model, long number, Set<Integer> ranks, long now, MissingRanks names) {
+    StepWait.Builder wait = StepWait.newBuilder().setStep(number).addAllWaiting(ranks);
+    return Stream.concat(steps.values().stream(), emptied.values().stream())
+        .filter(step -> step.key.model() == model && step.key.number() == number)
+        .filter(step -> !step.stragglers.isEmpty())
+        .findFirst()
+        .map(
+            step ->
+                wait.addAllMissing(names.ofWait(RankSet.bits(step.stragglers)))
+                    .setAgeMs(TimeUnit.NANOSECONDS.toMillis(now - step.since)))
+        .orElseGet(() -> wait.addAllMissing(ranks));
   }
 }

@@ -220,7 +220,9 @@ public final class QuorumBarrier {
       if (round != null) {
         rounds.add(round);
         round.term = Math.max(round.term, term);
-        round.takeHyper(part);
+        if (round.ranks.get(push.rank())) { // a repetition may be of an earlier round
+          round.takeHyper(part);
+        }
         if (round.hasQuorum(live, answer.since)
             || (round.isOnTime(part) && round.ranks.get(push.rank()))) {
           round.answers.add(answer);

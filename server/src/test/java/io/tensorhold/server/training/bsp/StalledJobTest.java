@@ -11,7 +11,9 @@ import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.StragglerPolicy;
 import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.RefCountedMemory;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.command.BlockPush;
 import io.tensorhold.server.shard.command.BlockPush.Part;
 import io.tensorhold.server.shard.command.EntryFormat;
@@ -24,6 +26,7 @@ import io.tensorhold.server.training.SimulatedShard;
 import io.tensorhold.wire.StepNeeds;
 import java.nio.file.Path;
 import java.util.ArrayDeque;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Queue;
@@ -47,6 +50,9 @@ class StalledJobTest {
           .build();
 
   private final Queue<Runnable> unsent = new ArrayDeque<>();
+  private final List<String> refusals = new ArrayList<>();
+  private ModelSpec spec = SPEC;
+  private boolean otherRate;
   private SimulatedShard shard;
   private GradientBuffer buffer;
   private BspBarrier barrier;
@@ -94,9 +100,7 @@ class StalledJobTest {
   @CsvSource({"1,2,2", "2,1,2", "1,2,4", "2,1,4"})
   void itsStragglerPolicyAppliesInTime(long stalled, long running, int memory) {
     holding(memory);
-    for (int session = 2; session < 6; session++) {
-      shard.live.put(session, WorkerSession.newBuilder().setSession(session).build());
-    }
+    live();
     step(stalled, 0, 1, 1);
     long begun = 0;
     while (shard.closedStep(stalled) == 0 && shard.nanos < 100 * SECOND) {
@@ -112,19 +116,77 @@ class StalledJobTest {
     assertThat(shard.closedStep(running)).isGreaterThan(10);
   }
 
+  /** No push stays for as long as a shard waits before it judges such a step. */
+  @Test
+  void differentRatesAreRefusedWhileJobsTakeTurns() {
+    takeTurns();
+    otherRate = true;
+    step(2, 2, 1, 1);
+    pass(10);
+    assertThat(refusals).anyMatch(text -> text.contains("different hyper-parameters"));
+  }
+
+  @Test
+  void stepThatARankHasSkippedIsMadeWhileJobsTakeTurns() {
+    takeTurns();
+    step(2, 2, 2, 1);
+    pass(10);
+    assertThat(shard.closedStep(2)).isEqualTo(1);
+  }
+
+  @Test
+  void statusNamesTheLateRankOfPushesThatWereDropped() {
+    takeTurns();
+    for (long model : List.of(1L, 2L)) {
+      assertThat(barrier.waits(model))
+          .isNotEmpty()
+          .allMatch(wait -> wait.getMissingList().contains(2));
+    }
+  }
+
+  /** Two jobs that have waited for their rank 2, and whose first pushes don't fit together. */
+  private void takeTurns() {
+    spec = SPEC.toBuilder().setWorkers(3).build();
+    holding(3);
+    live();
+    for (long model : List.of(1L, 2L)) {
+      step(model, 0, 1, 1);
+      step(model, 1, 1, 1);
+    }
+    pass(15);
+  }
+
+  private static long session(long model, int rank) {
+    return 3 * model + rank;
+  }
+
+  private void live() {
+    for (long session = session(1, 0); session <= session(2, 2); session++) {
+      shard.live.put((int) session, WorkerSession.newBuilder().setSession(session).build());
+    }
+  }
+
+  private void pass(int seconds) {
+    for (int i = 0; i < 10 * seconds; i++) {
+      shard.nanos += SECOND / 10;
+      barrier.sweep();
+      drain();
+    }
+  }
+
   @Test
   void rankThatIsBackIsWaitedForByALeaderWhoseCatalogIsBehind() {
-    shard.live.put(0, WorkerSession.newBuilder().setSession(2).build());
+    shard.live.put(0, WorkerSession.newBuilder().setSession(session(1, 0)).build());
     shard.gone.add(1);
-    shard.lastKnownSession = 2;
+    shard.lastKnownSession = session(1, 0);
     step(1, 0, 1, 1);
     assertThat(shard.closedStep(1)).isEqualTo(1);
 
-    shard.command(EntryFormat.claim(1, 1, 3, true, 0)); // under the former leader
+    shard.command(EntryFormat.claim(1, 1, session(1, 1), true, 0)); // under the former leader
     step(1, 0, 2, 1);
     assertThat(shard.closedStep(1)).isEqualTo(1);
 
-    shard.lastKnownSession = 3; // and it has left again
+    shard.lastKnownSession = session(1, 1); // and it has left again
     barrier.sweep();
     drain();
     assertThat(shard.closedStep(1)).isEqualTo(2);
@@ -155,17 +217,26 @@ class StalledJobTest {
     sent++;
     UpdateRule sgd = UpdateRule.of(Optimizer.of("sgd", Map.of()));
     var tensor = new ParameterRecord(model, DType.F32, Codec.F32, 256L * message.parts(), 256, sgd);
-    var pushes = new ClientPushes(SPEC, tensor, new StepNeeds(false, false));
+    var pushes = new ClientPushes(spec, tensor, new StepNeeds(false, false));
+    pushes = pushes.withRate(otherRate && message.rank() == 2 ? 2 : 1);
     RefCountedMemory zeros = RefCountedMemory.allocate(0, BYTES);
     zeros.content().fill((byte) 0);
     long first = step * message.parts();
-    Tag tag = new Tag(2 * model + message.rank(), first + message.part(), first);
+    Tag tag = new Tag(session(model, message.rank()), first + message.part(), first);
     Part part = new Part(model, message.part(), Codec.F32, BYTES, new int[0]);
     var push = new BlockPush(List.of(tag), Operation.GRADIENT, List.of(part), zeros);
     var _ =
         barrier
             .contribute(pushes.of(push, step, message), 1)
-            .handle((ack, _) -> ack != null || unsent.add(() -> send(model, step, message)));
+            .whenComplete(
+                (_, failure) -> {
+                  if (failure instanceof Refusal refusal
+                      && refusal.reason() != Reason.UNAVAILABLE) {
+                    refusals.add(refusal.text());
+                  } else if (failure != null) {
+                    unsent.add(() -> send(model, step, message));
+                  }
+                });
     push.release();
   }
 }
