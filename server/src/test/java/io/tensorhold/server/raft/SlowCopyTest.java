@@ -51,11 +51,12 @@ class SlowCopyTest {
           CompletableFuture.runAsync(
               () -> until("the move", () -> aligns(a) && a.shard(0).members().equals(moved)));
       asked.join();
-      assertThat(a.held().getFirst().changing()).containsExactly(List.of("a", "b", "c"), moved);
+      List<List<String>> changing = a.held().getFirst().changing();
 
       Duration took = awaitReplacements(nodes.shardLog("d").members());
       released.complete(null);
 
+      assertThat(changing).containsExactly(List.of("a", "b", "c"), moved);
       Duration pause = LocalNodes.SETTINGS.electionTimeoutMin().dividedBy(10);
       assertThat(took).isGreaterThan(pause.multipliedBy(QUESTIONS - 3));
       move.join();
