@@ -94,13 +94,16 @@ def test_a_repeated_step_does_not_set_the_rate_of_a_later_round(client, name):
     until(lambda: counts(client, name)[:23] == [1] * 23)
     killed.abandon()
     status = partial(training_status, client.core.cluster, model.id)
-    with ThreadPoolExecutor() as threads, client.join(name, 0) as again:
-        with client.join(name, 1) as other:
-            client.pull(again.model)
-            client.pull(other.model)
-            waiting = threads.submit(other.step, counting(NAMES), hyper={"": {"lr": 1}})
-            until(lambda: all(shard.waits for shard in client._loop.run(status()).shards))
-            again.step(counting(NAMES), hyper={"": {"lr": 100}})
-            again.close()
-            waiting.result()
+    with (
+        ThreadPoolExecutor() as threads,
+        client.join(name, 0) as again,
+        client.join(name, 1) as other,
+    ):
+        client.pull(again.model)
+        client.pull(other.model)
+        waiting = threads.submit(other.step, counting(NAMES), hyper={"": {"lr": 1}})
+        until(lambda: all(shard.waits for shard in client._loop.run(status()).shards))
+        again.step(counting(NAMES), hyper={"": {"lr": 100}})
+        again.close()
+        waiting.result()
     assert counts(client, name)[:23] == [2] * 23

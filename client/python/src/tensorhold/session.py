@@ -81,6 +81,8 @@ class WorkerCore:
         """Number of the latest step that was withdrawn before any part seemed to be applied."""
         self._after_load = 0
         """Number of the first step after the program has loaded an optimizer's state."""
+        self._passed_over = 0
+        """Steps that `last_step` went past at a STEP_CLOSED, and no optimizer has been told of."""
         self.failed = False
         """Whether the last step is not made: the others wait until the rank has joined again."""
         self.edits: Any = None
@@ -371,7 +373,7 @@ class WorkerCore:
         self.last_step = max(self.last_step, step.number)
         self._kept.made(step.number)
         self._begun = self.unfinished = None
-        self.failed = False
+        self.failed, self._passed_over = False, 0
         if step.skipped:
             self.encoder.begin()  # restores the residuals
         self.encoder.made()
@@ -569,6 +571,7 @@ class WorkerCore:
         # A shard that has lost its overlay repeats steps that the others still have.
         reached = min if self.model.checkpointed else max
         self.last_step = max(self.last_step, step, reached(made, default=0))
+        self._passed_over = self.last_step - step
         self._begun = None
         self.failed = False  # the others have made it
         self.session.numbers.kept_from = None

@@ -18,6 +18,7 @@ from tensorhold.model import Model, Parameter
 from tensorhold.torch._conversion import to_numpy, torch_dtype
 from tensorhold.torch._edits import Edits
 from tensorhold.torch._memory import require_own_memory
+from tensorhold.torch._missed_steps import has_missed
 from tensorhold.torch._model_options import ModelOptions
 from tensorhold.worker import Worker
 
@@ -105,7 +106,7 @@ class Exchange:
         A worker has one step at a time, so another optimizer's would break it off. One that is
         closed, or whose worker is, may live on in a schedule or a notebook's results.
         """
-        if self.edits.diloco is not None and self.edits.diloco.tensors():
+        if has_missed(self.worker) or (self.edits.diloco and self.edits.diloco.tensors()):
             return False
         later = False
         for other in _of_open_workers():
@@ -123,9 +124,7 @@ class Exchange:
         self.worker.core.failed = True  # also if it does not come to begin
         self.closed = False
         require_shapes(self.worker.model, self.tensors)
-        names = [
-            name for name, one in self.tensors.items() if one.requires_grad or one.grad is not None
-        ]
+        names = self._thawed()
         require_own_memory({name: self.tensors[name] for name in names})
         warn_of_fewer_digits(self.worker, {name: self.tensors[name] for name in names})
         self.edits.begin_step(self.tensors)
@@ -140,6 +139,10 @@ class Exchange:
         step = self.worker.begin(self._plan, targets, hyper)
         self._begun = weakref.ref(step)
         return step
+
+    def _thawed(self) -> list[str]:
+        tensors = self.tensors.items()
+        return [name for name, one in tensors if one.requires_grad or one.grad is not None]
 
     def _target(self, name: str) -> torch.Tensor:
         """Memory for the values that a step makes of a tensor."""
@@ -201,3 +204,11 @@ class Exchange:
         """Gives the tensors the values that the latest step has made."""
         updated = {name: self._updated[name] for name in self._names if name in self.tensors}
         self.edits.end_step(self.tensors, updated, self._kept)
+
+    def take_stored(self) -> None:
+        """Gives the tensors the values of the store, after a step that was made without them."""
+        self.edits.begin_step(self.tensors)
+        names = self._thawed()
+        stored = self.worker._loop.run(self.edits._stored(names)) if names else {}
+        values = {name: torch.from_numpy(one).to(self._dtype) for name, one in stored.items()}
+        self.edits.end_step(self.tensors, values, ())

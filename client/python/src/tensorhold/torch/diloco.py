@@ -35,6 +35,7 @@ from tensorhold.torch._identity import (
     whole_module,
 )
 from tensorhold.torch._memory import require_own_memory
+from tensorhold.torch._missed_steps import has_missed, next_missed
 from tensorhold.torch._outer_step import OuterStep, on_host
 from tensorhold.torch._scaling import (
     check_unasked,
@@ -456,6 +457,9 @@ class DiLoCo:
     def _send(self, again: bool = False) -> None:
         """Makes the pending step, and takes over its values."""
         worker = self._worker
+        if has_missed(worker) and len(self._parts.all) > 1:  # one alone has no turn to keep
+            worker._loop.run(self._catch_up())
+            raise next_missed(worker)
         try:
             if again and worker.unfinished is not None:
                 worker.retry()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import warnings
 import weakref
 from collections import defaultdict
@@ -12,7 +13,7 @@ import torch
 
 from tensorhold._compiler import not_compiled
 from tensorhold._steps import StepCore
-from tensorhold.errors import error
+from tensorhold.errors import StepError, error
 from tensorhold.torch._allocator import keep_freed_memory
 from tensorhold.torch._buffers import Buffers
 from tensorhold.torch._creation import LOCAL
@@ -40,6 +41,7 @@ from tensorhold.torch._identity import (
 )
 from tensorhold.torch._in_use import beside, note_step, register
 from tensorhold.torch._loaded_schedule import LoadedSchedule
+from tensorhold.torch._missed_steps import ADVICE, has_missed, next_missed
 from tensorhold.torch._optimizer_state import StoredState
 from tensorhold.torch._overlap import Overlap
 from tensorhold.torch._refused import Attempt
@@ -424,6 +426,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         """Makes the step of the gradients that are there; a tensor without one stays as it is.
 
         Raises:
+            StepError: with STEP_CLOSED, a BSP step was made without this rank, and the weights are
+                the stored ones. It is raised once for each such step: go on as if that was made.
             TensorholdError: the weights are as they were. After a DeadlineError, calling `step`
                 again goes on with the same step.
         """
@@ -436,7 +440,15 @@ class RemoteOptimizer(torch.optim.Optimizer):
         if self._overlap is None:
             check_unasked(self.worker, "have the wrapper forward _step_supports_amp_scaling")
         with self.worker._turn():
-            self._make_step()
+            try:
+                self._make_step()
+            except StepError as closed:
+                if closed.reason != "STEP_CLOSED" or self.worker.model.consistency != "bsp":
+                    raise
+                with contextlib.suppress(ConnectionError):  # the next step tells of that
+                    self._exchange.take_stored()
+                    closed.args = (f"{closed.args[0]}; {ADVICE}",)
+                raise
         return loss
 
     def _make_step(self) -> None:
@@ -459,6 +471,8 @@ class RemoteOptimizer(torch.optim.Optimizer):
         try:
             if step is not None:
                 made = self._exchange.retry()
+            elif has_missed(self.worker):
+                raise next_missed(self.worker)
             elif self._overlap is None or not self._overlap.finish():
                 step = self._send(overflow)
         except BaseException as failure:
