@@ -58,7 +58,8 @@ public final class ClusterSurvey {
                         ownShards(),
                         secret.acceptedLevel(secret.formatLevel()),
                         diskFull.getAsBoolean(),
-                        node.space())
+                        node.space(),
+                        withoutCatalog())
                     : others.send(server));
   }
 
@@ -71,6 +72,11 @@ public final class ClusterSurvey {
   /** Whether this server's disk is too full for writes. */
   public boolean diskFull() {
     return diskFull.getAsBoolean();
+  }
+
+  /** See {@link PeerStatus#withoutCatalog}. */
+  public boolean withoutCatalog() {
+    return node.catalog().members().isEmpty() || !node.catalog().age().isZero();
   }
 
   /** Ids of the servers that respond, and whose disks have space for writes. */

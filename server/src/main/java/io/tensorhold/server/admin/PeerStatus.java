@@ -12,10 +12,12 @@ import java.util.List;
  * @param formatLevel the highest {@link io.tensorhold.server.catalog.FormatLevel} that it lets the
  *     cluster have
  * @param diskFull whether its disk is too full for writes
+ * @param withoutCatalog whether it has no replica of the catalog that runs and hears from a leader
  */
 public record PeerStatus(
     Server server,
     List<ShardStatus> shards,
     int formatLevel,
     boolean diskFull,
-    ReplicaSpace space) {}
+    ReplicaSpace space,
+    boolean withoutCatalog) {}

@@ -92,6 +92,7 @@ public final class Removals {
       requireOtherVoters(serverId, map, responding, held);
     }
     requireRunningReplicas(serverId, map, reports);
+    requireRunningCatalog(serverId, reports);
     Optional<String> change = changeInNeed(serverId, map, held);
     if (change.isPresent()) {
       throw new Refusal(
@@ -160,6 +161,24 @@ public final class Removals {
               .with("value", serverId);
         }
       }
+    }
+  }
+
+  /** The same for the catalog. Without a leader no replica hears one, and nothing is removed. */
+  private void requireRunningCatalog(String serverId, Map<String, PeerStatus> reports) {
+    List<String> others = new ArrayList<>(catalog.members());
+    if (!catalog.leadership().leads() || !others.remove(serverId)) {
+      return;
+    }
+    List<String> answering = others.stream().filter(reports::containsKey).toList();
+    List<String> lacking =
+        answering.stream().filter(id -> reports.get(id).withoutCatalog()).toList();
+    if (!lacking.isEmpty() && 2 * (answering.size() - lacking.size()) <= others.size()) {
+      throw new Refusal(
+              Reason.REQUEST_INVALID,
+              "server %s can't be removed yet: the catalog needs it while the servers %s have no replica of it that runs; see their logs, or remove those first"
+                  .formatted(serverId, lacking))
+          .with("value", serverId);
     }
   }
 

@@ -7,6 +7,7 @@ import static java.util.stream.Collectors.mapping;
 import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.raft.ratis.Resignation;
 import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
 import java.util.ArrayList;
@@ -29,6 +30,7 @@ import java.util.function.IntConsumer;
 import java.util.function.IntPredicate;
 import java.util.function.Predicate;
 import org.apache.ratis.protocol.RaftGroupId;
+import org.apache.ratis.server.RaftServer;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -151,7 +153,8 @@ final class MembershipReconciler {
     for (ShardReplica shard : shards) {
       if (which.test(shard.shard())) {
         String name = "shard " + shard.shard();
-        all.execute(() -> handOver(name, () -> handOver(shard, successors, timeoutMillis), made));
+        Transfer transfer = () -> handOver(shard, successors, timeoutMillis);
+        all.execute(() -> handOver(name, together ? orResign(shard, transfer) : transfer, made));
       }
     }
     all.shutdown();
@@ -183,6 +186,26 @@ final class MembershipReconciler {
   /** A transfer of a group's leadership; returns the successor, null if there was nothing to do. */
   private interface Transfer {
     @Nullable String make() throws IOException;
+  }
+
+  /** Ratis transfers nothing while members change, which lasts as long as a new one's copy. */
+  private Transfer orResign(ShardReplica shard, Transfer transfer) {
+    return () -> {
+      try {
+        return transfer.make();
+      } catch (IOException refused) {
+        RaftServer.Division own = raft.division(shard.group());
+        if (own != null
+            && !groups.changing(shard.group()).isEmpty()
+            && groups.othersAreMajority(shard.group())) {
+          Resignation.submit(
+              own,
+              "shard " + shard.shard(),
+              "it takes no writes; the next leader goes on with the move");
+        }
+        throw refused;
+      }
+    };
   }
 
   private static void handOver(String name, Transfer transfer, Map<String, String> successors) {

@@ -7,6 +7,7 @@ import io.tensorhold.server.raft.log.EntryMessage;
 import io.tensorhold.server.raft.ratis.AtomicFiles;
 import io.tensorhold.server.raft.ratis.CloseDeadlockBreaker;
 import io.tensorhold.server.raft.ratis.LeaderFailureDetector;
+import io.tensorhold.server.raft.ratis.ListenerPromotion;
 import io.tensorhold.server.raft.ratis.LogFormatting;
 import io.tensorhold.server.raft.ratis.LogPurger;
 import io.tensorhold.server.raft.ratis.LogTruncation;
@@ -115,7 +116,8 @@ final class RaftNode implements AutoCloseable {
     SegmentMarking.correct();
     ReadConfirmation.correct();
     UnknownCandidates.correct();
-    ReplayEviction.correct(); // last
+    ReplayEviction.correct(); // after those of the log
+    ListenerPromotion.correct();
     recipients = new RecipientInterceptor(self, () -> server, ofCluster);
     detector = new LeaderFailureDetector(self, () -> server);
     List<GrpcServices.Customizer> parts =

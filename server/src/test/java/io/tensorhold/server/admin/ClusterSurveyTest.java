@@ -27,6 +27,7 @@ class ClusterSurveyTest {
   private List<ShardStatus> held = List.of();
 
   private final Set<String> stopped = new HashSet<>();
+  private final Set<String> withoutCatalog = new HashSet<>();
   private ClusterSurvey survey;
 
   private static Server server(String id) {
@@ -42,7 +43,8 @@ class ClusterSurveyTest {
         reportOf(server.getId()),
         FormatLevel.LATEST,
         full.contains(server.getId()),
-        new ReplicaSpace(0, 0));
+        new ReplicaSpace(0, 0),
+        withoutCatalog.contains(server.getId()));
   }
 
   /** Servers other than s2 have a replica that knows no voters yet, unless it is stopped. */
@@ -100,6 +102,17 @@ class ClusterSurveyTest {
     down.add("s1");
     assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s1"))
         .hasMessageContaining("[s4]");
+  }
+
+  @Test
+  void serverThatAnswersWithoutItsCatalogIsNoVoterOfThat() {
+    held = shardOn("s1", "s2", "s4");
+    catalog.members = List.of("s1", "s2", "s3");
+    withoutCatalog.add("s2");
+    assertThatThrownBy(() -> survey.removals().requireMajorityWithout("s3"))
+        .hasMessageContaining("the catalog needs it while the servers [s2]");
+    survey.removals().requireMajorityWithout("s2");
+    survey.removals().requireMajorityWithout("s4");
   }
 
   @Test

@@ -45,7 +45,7 @@ class FormatUpgradeTest {
       throw new IOException("silent");
     }
     return new PeerStatus(
-        Server.getDefaultInstance(), List.of(), level, false, new ReplicaSpace(0, 0));
+        Server.getDefaultInstance(), List.of(), level, false, new ReplicaSpace(0, 0), false);
   }
 
   /** As the first release logs it. */

@@ -45,7 +45,8 @@ class ReplicaPlacerTest {
             List.of(shards),
             FormatLevel.LATEST,
             diskFull,
-            space));
+            space,
+            false));
   }
 
   private PeerStatus poll(Server server) throws IOException {

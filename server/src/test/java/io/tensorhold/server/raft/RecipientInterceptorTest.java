@@ -17,6 +17,7 @@ import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import org.apache.ratis.proto.RaftProtos.AppendEntriesReplyProto;
 import org.apache.ratis.proto.RaftProtos.AppendEntriesRequestProto;
@@ -37,6 +38,7 @@ import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.protocol.RaftPeer;
 import org.apache.ratis.protocol.RaftPeerId;
 import org.apache.ratis.server.RaftServer;
+import org.apache.ratis.server.protocol.RaftServerAsynchronousProtocol;
 import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.server.storage.RaftStorage;
 import org.apache.ratis.statemachine.impl.BaseStateMachine;
@@ -247,6 +249,67 @@ class RecipientInterceptorTest {
     assertThat(votesFor("leader")).isTrue();
   }
 
+  /** As servers do that get a copy of the catalog first. */
+  private void listen() throws IOException {
+    RaftPeer.Builder me = RaftPeer.newBuilder().setId("self").setAddress(self.getRaftAddress());
+    RaftGroup group = RaftGroup.valueOf(GROUP, me.setStartupRole(RaftPeerRole.LISTENER).build());
+    RaftNode.check(
+        node.server()
+            .groupManagement(
+                GroupManagementRequest.newAdd(node.client(), node.self(), node.nextCall(), group)));
+  }
+
+  private static AppendEntriesRequestProto append(LogEntryProto first) {
+    return AppendEntriesRequestProto.newBuilder()
+        .setServerRequest(fromLeader())
+        .setLeaderTerm(1)
+        .addEntries(first)
+        .build();
+  }
+
+  @Test
+  void listenerGetsItsVoteWhileItsTimerWaitsForTheGroup() throws Exception {
+    opens.countDown();
+    listen();
+    RaftServer.Division member = node.server().getDivision(GROUP);
+    var promotion =
+        new FutureTask<>(
+            () -> {
+              synchronized (member) {
+                SingleServerNode.until("the timer", RecipientInterceptorTest::isTimerBlocked);
+                return ((RaftServerAsynchronousProtocol) member)
+                    .appendEntriesAsync(append(members(0, List.of("leader", "self"), List.of())));
+              }
+            });
+    Thread.ofPlatform().daemon().start(promotion);
+
+    assertThat(promotion.get(30, TimeUnit.SECONDS).join().getResult())
+        .isEqualTo(AppendEntriesReplyProto.AppendResult.SUCCESS);
+    assertThat(member.getInfo().isListener()).isFalse();
+  }
+
+  private static boolean isTimerBlocked() {
+    return Thread.getAllStackTraces().keySet().stream()
+        .filter(thread -> thread.getName().contains(GROUP + "-FollowerState"))
+        .anyMatch(thread -> thread.getState() == Thread.State.BLOCKED);
+  }
+
+  @Test
+  void listenerThatIsRestartedInTheMiddleOfItsPromotionTakesMessages() throws Exception {
+    opens.countDown();
+    listen();
+    LogEntryProto.Builder joint =
+        members(0, List.of("leader", "self"), List.of("leader")).toBuilder();
+    joint
+        .getConfigurationEntryBuilder()
+        .addOldListeners(peer("self").toBuilder().setStartupRole(RaftPeerRole.LISTENER));
+    var _ = node.server().appendEntries(append(joint.build()));
+    stop();
+    start();
+
+    assertThat(votesFor("leader")).isTrue();
+  }
+
   /**
    * The group has grown from one member to three, and its leader died when only one of the new ones
    * had all entries about that: the vote of the other one is needed.
@@ -256,14 +319,8 @@ class RecipientInterceptorTest {
   void newMemberVotesThoughItsLogDoesNotSayThatItMay(boolean listened, int entries)
       throws Exception {
     opens.countDown();
-    if (listened) { // as servers do that get a copy of the catalog first
-      RaftPeer.Builder me = RaftPeer.newBuilder().setId("self").setAddress(self.getRaftAddress());
-      RaftGroup group = RaftGroup.valueOf(GROUP, me.setStartupRole(RaftPeerRole.LISTENER).build());
-      RaftNode.check(
-          node.server()
-              .groupManagement(
-                  GroupManagementRequest.newAdd(
-                      node.client(), node.self(), node.nextCall(), group)));
+    if (listened) {
+      listen();
     } else {
       node.groups().prepare(GROUP, self);
     }

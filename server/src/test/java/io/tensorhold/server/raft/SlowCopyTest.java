@@ -13,6 +13,7 @@ import java.nio.file.WatchService;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -24,29 +25,16 @@ import org.junit.jupiter.api.io.TempDir;
 class SlowCopyTest {
   private static final int QUESTIONS = 10;
 
+  private final List<String> moved = List.of("a", "b", "d");
+  private final CompletableFuture<Void> asked = new CompletableFuture<>();
+  private final CompletableFuture<Void> released = new CompletableFuture<>();
+
   /** It writes and syncs its members for each question. */
   @Test
   void leaderPausesBetweenItsQuestions(@TempDir Path directory) throws Exception {
     try (LocalNodes nodes = new LocalNodes(directory)) {
       ClusterNode a = nodes.node("a");
-      a.shard(0).append(Tensors.register()).join();
-      while (GroupLogs.bytes(nodes.shardLog("a")) <= 64L << 20) { // too much to be replayed
-        a.shard(0).append(Tensors.assign(0)).join();
-      }
-      nodes.join("d");
-      until("a listener", () -> aligns(a) && nodes.node("d").isCatalogMember());
-      CompletableFuture<Void> asked = new CompletableFuture<>();
-      CompletableFuture<Void> released = new CompletableFuture<>();
-      nodes.beforeCopy(
-          () -> {
-            asked.complete(null);
-            released.join();
-          });
-      List<String> moved = List.of("a", "b", "d");
-      CatalogCommand.Builder place = CatalogCommand.newBuilder();
-      place.getPlaceBuilder().addAllReplicas(List.of("a", "b", "c"));
-      place.getPlaceBuilder().addShardsBuilder().addAllServers(moved);
-      a.catalog().append(place.build()).join();
+      placeOnNewServer(nodes);
       CompletableFuture<Void> move =
           CompletableFuture.runAsync(
               () -> until("the move", () -> aligns(a) && a.shard(0).members().equals(moved)));
@@ -62,6 +50,45 @@ class SlowCopyTest {
       move.join();
       until("the end of the change", () -> a.held().getFirst().changing().isEmpty());
     }
+  }
+
+  /** Its disk is full, say: pushes would fail for as long as the copy takes. */
+  @Test
+  void leaderThatTakesNoWritesGivesWayDuringTheCopy(@TempDir Path directory) throws Exception {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode a = nodes.node("a");
+      placeOnNewServer(nodes);
+      var _ = CompletableFuture.runAsync(() -> aligns(a));
+      asked.join();
+      try {
+        a.handOverAtOnce(List.of("b", "c")::contains);
+        until(
+            "another leader",
+            () -> Stream.of("b", "c").anyMatch(id -> nodes.node(id).shard(0).leadership().leads()));
+      } finally {
+        released.complete(null);
+      }
+    }
+  }
+
+  /** Has the shard move to server d, whose copy waits until it is released. */
+  private void placeOnNewServer(LocalNodes nodes) throws IOException {
+    ClusterNode a = nodes.node("a");
+    a.shard(0).append(Tensors.register()).join();
+    while (GroupLogs.bytes(nodes.shardLog("a")) <= 64L << 20) { // too much to be replayed
+      a.shard(0).append(Tensors.assign(0)).join();
+    }
+    nodes.join("d");
+    until("a listener", () -> aligns(a) && nodes.node("d").isCatalogMember());
+    nodes.beforeCopy(
+        () -> {
+          asked.complete(null);
+          released.join();
+        });
+    CatalogCommand.Builder place = CatalogCommand.newBuilder();
+    place.getPlaceBuilder().addAllReplicas(List.of("a", "b", "c"));
+    place.getPlaceBuilder().addShardsBuilder().addAllServers(moved);
+    a.catalog().append(place.build()).join();
   }
 
   private static boolean aligns(ClusterNode leader) {

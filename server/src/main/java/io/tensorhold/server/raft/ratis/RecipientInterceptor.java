@@ -210,7 +210,7 @@ public final class RecipientInterceptor implements GrpcServices.Customizer, Serv
 
   /** Whether Ratis has this server run by itself: not if it only joins with the last change. */
   private boolean startsAsMember(RaftConfiguration members) {
-    return members.getPeer(self, RaftPeerRole.LISTENER) != null
+    return isIn(members.getCurrentPeers(RaftPeerRole.LISTENER), self)
         || (isIn(members.getCurrentPeers(), self)
             && (members.getPreviousPeers().isEmpty() || isIn(members.getPreviousPeers(), self)));
   }

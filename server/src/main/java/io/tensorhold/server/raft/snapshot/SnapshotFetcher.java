@@ -49,6 +49,10 @@ import org.slf4j.LoggerFactory;
  */
 public final class SnapshotFetcher implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(SnapshotFetcher.class);
+
+  /** Bytes that are read here for a checksum between two renewals of the source's lease. */
+  static final long RENEWAL_BYTES = 128L << 20;
+
   private static final int CONCURRENT = 4;
 
   /** Time until Ratis is told that a copy has no space. */
@@ -467,8 +471,14 @@ public final class SnapshotFetcher implements AutoCloseable {
       String address, int shard, ReplicaSnapshot snapshot, ReplicaSnapshot.File file, Path target)
       throws IOException {
     CRC32C crc = new CRC32C();
-    try (FileChannel channel = open(target, crc)) {
+    try (FileChannel channel = open(target)) {
       long offset = channel.size();
+      for (long left = offset; left > 0; left -= RENEWAL_BYTES) {
+        checksum(channel, Math.min(left, RENEWAL_BYTES), crc);
+        if (left > RENEWAL_BYTES) {
+          var _ = peers.open(address, shard, snapshot.index(), snapshot.id());
+        }
+      }
       int expected;
       try (StallTimeout stall = new StallTimeout(stallTimeout)) {
         expected =
@@ -508,25 +518,24 @@ public final class SnapshotFetcher implements AutoCloseable {
     }
   }
 
-  /** Opens a file that is to be continued; what it has is added to the checksum. */
-  private static FileChannel open(Path target, CRC32C crc) throws IOException {
-    FileChannel channel = null;
-    boolean read = false;
+  /** Opens a file that is to be continued. */
+  private static FileChannel open(Path target) throws UnreadableFileException {
     try {
-      channel =
-          FileChannel.open(
-              target, StandardOpenOption.CREATE, StandardOpenOption.READ, StandardOpenOption.WRITE);
-      SnapshotFileReader.checksum(channel, channel.size(), crc);
-      read = true;
-      return channel;
+      return FileChannel.open(
+          target, StandardOpenOption.CREATE, StandardOpenOption.READ, StandardOpenOption.WRITE);
+    } catch (IOException e) {
+      throw new UnreadableFileException(e);
+    }
+  }
+
+  /** Adds the next bytes that such a file has to its checksum. */
+  private static void checksum(FileChannel channel, long bytes, CRC32C crc) throws IOException {
+    try {
+      SnapshotFileReader.checksum(channel, bytes, crc);
     } catch (ClosedChannelException interrupted) {
       throw interrupted;
     } catch (IOException e) {
       throw new UnreadableFileException(e);
-    } finally {
-      if (channel != null && !read) {
-        channel.close();
-      }
     }
   }
 

@@ -193,7 +193,8 @@ public final class ReplicaClient implements PeerReplicas {
         level,
         answer.getDiskFull(),
         new ReplicaSpace(
-            answer.hasDiskFree() ? answer.getDiskFree() : Long.MAX_VALUE, answer.getDiskMissing()));
+            answer.hasDiskFree() ? answer.getDiskFree() : Long.MAX_VALUE, answer.getDiskMissing()),
+        answer.getWithoutCatalog());
   }
 
   @Override

@@ -107,6 +107,7 @@ public final class ReplicationService extends ReplicationGrpc.ReplicationImplBas
           answer
               .setFormatLevel(secret.acceptedLevel(request.getFormatLevel()))
               .setDiskFull(survey.diskFull())
+              .setWithoutCatalog(survey.withoutCatalog())
               .setDiskFree(node.space().free())
               .setDiskMissing(node.space().missing());
           for (ShardStatus held : survey.report()) {

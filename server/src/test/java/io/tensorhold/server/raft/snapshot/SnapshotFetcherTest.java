@@ -57,6 +57,7 @@ class SnapshotFetcherTest {
   private static class Line implements PeerReplicas {
     private final LeasedSnapshots copies;
     private final List<Long> offsets = new ArrayList<>();
+    private final List<String> opened = new ArrayList<>();
     private long breaksAfter = Long.MAX_VALUE;
     private Runnable beforeEach = () -> {};
 
@@ -72,6 +73,7 @@ class SnapshotFetcherTest {
     @Override
     public ReplicaSnapshot open(String address, int shard, long minIndex, String begun)
         throws IOException {
+      opened.add(begun);
       return copies.open(minIndex, begun);
     }
 
@@ -143,6 +145,17 @@ class SnapshotFetcherTest {
     assertThat(line.offsets).containsExactly(0L, 2L << 20);
     assertThat(folder.resolve("received/000001.sst")).hasBinaryContent(content);
     assertThat(folder.resolve("receiving")).doesNotExist();
+  }
+
+  /** The checksum of a large file takes longer than the lease. */
+  @Test
+  void leaseIsRenewedWhileThePartThatHasComeIsRead() throws IOException {
+    Line line = line(new byte[Math.toIntExact(SnapshotFetcher.RENEWAL_BYTES) + (2 << 20)]);
+    line.breaksAfter = SnapshotFetcher.RENEWAL_BYTES + (1 << 20);
+    assertThatThrownBy(() -> fetch(line, 90)).hasMessage("the line broke");
+    line.breaksAfter = Long.MAX_VALUE;
+    assertThat(fetch(line, 90)).isEqualTo(TermIndex.valueOf(3, 100));
+    assertThat(line.opened).containsExactly("", "at-100", "at-100");
   }
 
   /** The other server would keep its log from the first snapshot on, until its disk is full. */
