@@ -91,16 +91,19 @@ def test_its_schedule_and_weights_catch_up(client, name, late, overlap):
     assert_as_alone(client, name, lambda net: scheduled(net, SGD(net.parameters(), 0.1)))
 
 
-@pytest.mark.parametrize("diloco", [False, True])
-def test_its_optimizers_keep_their_turns(client, name, diloco):
-    def optimizer(layer: nn.Module, worker: tensorhold.Worker) -> Any:
-        if diloco:
-            return DiLoCo(layer.parameters(), SGD(layer.parameters(), 0.1), worker, 1)
-        return RemoteOptimizer(layer.parameters(), worker)
+@pytest.mark.parametrize("dilocos", [0, 1, 2])
+def test_its_optimizers_keep_their_turns(client, name, dilocos):
+    def optimizers(net: nn.Sequential, worker: tensorhold.Worker) -> list[Any]:
+        return [
+            DiLoCo(layer.parameters(), SGD(layer.parameters(), 1), worker, 1)
+            if place < dilocos
+            else RemoteOptimizer(layer.parameters(), worker)
+            for place, layer in enumerate(net)
+        ]
 
-    with ranks(client, name, 1 if diloco else 0.1) as workers:
+    with ranks(client, name, 0.1) as workers:
         pairs = zip((layers(), layers()), workers, strict=True)
-        steps = [in_turn(net, [optimizer(layer, one) for layer in net]) for net, one in pairs]
+        steps = [in_turn(net, optimizers(net, one)) for net, one in pairs]
         with_a_late_rank(steps, late=1)
     assert_as_alone(
         client, name, lambda net: in_turn(net, [SGD(layer.parameters(), 0.1) for layer in net])

@@ -75,5 +75,14 @@ def note_step(optimizer: RemoteOptimizer) -> None:
 
 def beside(optimizer: RemoteOptimizer) -> list[RemoteOptimizer]:
     """The other optimizers of its worker that were not replaced, the latest last."""
-    live = [ref() for ref in _IN_USE.get(optimizer.worker, ())]
-    return [one for one in live if one is not None and one is not optimizer]
+    return [one for one in _of(optimizer.worker) if one is not optimizer]
+
+
+def beside_dilocos(worker: Worker) -> bool:
+    """Whether the worker has an optimizer that no DiLoCo has replaced."""
+    return any(not one._exchange.in_diloco() for one in _of(worker))
+
+
+def _of(worker: Worker) -> list[RemoteOptimizer]:
+    live = [ref() for ref in _IN_USE.get(worker, ())]
+    return [one for one in live if one is not None]

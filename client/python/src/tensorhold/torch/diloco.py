@@ -34,6 +34,7 @@ from tensorhold.torch._identity import (
     tensors_of,
     whole_module,
 )
+from tensorhold.torch._in_use import beside_dilocos
 from tensorhold.torch._memory import require_own_memory
 from tensorhold.torch._missed_steps import has_missed, next_missed
 from tensorhold.torch._outer_step import OuterStep, on_host
@@ -457,7 +458,8 @@ class DiLoCo:
     def _send(self, again: bool = False) -> None:
         """Makes the pending step, and takes over its values."""
         worker = self._worker
-        if has_missed(worker) and len(self._parts.all) > 1:  # one alone has no turn to keep
+        # One alone has no turn to keep.
+        if has_missed(worker) and (len(self._parts.all) > 1 or beside_dilocos(worker)):
             worker._loop.run(self._catch_up())
             raise next_missed(worker)
         try:
