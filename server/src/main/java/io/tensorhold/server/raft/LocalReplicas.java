@@ -88,7 +88,7 @@ public final class LocalReplicas {
     return first;
   }
 
-  /** A shard's only replica is not, even while it moves: it takes its damage along. */
+  /** A shard's only replica is not, even while it moves: it was read before that began. */
   private boolean isRepairable(ShardReplica replica) {
     return replica.members().size() > 1 && catalog.state().map().getReplication() > 1;
   }

@@ -332,7 +332,7 @@ final class MembershipReconciler {
         return;
       }
       requireEnoughLeft(shard, ids(members));
-      if (holders.size() > 1 && groups.members(shard.group()).size() == 1) {
+      if (groups.members(shard.group()).size() == 1) {
         requireIntact(shard);
       }
       prepare(shard.group(), members, isReachable);
@@ -374,7 +374,8 @@ final class MembershipReconciler {
   /**
    * Reads the only replica of a shard before its database is copied to others. Alone it serves what
    * is intact; with the same damage in all replicas, each would wait for a repair from another.
-   * Also if its log is whole: that may be purged before the others have it.
+   * Also if its log is whole: that may be purged before the others have it. And also for a move, at
+   * whose end there are two voters for a moment.
    */
   private void requireIntact(ShardReplica shard) throws IOException {
     Scan scan = scans.get(shard);
@@ -395,7 +396,7 @@ final class MembershipReconciler {
     }
     if (scan.damage != null) {
       throw new IOException(
-          "its only replica is damaged, and gets no further ones (%s): delete the damaged model. If the file stays, restore a backup into a new cluster"
+          "its only replica is damaged, and gets no further ones, nor does it move (%s): delete the damaged model. If the file stays, restore a backup into a new cluster"
               .formatted(scan.damage));
     }
   }

@@ -29,7 +29,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.ValueSource;
+import org.junit.jupiter.params.provider.CsvSource;
 
 /** A lone server whose database is damaged. */
 @Timeout(120)
@@ -101,8 +101,8 @@ class DamagedOnlyReplicaTest {
 
   /** All replicas would have the damage, and each would wait for a repair from another. */
   @ParameterizedTest
-  @ValueSource(booleans = {true, false})
-  void damagedDatabaseGetsNoFurtherReplicas(boolean purged) throws IOException {
+  @CsvSource({"true, me b c", "false, me b c", "true, b"})
+  void damagedDatabaseIsNotCopied(boolean purged, String holders) throws IOException {
     if (purged) {
       purge();
     }
@@ -125,7 +125,7 @@ class DamagedOnlyReplicaTest {
           .getPlaceBuilder()
           .addReplicas("me")
           .addShardsBuilder()
-          .addAllServers(List.of("me", "b", "c"));
+          .addAllServers(List.of(holders.split(" ")));
       catalog.append(place.build()).join();
 
       assertThat(server.node().align(any -> false, any -> true).get("shard 0"))
