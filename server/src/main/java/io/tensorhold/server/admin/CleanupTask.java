@@ -12,7 +12,9 @@ import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.function.LongConsumer;
 
 /**
@@ -52,13 +54,21 @@ interface CleanupTask {
   /**
    * The next tasks, the same on all servers; of many, the first part. A task to flatten a fork
    * holds records of all of its parameters, and of their parents.
+   *
+   * @param known tasks that are used again if they are still due: a large fork takes long to decode
    */
-  static List<CleanupTask> due(CatalogState catalog) {
+  static List<CleanupTask> due(CatalogState catalog, List<CleanupTask> known) {
+    Map<PendingFlatten, FlattenTask> flattens = new HashMap<>();
+    for (CleanupTask task : known) {
+      if (task instanceof FlattenTask flatten) {
+        flattens.put(flatten.due(), flatten);
+      }
+    }
     List<CleanupTask> due = new ArrayList<>();
     long parameters = 0;
     for (PendingFlatten takeOver : catalog.pendingFlattens()) {
       if (parameters < Limits.PARAMETERS) {
-        due.add(new FlattenTask(takeOver, catalog));
+        due.add(flattens.computeIfAbsent(takeOver, _ -> new FlattenTask(takeOver, catalog)));
       }
       parameters += takeOver.fork().parameters() * (1L + takeOver.fork().parents().size());
     }

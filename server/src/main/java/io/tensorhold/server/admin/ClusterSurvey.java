@@ -39,6 +39,9 @@ public final class ClusterSurvey {
   private volatile boolean polled;
   private volatile List<String> problems = List.of();
 
+  /** Those that were due last; guarded by this. */
+  private List<CleanupTask> tasks = List.of();
+
   /**
    * A survey from one server.
    *
@@ -133,7 +136,7 @@ public final class ClusterSurvey {
     List<String> work = new ArrayList<>(problems);
     if (node.catalog().leadership().leads()) {
       Map<Class<?>, List<CleanupTask>> kinds = new LinkedHashMap<>();
-      for (CleanupTask task : CleanupTask.due(node.catalog().state())) {
+      for (CleanupTask task : tasks()) {
         kinds.computeIfAbsent(task.getClass(), _ -> new ArrayList<>()).add(task);
       }
       for (List<CleanupTask> kind : kinds.values()) {
@@ -144,6 +147,12 @@ public final class ClusterSurvey {
     return work;
   }
 
+  /** The catalog's next tasks. */
+  synchronized List<CleanupTask> tasks() {
+    tasks = List.copyOf(CleanupTask.due(node.catalog().state(), tasks));
+    return tasks;
+  }
+
   /** Whether another server has polled this one since its start. */
   boolean wasPolled() {
     return polled;
@@ -151,7 +160,7 @@ public final class ClusterSurvey {
 
   /** The shards of this server. */
   List<ShardStatus> ownShards() {
-    List<CleanupTask> chores = CleanupTask.due(node.catalog().state());
+    List<CleanupTask> chores = tasks();
     return node.held().stream()
         .map(
             held ->

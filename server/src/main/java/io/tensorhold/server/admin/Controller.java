@@ -230,7 +230,7 @@ public final class Controller implements AutoCloseable {
    * one that can't be keeps nothing else from being freed.
    */
   private void cleanUp(List<String> problems) {
-    List<CleanupTask> tasks = CleanupTask.due(node.catalog().state());
+    List<CleanupTask> tasks = survey.tasks();
     problems.addAll(jobs.run(tasks));
     if (!tasks.isEmpty() && node.catalog().leadership().leads()) {
       completeTasks(tasks);

@@ -54,6 +54,10 @@ final class FlattenTask implements CleanupTask {
     this.heirs = due.fork().inspect(this::findHeirs);
   }
 
+  PendingFlatten due() {
+    return due;
+  }
+
   private List<ParameterRecord> findHeirs(Model fork) {
     for (ParameterSpec one : fork.getSpec().getParametersList()) {
       placedAs.put(one.getId(), one.getPlacedAs() == 0 ? one.getId() : one.getPlacedAs());

@@ -33,8 +33,8 @@ public final class FullDisk {
   /** Whether a write came since the last round; an idle server does not poll the others. */
   private volatile boolean written;
 
-  /** Whether the disk was full in the last round. */
-  private boolean wasFull;
+  /** Whether the shards were told to flush since the disk became full. */
+  private boolean flushed;
 
   /**
    * The disk of a server, which the survey reports to others.
@@ -101,10 +101,11 @@ public final class FullDisk {
     if (full) {
       node.deleteSpares();
     }
-    if (full && !wasFull && node.unwrittenBytes() <= flattenSpace.getAsLong()) {
+    flushed &= full;
+    if (full && !flushed && node.unwrittenBytes() <= flattenSpace.getAsLong()) {
       node.held().forEach(held -> node.shard(held.shard()).flushSoon()); // which purges the logs
+      flushed = true;
     }
-    wasFull = full;
     List<ShardStatus> led = node.held().stream().filter(ShardStatus::leads).toList();
     handOver(led);
     if (written || !fullVoters.isEmpty()) {

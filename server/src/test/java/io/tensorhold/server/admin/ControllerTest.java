@@ -115,7 +115,7 @@ class ControllerTest {
       var _ = RowEvictorTest.create(node, "first", base.getId(), version);
       var _ = RowEvictorTest.create(node, "second", base.getId(), version);
       delete(node, "base");
-      List<CleanupTask> tasks = CleanupTask.due(node.catalog().state());
+      List<CleanupTask> tasks = survey(node).tasks();
       AtomicBoolean first = new AtomicBoolean(true);
       LongSupplier failsOnce =
           () -> {
@@ -152,10 +152,27 @@ class ControllerTest {
           .setVersion(RowEvictorTest.seal(node, base));
       node.catalog().append(create.build()).join();
       delete(node, "base");
-      CleanupTask flatten = CleanupTask.due(node.catalog().state()).getFirst();
+      CleanupTask flatten = survey(node).tasks().getFirst();
       int home = ShardHash.shard(base.getSpec().getParameters(0).getId(), 0, 2);
       assertThat(flatten.done(node.shard(home))).isFalse();
       assertThat(flatten.done(node.shard(1 - home))).isTrue();
+    }
+  }
+
+  /** Each call for the status asks for the tasks. */
+  @Test
+  void forkIsDecodedOnceWhileItIsFlattened(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model base = RowEvictorTest.create(node, "base", 0, 0);
+      var _ = RowEvictorTest.create(node, "fork", base.getId(), RowEvictorTest.seal(node, base));
+      delete(node, "base");
+      ClusterSurvey survey = survey(node);
+      CleanupTask flatten = survey.tasks().getFirst();
+      assertThat(survey.tasks().getFirst()).isInstanceOf(FlattenTask.class).isSameAs(flatten);
+
+      delete(node, "fork");
+      assertThat(survey.tasks()).doesNotContain(flatten);
     }
   }
 
@@ -176,8 +193,7 @@ class ControllerTest {
       drop.getDropVersionBuilder().setModelId(other.getId()).setName("v");
       node.catalog().append(drop.build()).join();
 
-      assertThat(CleanupTask.due(node.catalog().state()).getLast())
-          .isInstanceOf(CleanupTask.FreeingVersion.class);
+      assertThat(survey(node).tasks().getLast()).isInstanceOf(CleanupTask.FreeingVersion.class);
     }
   }
 }

@@ -9,6 +9,7 @@ import io.tensorhold.server.raft.Tensors;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.BooleanSupplier;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -18,14 +19,18 @@ import org.junit.jupiter.api.io.TempDir;
 class FullDiskTest {
   /** No push follows that would make a flush due, and only a flush purges the log. */
   @Test
-  void memoryThatFillsTheDiskIsFlushed(@TempDir Path folder) throws IOException {
+  void memoryThatFillsTheDiskIsFlushedAsSoonAsItFits(@TempDir Path folder) throws IOException {
     try (SingleServerNode server = new SingleServerNode(folder, 1)) {
       ClusterNode node = server.node();
       node.shard(0).append(Tensors.register()).join();
       node.shard(0).append(Tensors.assign(0)).join();
       assertThat(node.unwrittenBytes()).isBetween(1L << 20, 2L << 20);
 
-      new FullDisk(node, survey(node, () -> true), () -> 2 << 20).relieve();
+      AtomicLong space = new AtomicLong();
+      FullDisk disk = new FullDisk(node, survey(node, () -> true), space::get);
+      disk.relieve();
+      space.set(2 << 20);
+      disk.relieve();
 
       SingleServerNode.until("the flush", () -> node.shard(0).state().dirtyBytes() == 0);
       assertThat(node.unwrittenBytes()).isZero();
