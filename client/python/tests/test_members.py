@@ -136,7 +136,7 @@ def test_the_last_server_may_change_its_raft_address_though_another_was_the_firs
             one.start()
         with tensorhold.connect(first.address) as client:
             known = {server.address: server.id for server in client.cluster_map().servers}
-        first.command("drain-server", known[first.address])
+        assert "keep it running" in first.command("drain-server", known[first.address])
         second.command("remove-server", known[first.address])
         first.kill()
         second.kill()

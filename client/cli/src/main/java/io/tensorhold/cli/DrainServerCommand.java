@@ -22,7 +22,8 @@ import picocli.CommandLine.Parameters;
     mixinStandardHelpOptions = true,
     description = {
       "Move all replicas of a server to others, while they are served, and wait until they have.",
-      "It can then be stopped, and removed. Ids are in `tensorhold status`."
+      "Then remove it, and stop it last: until it is removed, the catalog may need its vote.",
+      "Ids are in `tensorhold status`."
     },
     footer = {"", "Example: tensorhold drain-server 3f9c01ab && tensorhold remove-server 3f9c01ab"})
 final class DrainServerCommand implements Callable<Integer> {
@@ -55,7 +56,9 @@ final class DrainServerCommand implements Callable<Integer> {
 
   @Override
   public Integer call() {
+    boolean votes;
     try (TensorholdClient client = globals.connect()) {
+      votes = client.map().getCatalogReplicasList().contains(id);
       client.drainServer(id, stay);
       while (!stay && !noWait && holdsReplicas(client)) {
         LockSupport.parkNanos(LOOK_NANOS);
@@ -65,6 +68,9 @@ final class DrainServerCommand implements Callable<Integer> {
     globals
         .output()
         .print(Map.of("server", id, "state", state), () -> Output.line("server %s %s", id, state));
+    if (votes && !stay) {
+      say("it votes on the catalog: keep it running until remove-server has ended");
+    }
     return 0;
   }
 
