@@ -1,8 +1,10 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import io.grpc.Channel;
 import io.grpc.Metadata;
 import io.grpc.Server;
 import io.grpc.ServerCall;
@@ -12,9 +14,12 @@ import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
+import io.tensorhold.client.internal.ServerConnection;
 import io.tensorhold.examples.LocalCluster;
 import io.tensorhold.proto.v1.ClusterGrpc;
+import io.tensorhold.proto.v1.ClusterMap;
 import io.tensorhold.proto.v1.DType;
+import io.tensorhold.proto.v1.GetClusterMapRequest;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
 import io.tensorhold.wire.BearerToken;
@@ -59,6 +64,40 @@ class LocalSocketTest {
       assertThat(client.localServers()).containsExactly(server.address());
       serves(client);
     }
+  }
+
+  /** A server may not read a connection with large pushes for longer than a lease. */
+  @Test
+  void heartbeatsDoNotShareTheConnectionOfPushes() throws Exception {
+    try (LocalServer server = new LocalServer(folder, "64MiB");
+        ServerConnection connection = nearby(server)) {
+      connection.channel().shutdownNow();
+      assertThat(map(connection.heartbeatChannel()).getServersCount()).isOne();
+    }
+  }
+
+  @Test
+  void heartbeatsGoOnIfTheFileOfTheSocketIsDeleted() throws Exception {
+    try (LocalServer server = new LocalServer(folder, "64MiB");
+        ServerConnection connection = nearby(server)) {
+      Files.delete(Path.of(map(connection.channel()).getLocalSocket()));
+      Replicas.until(
+          "an answer", () -> catchThrowable(() -> map(connection.heartbeatChannel())) == null);
+    }
+  }
+
+  private static ServerConnection nearby(LocalServer server) {
+    String address = server.address();
+    int port = Integer.parseInt(address.substring(address.indexOf(':') + 1));
+    var connection = new ServerConnection(address, "127.0.0.1", port, null, BearerToken.NONE);
+    connection.tryLocal(map(connection.channel()), false);
+    assertThat(connection.isLocal()).isTrue();
+    return connection;
+  }
+
+  private static ClusterMap map(Channel channel) {
+    return ClusterGrpc.newBlockingStub(channel)
+        .getClusterMap(GetClusterMapRequest.getDefaultInstance());
   }
 
   @Test

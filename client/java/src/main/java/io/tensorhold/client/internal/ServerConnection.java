@@ -45,7 +45,7 @@ public final class ServerConnection implements AutoCloseable {
   private volatile @Nullable Local local;
   private boolean closed;
 
-  private record Local(ManagedChannel channel, SharedSlots slots) {}
+  private record Local(ManagedChannel channel, ManagedChannel heartbeats, SharedSlots slots) {}
 
   private record Recall(CallerMemory memory, long since) {}
 
@@ -89,12 +89,17 @@ public final class ServerConnection implements AutoCloseable {
   }
 
   /**
-   * The channel for heartbeats and polls of steps. Over TCP it is one of their own: a busy server
-   * may not read a connection with large pushes for longer than a lease.
+   * The channel for heartbeats and polls of steps. It is one of their own: a busy server may not
+   * read a connection with large pushes for longer than a lease.
    */
   public ManagedChannel heartbeatChannel() {
     Local near = local;
-    return near != null ? near.channel : withoutBackoff(heartbeats);
+    if (near == null) {
+      return withoutBackoff(heartbeats);
+    }
+    // If the socket's file is gone, only the connection that is open goes on.
+    boolean fails = near.heartbeats.getState(false) == ConnectivityState.TRANSIENT_FAILURE;
+    return fails ? near.channel : near.heartbeats;
   }
 
   private static ManagedChannel withoutBackoff(ManagedChannel channel) {
@@ -126,11 +131,12 @@ public final class ServerConnection implements AutoCloseable {
     if (local != null || !mayUseSocket(answer)) {
       return;
     }
-    ManagedChannel channel =
+    var builder =
         ChannelSettings.local(Path.of(answer.getLocalSocket()), sockets, () -> mayUseSocket(answer))
             .intercept(token, AnswerGate.INTERCEPTOR)
-            .disableRetry() // see the constructor
-            .build();
+            .disableRetry(); // see the constructor
+    ManagedChannel channel = builder.build();
+    ManagedChannel beats = builder.build();
     boolean same = false;
     try {
       ClusterMap hello =
@@ -143,8 +149,9 @@ public final class ServerConnection implements AutoCloseable {
     } catch (StatusRuntimeException unreachable) {
       // TCP remains.
     } finally {
-      if (!same || !use(new Local(channel, new SharedSlots(channel, sharesMemory)))) {
+      if (!same || !use(new Local(channel, beats, new SharedSlots(channel, sharesMemory)))) {
         channel.shutdownNow();
+        beats.shutdownNow();
       }
     }
   }
@@ -175,6 +182,7 @@ public final class ServerConnection implements AutoCloseable {
     if (near != null) {
       near.slots.close(); // its call would keep the channel open
       near.channel.shutdown();
+      near.heartbeats.shutdown();
     }
     return near != null;
   }
@@ -216,6 +224,7 @@ public final class ServerConnection implements AutoCloseable {
     }
     if (near != null) {
       near.channel.shutdownNow();
+      near.heartbeats.shutdownNow();
     }
     tcp.shutdownNow();
     heartbeats.shutdownNow();
