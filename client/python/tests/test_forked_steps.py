@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import warnings
+
 import numpy as np
 import pytest
 from conftest import until
@@ -33,6 +35,33 @@ def test_whoever_forks_a_part_of_a_step_is_told(server, client, name, tmp_path, 
     versions.seal("whole")
     versions.fork("whole", f"{name}-whole")  # a warning would be an error
     assert "step" not in server.run(("fork", f"{name}@whole", f"{name}-exact")).stderr
+
+
+@pytest.mark.parametrize("consistency", ["asp", "bsp"])
+def test_so_is_whoever_backs_up_a_fork_before_its_first_worker(
+    server, client, name, tmp_path, consistency
+):
+    for attempt in range(20):  # until the shard of w0 has nothing else
+        base = f"{name}-{attempt}"
+        tensors = {one: ONES[one] for one in ("w0", "w1")}
+        model = client.create_model(
+            base, tensors, optimizer="sgd", consistency=consistency, workers=1
+        )
+        if len(model.shards()) == 2:
+            break
+    worker = client.join(base, 0, 1, lease=1)
+    worker.step(tensors)
+    before = client.pull(base)["w0"]
+    step = worker.begin(worker.plan([[worker.model[one]] for one in tensors]))
+    worker.send(step, 0, {"w0": ONES["w0"]})
+    until(lambda: client.pull(base)["w0"] != before)
+    worker.abandon()
+    client.versions(base).seal("part")
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # under BSP, whoever forks is told
+        client.versions(base).fork("part", name)
+    done = server.run(("checkpoint", name, str(tmp_path)))
+    assert (done.returncode, "parts of a step" in done.stderr) == (0, True), done.stderr
 
 
 def test_so_is_whoever_forks_blocks_of_bsp_messages_that_have_not_ended(server, client, name):

@@ -474,6 +474,11 @@ public final class StoredModel {
     return model.getNonce();
   }
 
+  /** Whether it was made of a version, which may be gone. */
+  public boolean isFork() {
+    return model.hasBase();
+  }
+
   Base base() {
     return model.getBase();
   }

@@ -37,6 +37,7 @@ import io.tensorhold.server.rpc.call.Lane;
 import io.tensorhold.server.rpc.call.ServiceContext;
 import io.tensorhold.server.rpc.peer.SealCoordinator;
 import io.tensorhold.server.shard.metadata.SealedVersion;
+import io.tensorhold.server.training.ForkedSteps;
 import io.tensorhold.wire.VisibleText;
 import io.tensorhold.wire.WireLimits;
 import java.util.concurrent.CompletableFuture;
@@ -261,15 +262,20 @@ final class VersionsService extends VersionsGrpc.VersionsImplBase {
         () -> {
           server.checkShard(request.getShard());
           var _ = node.catalogCache().caughtUp(request.getCatalogIndex()).join();
-          long first = model(request.getModelId()).ids().first();
+          StoredModel model = model(request.getModelId());
+          long first = model.ids().first();
           ShardLog log = node.shard(request.getShard());
           var _ = log.leadership().requireLeads();
+          Model origin = ForkedSteps.origin(model);
           return log.fence()
               .thenApply(
                   led -> {
                     SealedVersion seal = log.state().seal(first, request.getVersion());
+                    byte[] steps =
+                        ForkedSteps.sealed(
+                            origin, first, seal.steps(), node.catalog().state(), log.state());
                     return SealedSteps.newBuilder()
-                        .setSteps(ByteString.copyFrom(seal.steps()))
+                        .setSteps(ByteString.copyFrom(steps))
                         .setLogIndex(seal.index())
                         .build();
                   });

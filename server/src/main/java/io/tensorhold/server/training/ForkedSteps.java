@@ -64,6 +64,48 @@ public final class ForkedSteps {
     return claims;
   }
 
+  /** As little of a model as {@link #sealed} needs: nothing unless its ranks resume steps. */
+  public static Model origin(StoredModel stored) {
+    return stored.isFork() ? stored.inspect(ForkedSteps::origin) : Model.getDefaultInstance();
+  }
+
+  private static Model origin(Model fork) {
+    Model.Builder origin = Model.newBuilder();
+    if (resumes(fork, 0)) {
+      origin
+          .setBase(fork.getBase())
+          .getSpecBuilder()
+          .setConsistency(fork.getSpec().getConsistency())
+          .addAllMadeSteps(fork.getSpec().getMadeStepsList());
+    }
+    return origin.build();
+  }
+
+  /**
+   * The steps of a model's version, with those that ranks would have got by their claims.
+   *
+   * @param id the model's first parameter id
+   * @param own the steps as they were sealed
+   */
+  public static byte[] sealed(
+      Model origin, long id, byte[] own, CatalogState catalog, ShardState shard) {
+    ModelSpec spec = origin.getSpec();
+    boolean bsp = spec.getConsistency() == Consistency.BSP;
+    ModelSteps steps = own.length == 0 ? new ModelSteps() : ModelSteps.of(own);
+    boolean inherits = false;
+    for (int rank = 0; rank < spec.getMadeStepsCount() && steps.begunStep() == 0; rank++) {
+      if (steps.rank(rank) == null) {
+        long claimed = shard.overlay().base(id, rank, bsp);
+        long last = Math.max(claimed, last(origin, rank, catalog, shard));
+        if (last > spec.getMadeSteps(rank)) {
+          steps.inherit(rank, bsp, last);
+          inherits = true;
+        }
+      }
+    }
+    return inherits ? steps.toBytes() : own;
+  }
+
   /** The version whose steps a rank resumes; without one, the base of no model. */
   private static Base resumed(Model model, int rank) {
     return resumes(model, rank) ? model.getBase() : Base.getDefaultInstance();

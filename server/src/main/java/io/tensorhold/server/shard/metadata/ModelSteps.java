@@ -405,6 +405,25 @@ public final class ModelSteps {
     return rank != null && step <= rank.inherited;
   }
 
+  /**
+   * Whether a former holder of a rank has left out a step that ranks make together, and ended in
+   * the middle of a later one. Its successor begins after the last whole step, and comes by there.
+   */
+  public boolean isSkippedByFormer(long step, int number) {
+    Rank rank = ranks.get(number);
+    if (rank == null || step <= closed.whole() || step >= closed.latest()) {
+      return false;
+    }
+    return rank.progress.latest() == closed.latest()
+        ? !rank.progress.hasMessages()
+        : members != null && members.contains(number);
+  }
+
+  /** Adds a rank that no session has held, with the steps that it has from a fork's parent. */
+  public void inherit(int number, boolean together, long step) {
+    var _ = claim(number, 0, together, step);
+  }
+
   /** Whether a step that ranks have made together is known to lack a block of a push. */
   public boolean madeWithout(long step, Push push) {
     return step == closed.whole()
@@ -428,7 +447,7 @@ public final class ModelSteps {
     return copy;
   }
 
-  byte[] toBytes() {
+  public byte[] toBytes() {
     return toBytes(false);
   }
 
