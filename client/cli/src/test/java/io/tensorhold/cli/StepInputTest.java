@@ -114,6 +114,8 @@ class StepInputTest {
       worker.step(1, gradients, rows).join(); // opens the streams
       assertThatThrownBy(() -> worker.step(0, gradients, rows).join())
           .hasMessageContaining("from 1");
+      var one = List.of(new RowGradients(model.table("rows"), new long[] {KEYS[0]}, ones(1)));
+      assertThatThrownBy(() -> worker.step(0, Map.of(), one).join()).hasMessageContaining("from 1");
       worker.step(2, gradients, rows).join();
     }
     assertThat(RowsTest.pull(client, model.table("rows"), KEYS)).containsOnly(-2);

@@ -35,6 +35,10 @@ final class RowMessage extends PushMessage {
     this.header = header;
   }
 
+  boolean isEmpty() {
+    return header.getKeysCount() == 0;
+  }
+
   /** Gathers the bytes of some keys' rows, in wire order. */
   private interface Values {
     MemorySegment gather(int from, int to);

@@ -313,7 +313,8 @@ public final class Session implements AutoCloseable {
     List<PushMessage> messages = new ArrayList<>(ofBlocks);
     rows.forEach(message -> messages.add(factors == null ? message : message.with(factors, true)));
     wrong = messages.size() > 1 ? PushCheck.wrong(model, Operation.GRADIENT, blocks) : null;
-    if (step.step() < 1 && !ofBlocks.isEmpty()) { // servers would take its rows for a plain push
+    // Servers would take its rows for a plain push, and refuse its other messages.
+    if (step.step() < 1 && (!ofBlocks.isEmpty() || rows.stream().anyMatch(RowMessage::isEmpty))) {
       wrong =
           new TensorholdException(
               "REQUEST_INVALID",

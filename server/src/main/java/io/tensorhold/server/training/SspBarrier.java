@@ -80,6 +80,10 @@ final class SspBarrier {
       this.step = step;
       this.since = since;
     }
+
+    boolean isBeforeLog() {
+      return step < push.ofStep().number();
+    }
   }
 
   private final LongAdder waited = new LongAdder();
@@ -157,7 +161,22 @@ final class SspBarrier {
           .with("step", step)
           .with("limit", push.spec().getStaleness());
     }
+    if (!waited) {
+      requireEarlierLogged(push);
+    }
     steps.merge(step, 1, Integer::sum);
+  }
+
+  /** A step that overtook one which is about to be released would close it. */
+  private void requireEarlierLogged(ClientPush push) {
+    for (Held one : held) {
+      if (one.push.session() == push.session()
+          && one.isBeforeLog()
+          && one.push.ofStep().number() < push.ofStep().number()) {
+        throw new Refusal(Reason.UNAVAILABLE, "an earlier step is not logged yet")
+            .lastingUntil(one.free);
+      }
+    }
   }
 
   /**
@@ -185,7 +204,7 @@ final class SspBarrier {
     long bytes = 0;
     Held own = null;
     for (Held one : held) {
-      if (one.step < one.push.ofStep().number()) {
+      if (one.isBeforeLog()) {
         bytes += one.push.push().heldBytes();
         own = own == null && one.push.session() == push.session() ? one : own;
       }

@@ -304,6 +304,27 @@ class SspBarrierTest {
     }
   }
 
+  @Test
+  void stepDoesNotOvertakeOneThatIsAboutToBeReleased() throws Exception {
+    try (SimulatedShard shard = new SimulatedShard(folder, (stepPart, push) -> {})) {
+      SspBarrier gate = new SspBarrier(shard, shard, () -> shard.nanos);
+      Sim skipping = new Sim(0);
+      restart(shard, gate, skipping, TWO_WORKERS, 1);
+      skipping.step = 10;
+      skipping.seq++;
+      send(shard, gate, skipping, TWO_WORKERS, 1);
+      shard.command(EntryFormat.claim(1, 1, ++sessions, false, 20));
+
+      skipping.step++;
+      skipping.seq++;
+      assertThatThrownBy(() -> send(shard, gate, skipping, TWO_WORKERS, 1))
+          .hasMessageContaining("an earlier step");
+      gate.release(1);
+      shard.commit(true);
+      assertThat(skipping.waiting).isCompleted();
+    }
+  }
+
   /** Workers of some ranks, with the sessions from 1 on. */
   private static Map<Integer, WorkerSession> workers(int... ranks) {
     Map<Integer, WorkerSession> workers = new HashMap<>();
