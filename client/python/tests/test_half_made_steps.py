@@ -10,7 +10,7 @@ import pytest
 from conftest import Server, until
 
 import tensorhold
-from tensorhold import Optimizer
+from tensorhold import Optimizer, _two_phase
 from tensorhold._waits import training_status
 
 pytestmark = pytest.mark.long
@@ -44,6 +44,30 @@ def kill_in_second_step(client: tensorhold.Client, name: str, consistency: str, 
 def counts(client: tensorhold.Client, name: str) -> list[float]:
     values = client.pull(name)
     return [float(values[one][0]) for one in NAMES]
+
+
+def test_a_clipped_job_goes_on_that_left_out_a_step_and_died_in_the_next(client, name, monkeypatch):
+    sgd = Optimizer("sgd", {"lr": 1}, clip_norm=1e9)
+    shapes = dict.fromkeys(NAMES, (4,))
+    client.create_model(name, shapes, optimizer=sgd, consistency="bsp", workers=1)
+    send = _two_phase.SecondPhase._send
+
+    async def to_one_shard(step, which, factors):
+        await send(step, which, factors)
+        raise ConnectionError("the worker dies")
+
+    dying = client.join(name, 0)
+    dying.core.last_step = 1
+    monkeypatch.setattr(_two_phase.SecondPhase, "_send", to_one_shard)
+    with pytest.raises(ConnectionError, match="dies"):
+        dying.step(counting(NAMES))
+    dying.abandon()
+    monkeypatch.undo()
+    assert set(counts(client, name)) == {0, 1}
+    with client.join(name, 0) as worker:
+        assert worker.last_step == 1
+        worker.step(counting(NAMES))
+    assert set(counts(client, name)) == {1}
 
 
 def test_a_step_from_before_an_upgrade_is_cut_anew(request):

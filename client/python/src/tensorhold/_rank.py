@@ -8,6 +8,7 @@ from typing import NamedTuple
 from tensorhold._cluster import Cluster
 from tensorhold._loop import together, within
 from tensorhold._model import Model
+from tensorhold._two_phase import is_two_phase
 from tensorhold._waits import logger
 from tensorhold.errors import ExistsError, TensorholdError
 from tensorhold.v1 import training_pb2
@@ -43,6 +44,9 @@ async def claim(
     shards = model.shards()
     claims = await together(*map(on_shard, shards))
     last = min((claim.last_step for claim in claims), default=0)
+    if is_two_phase(model) and not model.checkpointed and not withdraws:
+        # No step can be made before one whose factors a shard has.
+        last = max([last, *(claim.begun_step - 1 for claim in claims)])
     terms = dict(zip(shards, (claim.term for claim in claims), strict=True))
     return Claimed(last, terms, [one.open_step for one in claims if one.HasField("open_step")])
 

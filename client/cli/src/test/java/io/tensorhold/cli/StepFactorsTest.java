@@ -132,9 +132,13 @@ class StepFactorsTest {
 
   /** A block of the model on each side of the cut, moved by step 1 under a scale. */
   private static void assertStepped(TensorholdClient client, String name, float scale) {
+    assertStepped(client, name, 1, scale);
+  }
+
+  private static void assertStepped(TensorholdClient client, String name, long step, float scale) {
     for (int tensor = 0; tensor < SIZES.length; tensor++) {
       float[] start = random(tensor, SIZES[tensor], 1);
-      float[] g = gradient(tensor, 0, 1);
+      float[] g = gradient(tensor, 0, step);
       float[] w = weights(client, name).get(tensor);
       for (int i = 0; i < w.length; i++) {
         assertThat((double) w[i])
@@ -170,6 +174,31 @@ class StepFactorsTest {
         assertThat(result.duplicates()).isEqualTo(1);
       }
       assertStepped(client, "m", 0.25f);
+    }
+  }
+
+  @Test
+  void jobGoesOnThatLeftOutAStepAndWasKilledInTheNext() throws Exception {
+    try (LocalServer server = LocalServer.shared();
+        TensorholdClient client = server.connect()) {
+      model(client, clipped("m", 1));
+      Worker dead = client.joinModel("m", new JoinOptions(0, 1));
+      int made = shards(dead).getFirst();
+      PushHeader.Builder header = header(dead, made, 10, 2);
+      ByteBuffer payload = payload(dead, made, 2, header);
+      assertThat(StepPieces.send(server.address(), header.build(), payload).hasSums()).isTrue();
+      header.setSeq(11).setWithoutPayload(true).setFactors(factors(0.25f));
+      assertThat(
+              StepPieces.send(server.address(), header.build(), ByteBuffer.allocate(0))
+                  .hasFactors())
+          .isTrue();
+      dead.abandon();
+
+      try (Worker again = client.joinModel("m", new JoinOptions(0, 1))) {
+        assertThat(again.lastStep()).isOne();
+        again.step(2, gradients(again.model(), 0, 2)).join();
+      }
+      assertStepped(client, "m", 2, 0.25f);
     }
   }
 

@@ -100,6 +100,24 @@ class StepRecoveryTest {
   }
 
   @Test
+  void jobGoesOnThatLeftOutAStepAndWasKilledInTheNext() {
+    ModelHandle model = model("gap", 1, "sgd", Map.of("lr", 1.0));
+    Worker killed = client.joinModel("gap", 0, 1);
+    float[] ones = new float[ELEMENTS];
+    Arrays.fill(ones, 1);
+    StepPieces.pushHalfOfAShard(SharedServer.address(), killed, model.parameter("a"), 2, ones);
+    killed.abandon();
+
+    try (Worker again = client.joinModel("gap", 0, 1)) {
+      assertThat(again.lastStep()).isZero();
+      step(again, 1, 0, 0).join();
+      step(again, 2, 1, 1).join();
+    }
+    assertThat(client.pullFloats(model.parameter("a"))).containsOnly(-1);
+    assertThat(client.pullFloats(model.parameter("b"))).containsOnly(-1);
+  }
+
+  @Test
   void ranksGoOnWhenOneJoinsInTheMiddleOfAStepThatIsLargerThanItsWindow() {
     int blocks = 32;
     float[] ones = new float[blocks << 16];

@@ -2,6 +2,7 @@ package io.tensorhold.client;
 
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.numerics.SquaredNorms;
+import io.tensorhold.proto.v1.ClaimRankResponse;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.ParameterSpec;
@@ -16,6 +17,7 @@ import java.lang.foreign.MemorySegment;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.Collections;
 import java.util.Comparator;
 import java.util.HashSet;
@@ -95,6 +97,13 @@ final class TwoPhaseStep {
   static boolean needed(ModelHandle model) {
     ModelSpec spec = model.model().getSpec();
     return spec.getConsistency() == Consistency.BSP && StepNeeds.of(spec).any();
+  }
+
+  /** The last step that can't be made any more, since a shard has a later one's factors. */
+  static long lastPast(ModelHandle model, Collection<ClaimRankResponse> claims) {
+    return needed(model) && !model.checkpointed()
+        ? claims.stream().mapToLong(claim -> claim.getBegunStep() - 1).max().orElse(0)
+        : 0;
   }
 
   /** Sends a step; ends when every shard has made its part. */

@@ -141,7 +141,9 @@ public final class Worker implements AutoCloseable {
       warnOfLostPushes(cluster, model, claimed);
       claimed.forEach((shard, answer) -> session.terms().join(model.id(), shard, answer.getTerm()));
       long lastStep =
-          claimed.values().stream().mapToLong(ClaimRankResponse::getLastStep).min().orElse(0);
+          Math.max(
+              claimed.values().stream().mapToLong(ClaimRankResponse::getLastStep).min().orElse(0),
+              TwoPhaseStep.lastPast(model, claimed.values()));
       warnOfMissedSteps(model, joined, lastStep);
       Worker worker = new Worker(cluster, model, joined, heartbeat, session, lastStep);
       session.gradients().made(worker.isOfAnotherModel(lastStep) ? 0 : lastStep);

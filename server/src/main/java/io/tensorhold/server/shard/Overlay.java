@@ -311,6 +311,11 @@ public final class Overlay {
     return read(() -> stepsOf(model).isInherited(step, rank));
   }
 
+  /** See {@link ModelSteps#isSkippedByFormer}. */
+  public boolean isSkippedByFormer(long model, long step, int rank) {
+    return read(() -> stepsOf(model).isSkippedByFormer(step, rank));
+  }
+
   /** Whether a step that ranks have made together is known to lack a block of a push. */
   public boolean madeWithout(long model, long step, Push push) {
     return read(() -> stepsOf(model).madeWithout(step, push));

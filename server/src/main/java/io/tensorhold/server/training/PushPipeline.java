@@ -238,6 +238,11 @@ final class PushPipeline {
             });
   }
 
+  /** The latest BSP step of which anything is applied here. */
+  long begunStep(Model model) {
+    return log.state().overlay().begunStep(ParameterIds.of(model).first());
+  }
+
   /** What is applied of a BSP step that has begun here with a rank. */
   Optional<OpenStep> openStep(Model model, int rank) {
     long id = ParameterIds.of(model).first();

@@ -279,6 +279,7 @@ public final class WritePath implements AutoCloseable {
         .thenApply(
             step -> {
               var claimed = ClaimRankResponse.newBuilder().setLastStep(step).setTerm(term);
+              claimed.setBegunStep(shards.get(shard).begunStep(model));
               if (request.getWithOpenStep()) {
                 shards.get(shard).openStep(model, worker.getRank()).ifPresent(claimed::setOpenStep);
               }

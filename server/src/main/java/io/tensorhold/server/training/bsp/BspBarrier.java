@@ -179,6 +179,10 @@ public final class BspBarrier implements GradientBuffer.Holder {
         && sink.objection(push.alone(true, true), push.push()) == Outcome.DUPLICATE) {
       return Outcome.DUPLICATE; // it was logged just before an upgrade ended
     }
+    if (objection == Outcome.CLOSED
+        && sink.state().overlay().isSkippedByFormer(key.model(), key.number(), push.rank())) {
+      return Outcome.DUPLICATE;
+    }
     return objection == Outcome.UNFINISHED && key.number() > sink.begunStep(key.model())
         ? null
         : objection;
