@@ -38,27 +38,25 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <project.build.outputTimestamp>2026-11-24T00:00:00Z</project.build.outputTimestamp>
 
-    <grpc.version>1.85.1</grpc.version>
-    <!-- The stub generator's executable is not published for every release; its stubs run on any later gRPC. -->
-    <protoc-gen-grpc.version>1.80.0</protoc-gen-grpc.version>
-    <protobuf.version>4.36.2</protobuf.version>
-    <common-protos.version>2.81.0</common-protos.version>
-    <netty.version>4.2.17.Final</netty.version>
-    <tcnative.version>2.0.81.Final</tcnative.version>
-    <ratis.version>3.3.0</ratis.version>
-    <rocksdb.version>11.8.1</rocksdb.version>
+    <grpc.version>1.86.0</grpc.version>
+    <protobuf.version>4.37.1</protobuf.version>
+    <common-protos.version>2.85.0</common-protos.version>
+    <netty.version>4.2.22.Final</netty.version>
+    <tcnative.version>2.0.87.Final</tcnative.version>
+    <ratis.version>3.3.1</ratis.version>
+    <rocksdb.version>11.14.0</rocksdb.version>
     <picocli.version>4.7.7</picocli.version>
-    <jackson.version>2.23.0</jackson.version>
+    <jackson.version>2.23.1</jackson.version>
     <prometheus.version>1.10.0</prometheus.version>
     <slf4j.version>2.0.20</slf4j.version>
-    <logback.version>1.6.6</logback.version>
+    <logback.version>1.6.10</logback.version>
     <jspecify.version>1.0.1</jspecify.version>
-    <onnxruntime.version>1.29.0</onnxruntime.version>
+    <onnxruntime.version>1.32.0</onnxruntime.version>
     <parquet.version>1.18.2</parquet.version>
-    <parquet-floor.version>2.3</parquet-floor.version>
-    <hardwood.version>1.0.1.Final</hardwood.version>
+    <parquet-floor.version>2.4</parquet-floor.version>
+    <hardwood.version>1.1.0.Final</hardwood.version>
     <minilm.version>0.36.2</minilm.version>
-    <awssdk.version>2.59.7</awssdk.version>
+    <awssdk.version>2.61.10</awssdk.version>
     <ejml.version>0.46.1</ejml.version>
     <jmh.version>1.37</jmh.version>
 
@@ -66,29 +64,29 @@
     <assertj.version>3.27.7</assertj.version>
     <!-- jqwik prints a line that asks AI agents to ignore test results: it is the library's, and harmless. -->
     <jqwik.version>1.10.1</jqwik.version>
-    <archunit.version>1.5.0</archunit.version>
+    <archunit.version>1.5.1</archunit.version>
     <!-- The model of Kubernetes' API, which the manifests are checked against; it needs Gson, as gRPC does. -->
     <kubernetes.version>27.0.1</kubernetes.version>
     <!-- S3Proxy, which the tests of archives in S3 run against, and what it needs. -->
-    <s3proxy.version>4.1.0</s3proxy.version>
+    <s3proxy.version>4.4.0</s3proxy.version>
     <jimfs.version>1.3.2</jimfs.version>
-    <jackson3.version>3.2.2</jackson3.version>
-    <servlet.version>6.0.0</servlet.version>
+    <jackson3.version>3.3.1</jackson3.version>
+    <servlet.version>6.1.0</servlet.version>
 
-    <errorprone.version>2.52.0</errorprone.version>
+    <errorprone.version>2.54.0</errorprone.version>
     <compiler.plugin.version>3.16.0</compiler.plugin.version>
-    <surefire.version>3.6.1</surefire.version>
-    <enforcer.version>3.7.0</enforcer.version>
+    <surefire.version>3.7.0</surefire.version>
+    <enforcer.version>3.8.0</enforcer.version>
     <protobuf.plugin.version>0.6.1</protobuf.plugin.version>
     <os.plugin.version>1.7.1</os.plugin.version>
     <fmt.plugin.version>2.29</fmt.plugin.version>
     <dependency.plugin.version>3.11.0</dependency.plugin.version>
     <resources.plugin.version>3.5.0</resources.plugin.version>
-    <jar.plugin.version>3.5.0</jar.plugin.version>
-    <source.plugin.version>3.4.0</source.plugin.version>
+    <jar.plugin.version>3.5.1</jar.plugin.version>
+    <source.plugin.version>3.5.0</source.plugin.version>
     <javadoc.plugin.version>3.12.0</javadoc.plugin.version>
     <shade.plugin.version>3.6.2</shade.plugin.version>
-    <deploy.plugin.version>3.1.4</deploy.plugin.version>
+    <deploy.plugin.version>3.2.0</deploy.plugin.version>
     <cyclonedx.plugin.version>2.9.3</cyclonedx.plugin.version>
     <clean.plugin.version>3.5.0</clean.plugin.version>
 
@@ -104,7 +102,8 @@
     <!-- Most of the compiler's time. ./build replaces it, and ./build test excludes what has passed. -->
     <errorprone.excluded>.*/target/generated.*</errorprone.excluded>
     <errorprone.flag>-Xplugin:ErrorProne -XepExcludedPaths:${errorprone.excluded} -XepDisableWarningsInGeneratedCode</errorprone.flag>
-    <lint.flags>-Xlint:all,-incubating,-processing,-classfile,-serial,-exports,-requires-automatic</lint.flags>
+    <!-- The code that protoc writes falls through cases; Error Prone checks ours for that. -->
+    <lint.flags>-Xlint:all,-incubating,-processing,-classfile,-serial,-exports,-requires-automatic,-fallthrough</lint.flags>
   </properties>
 
   <dependencyManagement>
@@ -182,7 +181,7 @@
           <configuration>
             <protocArtifact>com.google.protobuf:protoc:${protobuf.version}:exe:${os.detected.classifier}</protocArtifact>
             <pluginId>grpc-java</pluginId>
-            <pluginArtifact>io.grpc:protoc-gen-grpc-java:${protoc-gen-grpc.version}:exe:${os.detected.classifier}</pluginArtifact>
+            <pluginArtifact>io.grpc:protoc-gen-grpc-java:${grpc.version}:exe:${os.detected.classifier}</pluginArtifact>
             <!-- Stubs that were written anew would have all modules compiled again. -->
             <checkStaleness>true</checkStaleness>
           </configuration>
@@ -222,7 +221,7 @@
         <version>${enforcer.version}</version>
         <executions>
           <execution>
-            <id>jdk</id>
+            <id>tools</id>
             <goals><goal>enforce</goal></goals>
             <configuration>
               <rules>
@@ -230,6 +229,10 @@
                   <version>[25,)</version>
                   <message>Tensorhold builds with JDK 25. Run ./build, which finds one, or set JAVA_HOME to a JDK 25.</message>
                 </requireJavaVersion>
+                <requireMavenVersion>
+                  <version>[3.10,)</version>
+                  <message>Tensorhold builds with Maven 3.10 or later; this is ${maven.version}. See https://maven.apache.org/install.html</message>
+                </requireMavenVersion>
               </rules>
             </configuration>
           </execution>

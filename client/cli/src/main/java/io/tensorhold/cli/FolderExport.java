@@ -262,7 +262,7 @@ final class FolderExport {
         there.stream().filter(own.stream().anyMatch(safe) ? safe : any).forEach(replaced::add);
       }
     }
-    return replaced;
+    return List.copyOf(replaced);
   }
 
   /** Matches the one file of some weights, their parts, and the index of those. */

@@ -186,7 +186,7 @@ final class TwoPhaseStep {
         }
       }
     }
-    return wanted;
+    return Set.copyOf(wanted);
   }
 
   private List<ShardSteps> status() {

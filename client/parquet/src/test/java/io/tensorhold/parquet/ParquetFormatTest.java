@@ -28,6 +28,7 @@ import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Random;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Tag;
@@ -108,9 +109,9 @@ class ParquetFormatTest {
       for (; row.hasNext(); rows++) {
         row.next();
         assertThat(row.getLong("keys")).isEqualTo(-rows);
-        List<Float> values = java.util.Objects.requireNonNull(row.getList("values")).floats();
+        float[] values = Objects.requireNonNull(row.getList("values")).floats().toArray();
         assertThat(values).hasSize(DIM);
-        assertThat(values.get(DIM - 1)).isEqualTo(value(rows, DIM - 1));
+        assertThat(values[DIM - 1]).isEqualTo(value(rows, DIM - 1));
       }
     }
     assertThat(rows).isEqualTo(ROWS);

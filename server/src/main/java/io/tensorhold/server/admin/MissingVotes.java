@@ -46,7 +46,7 @@ final class MissingVotes {
     if (placed.isEmpty() && !map.getDrainingList().contains(server) && lacksReplicas(map)) {
       missing.add("shards lack replicas, and none is placed on this server yet");
     }
-    return missing;
+    return List.copyOf(missing);
   }
 
   private static boolean lacksReplicas(ClusterMap map) {

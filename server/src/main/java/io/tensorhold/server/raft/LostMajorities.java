@@ -12,7 +12,7 @@ import org.slf4j.LoggerFactory;
 /**
  * Has this server step down in groups of whose voters no majority answers it.
  *
- * <p>Ratis 3.3.0 checks that only while a leader is idle, and never while a new member catches up.
+ * <p>Ratis 3.3.1 checks that only while a leader is idle, and never while a new member catches up.
  * Others may have elected a leader long since, and pushes to CHECKPOINTED models, which a leader
  * acknowledges alone, would be lost for as long as the copy takes. For one thread.
  */

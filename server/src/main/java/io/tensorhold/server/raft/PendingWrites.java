@@ -9,7 +9,7 @@ import java.util.function.Supplier;
 /**
  * The writes that Ratis has not answered yet; none outlasts its leadership. Thread-safe.
  *
- * <p>Ratis 3.3.0 loses the reply to an entry that is applied while its leader steps down. Pushes
+ * <p>Ratis 3.3.1 loses the reply to an entry that is applied while its leader steps down. Pushes
  * behind that entry would wait for ever once this server leads again.
  */
 final class PendingWrites {

@@ -11,6 +11,7 @@ import io.tensorhold.server.raft.ratis.ListenerPromotion;
 import io.tensorhold.server.raft.ratis.LogFormatting;
 import io.tensorhold.server.raft.ratis.LogPurger;
 import io.tensorhold.server.raft.ratis.LogTruncation;
+import io.tensorhold.server.raft.ratis.MemberFiles;
 import io.tensorhold.server.raft.ratis.PauseMonitor;
 import io.tensorhold.server.raft.ratis.ReadConfirmation;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor;
@@ -113,6 +114,7 @@ final class RaftNode implements AutoCloseable {
     AtomicFiles.correct();
     LogTruncation.correct();
     LogFormatting.correct();
+    MemberFiles.correct();
     SegmentMarking.correct();
     ReadConfirmation.correct();
     UnknownCandidates.correct();

@@ -69,6 +69,10 @@ class GroupRestartTest {
     Files.delete(file);
     Files.move(aside, file);
     startGroup();
+    untilItLeads();
+  }
+
+  private void untilItLeads() {
     until("a leader", () -> server.node().shard(0).leadership().leads());
   }
 
@@ -90,6 +94,27 @@ class GroupRestartTest {
     Files.delete(log.openSegment(0)); // as after a purge, no entry names them
 
     startsOnlyOnceItCanRead(log.members());
+  }
+
+  /** Each new leader appends an entry with them, also on a full disk. */
+  @Test
+  void groupWhoseMembersCannotBeWrittenTakesEntries() throws IOException {
+    Files.createDirectories(Path.of(log.members() + ".tmp", "obstacle"));
+
+    startGroup();
+
+    untilItLeads();
+    assertThat(server.append(0, 1).join()).isPositive();
+  }
+
+  @Test
+  void damagedMembersAreTakenFromTheLog() throws IOException {
+    Files.write(log.members(), new byte[] {-1, -1, -1});
+
+    startGroup();
+
+    untilItLeads();
+    assertThat(server.node().shard(0).members()).containsExactly(server.me().getId());
   }
 
   /** Ratis forgets a group first, and then closes its log, which writes what the buffer has. */

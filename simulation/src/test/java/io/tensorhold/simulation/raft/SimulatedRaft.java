@@ -25,7 +25,7 @@ import org.jspecify.annotations.Nullable;
  * Replaces Apache Ratis in simulated code: the same interfaces over a small implementation of Raft,
  * with the simulation's threads and clocks.
  *
- * <p>Details follow the source of Ratis 3.3.0: when snapshots are taken and logs purged, the effect
+ * <p>Details follow the source of Ratis 3.3.1: when snapshots are taken and logs purged, the effect
  * of an exception in a state machine, the answers to a change of leader.
  */
 public final class SimulatedRaft {

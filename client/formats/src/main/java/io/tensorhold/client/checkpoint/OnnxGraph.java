@@ -26,20 +26,25 @@ record OnnxGraph(List<OnnxInitializer> initializers, Map<String, String> metadat
     Map<String, String> metadata = new HashMap<>();
     for (long at = 0; at < file.size(); ) {
       ProtoReader.Field f = reader.field(at, file.size(), "model");
-      if (f.number() == MODEL_GRAPH) {
-        reader.require(f, ProtoReader.LENGTH_DELIMITED, "graph");
-        if (graph != null) {
-          throw reader.bad("model", at, "a second graph");
+      switch (f.number()) {
+        case MODEL_GRAPH -> {
+          reader.require(f, ProtoReader.LENGTH_DELIMITED, "graph");
+          if (graph != null) {
+            throw reader.bad("model", at, "a second graph");
+          }
+          graph = f;
         }
-        graph = f;
-      } else if (f.number() == MODEL_METADATA) {
-        reader.require(f, ProtoReader.LENGTH_DELIMITED, "metadata_props");
-        readEntry(reader, f, "metadata_props", metadata);
-      } else if (f.number() == MODEL_PRODUCER) {
-        reader.require(f, ProtoReader.LENGTH_DELIMITED, "producer_name");
-        metadata.put("producer_name", reader.string(f, "producer_name"));
+        case MODEL_METADATA -> {
+          reader.require(f, ProtoReader.LENGTH_DELIMITED, "metadata_props");
+          readEntry(reader, f, "metadata_props", metadata);
+        }
+        case MODEL_PRODUCER -> {
+          reader.require(f, ProtoReader.LENGTH_DELIMITED, "producer_name");
+          metadata.put("producer_name", reader.string(f, "producer_name"));
+        }
+        case MODEL_FUNCTION -> functions = true;
+        default -> {}
       }
-      functions |= f.number() == MODEL_FUNCTION;
       at = f.end();
     }
     if (graph == null) {

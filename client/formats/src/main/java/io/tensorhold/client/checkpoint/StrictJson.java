@@ -122,15 +122,18 @@ final class StrictJson {
         throw CheckpointException.damaged(
             file.path(), what + " has more than " + MAX_KEYS + " keys");
       }
-      if (token == JsonToken.FIELD_NAME) {
-        long bytes = KEY_BYTES + HeapBudget.text(currentName());
-        taken[depth] += bytes;
-        heap.take(bytes);
-      } else if (token == JsonToken.START_OBJECT) {
-        depth++;
-      } else if (token == JsonToken.END_OBJECT) {
-        heap.give(taken[depth]);
-        taken[depth--] = 0;
+      switch (token) {
+        case FIELD_NAME -> {
+          long bytes = KEY_BYTES + HeapBudget.text(currentName());
+          taken[depth] += bytes;
+          heap.take(bytes);
+        }
+        case START_OBJECT -> depth++;
+        case END_OBJECT -> {
+          heap.give(taken[depth]);
+          taken[depth--] = 0;
+        }
+        case null, default -> {}
       }
       return token;
     }

@@ -49,7 +49,7 @@ record RowLayer(int checkpoints, List<Long> logIndexes, List<RowChunk> chunks) {
     while (kept.size() > 1 && kept.getLast().checkpoints <= merged) {
       merged += kept.removeLast().checkpoints;
     }
-    return kept;
+    return List.copyOf(kept);
   }
 
   ManifestLayer toManifest(ToIntFunction<Pack> packs) {

@@ -9,7 +9,7 @@ import org.apache.ratis.server.protocol.TermIndex;
 /**
  * The transactions that Ratis holds of entries which a member has received. Thread-safe.
  *
- * <p>Ratis 3.3.0 keeps each with its whole entry, whatever the state machine has put into it, until
+ * <p>Ratis 3.3.1 keeps each with its whole entry, whatever the state machine has put into it, until
  * it is applied. A follower takes entries however far apply is behind, so one that catches up would
  * run out of heap. An entry without a transaction gets a new one when it is applied, as in a
  * replay.

@@ -20,7 +20,7 @@ import org.slf4j.LoggerFactory;
  * A correction of Ratis' {@code AtomicFileOutputStream}, which writes the files with a group's
  * votes, terms and members.
  *
- * <p>Ratis 3.3.0 writes a temporary file, and renames it over the good one when the stream is
+ * <p>Ratis 3.3.1 writes a temporary file, and renames it over the good one when the stream is
  * closed, even if a write has failed. A disk that is full during an election would leave an empty
  * file of votes, with which the server can't start again. Ratis has no place for another
  * implementation, so the class is changed before Ratis loads it: the stream to the temporary file

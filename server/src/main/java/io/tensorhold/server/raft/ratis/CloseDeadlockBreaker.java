@@ -15,7 +15,7 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * A way around a deadlock of Ratis 3.3.0 as it closes a log: with the log's write lock held, it
+ * A way around a deadlock of Ratis 3.3.1 as it closes a log: with the log's write lock held, it
  * waits for the thread that evicts the log's cache, which may be waiting for that lock.
  *
  * <p>An interrupt ends the wait. It comes late enough for the writer of the log to be idle, since

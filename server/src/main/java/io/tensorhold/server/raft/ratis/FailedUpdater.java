@@ -11,7 +11,7 @@ import org.slf4j.LoggerFactory;
 /**
  * Ends the thread that applies a log, if it has failed while its member was being closed.
  *
- * <p>Ratis 3.3.0 looks for a failure once, and then waits until all committed entries are applied.
+ * <p>Ratis 3.3.1 looks for a failure once, and then waits until all committed entries are applied.
  * After a later failure the thread applies nothing more, and spins. The entries stay in the log.
  */
 final class FailedUpdater {

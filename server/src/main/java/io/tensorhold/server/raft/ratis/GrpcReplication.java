@@ -28,14 +28,7 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Ratis' gRPC transport, which also continues a follower whose last flush ends just before the
- * leader's log.
- *
- * <p>Ratis 3.3.0 tells every follower to install a snapshot if the entry before its next one is
- * purged. One whose last flush holds that very entry answers that it is installed already, and is
- * told again, without end: it gets no entry until another server leads or more of the log is
- * purged. With another server down the group commits nothing in that time. The follower's flush
- * vouches for the entry that is missing, so the next one can be sent without it.
+ * Ratis' gRPC transport, with senders that outlast faults of disks.
  *
  * <p>A leader that can't read its log for a follower goes on with heartbeats, and tries again. If
  * that lasts, the follower fetches the database instead. Ratis would make one sender after another,
@@ -166,7 +159,7 @@ public final class GrpcReplication implements RpcType {
     }
 
     /**
-     * Has Ratis count a member as caught up, as a new leader does with all. Ratis 3.3.0 omits that
+     * Has Ratis count a member as caught up, as a new leader does with all. Ratis 3.3.1 omits that
      * for a listener that it adds, also once it votes, and for a member whose sender it replaces.
      * It ignores a later term of such a follower. It waits for it in each change of members, and
      * sends it nothing more if the change is given up. Either cuts the follower off until the next
@@ -309,15 +302,12 @@ public final class GrpcReplication implements RpcType {
         return TermIndex.valueOf(getServer().getInfo().getCurrentTerm(), firstCopy + 1);
       }
       long next = follower.getNextIndex();
-      // Before a follower has answered once, its snapshot index is 0, which says nothing of it.
-      boolean continues =
-          first != null
-              && follower.hasAttemptedToInstallSnapshot()
-              && next == first.getIndex()
-              && next == getRaftLog().getStartIndex()
-              && next == follower.getSnapshotIndex() + 1;
-      if (first != null && !continues) {
+      if (first != null) {
         return first;
+      }
+      // Until a follower has answered, its snapshot index is 0, which Ratis takes for a flush.
+      if (next == 1 && !follower.hasAttemptedToInstallSnapshot() && getPrevious(next) == null) {
+        return getRaftLog().getTermIndex(next);
       }
       // A new copy has all applied entries, so also later ones that can't be read.
       return needsCopy(next)

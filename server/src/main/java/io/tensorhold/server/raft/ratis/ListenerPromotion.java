@@ -9,7 +9,7 @@ import org.apache.ratis.server.impl.ServerImplUtils;
 /**
  * A correction of the deadlock of a listener that gets a vote.
  *
- * <p>Ratis 3.3.0 then waits for the listener's timer thread to end, and holds the group's lock
+ * <p>Ratis 3.3.1 then waits for the listener's timer thread to end, and holds the group's lock
  * meanwhile. A thread that has just woken waits for that lock. It does nothing once it is told to
  * stop, so here nobody waits for it.
  *

@@ -14,7 +14,7 @@ import org.apache.ratis.server.storage.StorageImplUtils;
 /**
  * A correction of how Ratis formats the directory of a new group.
  *
- * <p>Ratis 3.3.0 takes a group for new if it fails to list the groups on disk, as without a free
+ * <p>Ratis 3.3.1 takes a group for new if it fails to list the groups on disk, as without a free
  * file descriptor, and then deletes its entries and votes. Here only an empty directory can be
  * formatted, so that such a start fails, and can be repeated.
  *

@@ -115,8 +115,8 @@ public final class LogPurger implements AutoCloseable {
 
   /**
    * Writes the members of a group to their file before the entry that names them is purged. Ratis
-   * does so once, when it applies the entry, and only logs a failure. With the former members this
-   * server could elect itself after a restart.
+   * does so once, when it applies the entry, and goes on after a failure ({@link MemberFiles}).
+   * With the former members this server could elect itself after a restart.
    */
   private void writeMembers(RaftGroupId group, RaftServer.Division division, long purged)
       throws IOException {

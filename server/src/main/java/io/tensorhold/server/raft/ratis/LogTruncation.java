@@ -23,7 +23,7 @@ import org.apache.ratis.util.FileUtils;
 /**
  * A correction of how Ratis truncates the files of a log, whose end a new leader replaces.
  *
- * <p>Ratis 3.3.0 ignores a failure, and goes on to acknowledge entries that it does not write, or
+ * <p>Ratis 3.3.1 ignores a failure, and goes on to acknowledge entries that it does not write, or
  * begins a segment that does not follow the last one. It also shortens a closed segment under its
  * name, which a kill then leaves wrong. Both look like the gap of a purge to the next start. Here
  * each step leaves a whole log on disk, and a failure is unchecked, for which Ratis closes the

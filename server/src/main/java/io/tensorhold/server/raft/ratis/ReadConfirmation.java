@@ -12,7 +12,7 @@ import org.apache.ratis.server.impl.ServerImplUtils;
 /**
  * A correction that has a leader without a lease confirm each read with heartbeats of its own.
  *
- * <p>Ratis 3.3.0 confirms a commit index once, and lets reads of one index share heartbeats that
+ * <p>Ratis 3.3.1 confirms a commit index once, and lets reads of one index share heartbeats that
  * were sent before they began. The index of a deposed leader stands still, so that leader would
  * answer reads until it learns of its successor.
  */

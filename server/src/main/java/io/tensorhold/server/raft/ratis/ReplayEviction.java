@@ -16,7 +16,7 @@ import org.jspecify.annotations.Nullable;
 /**
  * A correction that lets Ratis drop the segments of a replay from the heap.
  *
- * <p>Ratis 3.3.0 evicts only segments that it knows to be closed on disk. After a start it counts
+ * <p>Ratis 3.3.1 evicts only segments that it knows to be closed on disk. After a start it counts
  * none beyond the snapshot as such until it has closed another, so a follower of a quiet shard kept
  * all that it replayed.
  *

@@ -11,7 +11,7 @@ import org.apache.ratis.server.raftlog.segmented.SegmentedRaftLog;
 /**
  * A correction that records how far Ratis has fsynced its open segment.
  *
- * <p>Ratis 3.3.0 keeps no such record, so a page that the disk has zeroed looks like one that a
+ * <p>Ratis 3.3.1 keeps no such record, so a page that the disk has zeroed looks like one that a
  * loss of power kept from it. Here segments are written through a {@link SegmentChannel}.
  *
  * <p>The class is changed before Ratis loads it, as in {@link AtomicFiles}.

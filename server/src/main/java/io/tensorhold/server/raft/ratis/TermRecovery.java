@@ -21,7 +21,7 @@ import org.slf4j.LoggerFactory;
 /**
  * Writes terms that Ratis could not write, for example because the disk was full.
  *
- * <p>Ratis 3.3.0 tries once, and goes on with the term that it has in memory. A follower would then
+ * <p>Ratis 3.3.1 tries once, and goes on with the term that it has in memory. A follower would then
  * acknowledge entries of a term that it forgets in a restart, after which it would take entries of
  * an earlier leader in their place: {@link VoteSync} has the term written first. A candidate ends
  * its election and begins no other, so that a group whose members all had full disks would never

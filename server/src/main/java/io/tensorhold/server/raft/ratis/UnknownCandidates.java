@@ -16,7 +16,7 @@ import org.jspecify.annotations.Nullable;
 /**
  * Lets a member vote for a candidate that has joined the group while it was away.
  *
- * <p>Ratis 3.3.0 refuses candidates that the voter's own log does not name. If a third voter then
+ * <p>Ratis 3.3.1 refuses candidates that the voter's own log does not name. If a third voter then
  * fails, the two that are left never have a leader: only the new one has all entries, and only a
  * leader could tell the other one of it. In Raft the logs alone decide (Ongaro's thesis, section
  * 4.1). Here they do, unless the voter hears from a leader: a server that was removed must not

@@ -217,7 +217,7 @@ public final class RequestedBlocks {
         }
         shards.add(checks.shardOf(placedAs, asked.getFirst() + i));
         if (++looked % CHECKED_BLOCKS == 0 && gone.getAsBoolean()) {
-          return Set.of();
+          return new TreeSet<>();
         }
       }
     }

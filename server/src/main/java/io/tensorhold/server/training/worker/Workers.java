@@ -469,7 +469,7 @@ public final class Workers implements Roster {
       shown.add(one.setLabel(shortened(worker.getLabel(), LABELS_BYTES / live.size())).build());
     }
     shown.sort(Comparator.comparing(WorkerSession::getSession, Long::compareUnsigned));
-    return shown;
+    return List.copyOf(shown);
   }
 
   private static String shortened(String label, int bytes) {
