@@ -9,6 +9,7 @@ import java.io.IOException;
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.HexFormat;
 import org.apache.ratis.protocol.ClientId;
 import org.apache.ratis.protocol.GroupManagementRequest;
 import org.apache.ratis.protocol.RaftGroup;
@@ -21,6 +22,8 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** The disk fails while the group of a shard stops, or starts again. */
 @Timeout(120)
@@ -107,9 +110,10 @@ class GroupRestartTest {
     assertThat(server.append(0, 1).join()).isPositive();
   }
 
-  @Test
-  void damagedMembersAreTakenFromTheLog() throws IOException {
-    Files.write(log.members(), new byte[] {-1, -1, -1});
+  @ParameterizedTest
+  @ValueSource(strings = {"", "ffffff"})
+  void damagedMembersAreTakenFromTheLog(String content) throws IOException {
+    Files.write(log.members(), HexFormat.of().parseHex(content));
 
     startGroup();
 

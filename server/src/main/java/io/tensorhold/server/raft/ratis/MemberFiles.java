@@ -1,6 +1,5 @@
 package io.tensorhold.server.raft.ratis;
 
-import java.io.IOException;
 import java.lang.classfile.ClassBuilder;
 import java.lang.classfile.ClassElement;
 import java.lang.classfile.CodeBuilder;
@@ -34,7 +33,7 @@ import org.slf4j.LoggerFactory;
 public final class MemberFiles {
   private static final Logger log = LoggerFactory.getLogger(MemberFiles.class);
   private static final ClassDesc SELF = ClassDesc.of(MemberFiles.class.getName());
-  private static final ClassDesc FAILURE = ClassDesc.of(IOException.class.getName());
+  private static final ClassDesc FAILURE = ClassDesc.of(Exception.class.getName());
 
   private MemberFiles() {}
 
@@ -72,7 +71,7 @@ public final class MemberFiles {
         .areturn();
   }
 
-  /** Gives a method a handler of the IOExceptions that would leave it. */
+  /** Gives a method a handler of all exceptions: an empty file causes an unchecked one. */
   private static MethodTransform catching(Consumer<CodeBuilder> handler) {
     return MethodTransform.transformingCode(
         new CodeTransform() {
@@ -91,7 +90,7 @@ public final class MemberFiles {
   }
 
   /** Logs a failed read; called by the corrected class. */
-  public static void unread(IOException failure) {
+  public static void unread(Exception failure) {
     log.warn("the file with a group's members can't be read: {}", failure.toString());
   }
 }
