@@ -10,6 +10,7 @@ import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.raft.log.LogHeap;
 import io.tensorhold.server.raft.ratis.RecipientInterceptor.Misaddressed;
 import io.tensorhold.server.raft.snapshot.PeerReplicas;
+import io.tensorhold.server.raft.snapshot.ReplicaCondition;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import io.tensorhold.server.raft.statemachine.CatalogStateMachine;
 import io.tensorhold.server.raft.statemachine.FlushPolicy;
@@ -461,6 +462,10 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     } catch (IOException unreadable) {
       return replica.stateMachine().measure(ShardStore::bytes);
     }
+  }
+
+  public ReplicaCondition condition(int shard) {
+    return repair.condition(shards.get(shard));
   }
 
   /** What the database of a shard takes once it is flushed. */

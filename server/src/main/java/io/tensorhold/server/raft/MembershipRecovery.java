@@ -15,8 +15,8 @@ import org.slf4j.LoggerFactory;
  * Recovery of groups that have lost their members, before they start.
  *
  * <p>Servers before 0.3 could leave the file with a group's members empty if their disk was full,
- * and purge the entry that names them. Ratis starts such a group without members, so that the only
- * replica of a shard would never lead it.
+ * and purge the entry that names them. A disk can damage it, too. Ratis starts such a group without
+ * members, so that the only replica of a shard would never lead it.
  *
  * <p>All servers that hold shards are members of the catalog's group. So if this server is its only
  * member, it is the only one of each group. Else a leader on another server names the members.
@@ -35,11 +35,11 @@ record MembershipRecovery(GroupLogs logs, RaftGroupId catalog, Server me) {
         MembershipFile.of(RaftGroups.peer(me)).write(group);
       }
       log.warn(
-          "{} was empty, as earlier releases left it when the disk was full: {}",
+          "{} is damaged or gone, or empty as earlier releases left it on a full disk: {}",
           group.members(),
           alone
               ? "this server is the only member, since the cluster has no other"
-              : "this replica needs a leader on another server, which names the members");
+              : "this replica can't lead until the next leader names the members: run `tensorhold move-leaders` for the present one");
     }
   }
 

@@ -4,6 +4,7 @@ import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.raft.log.MembershipFile;
 import io.tensorhold.server.raft.log.PayloadRecovery;
+import io.tensorhold.server.raft.snapshot.ReplicaCondition;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import io.tensorhold.server.store.StoreException;
@@ -302,7 +303,7 @@ final class ReplicaRepair implements AutoCloseable {
           if (isDamaged(shard) || (isStopped(shard) && !awaitsSpace(shard))) {
             busy.add(shard);
             workers.execute(() -> work(shard));
-          } else if (asks && (stopped.contains(shard) || isFullBesideOthers(shard))) {
+          } else if (asks && waits(shard)) {
             busy.add(shard);
             workers.execute(() -> giveWay(shard, machine));
           } else if (asks && followsLog(shard)) {
@@ -338,7 +339,8 @@ final class ReplicaRepair implements AutoCloseable {
   private void replaceIfSmaller(ShardReplica shard, ShardStateMachine machine) {
     for (String peer : catalog.peersOf(shard.shard())) {
       try {
-        if (fetcher.freesSpace(shard.shard(), machine.files(), logs.bytes(shard.group()), peer)) {
+        if (fetcher.freesSpace(shard.shard(), machine.files(), logs.bytes(shard.group()), peer)
+            && isDispensable(shard)) {
           leaders.put(shard, peer);
           machine.markDamaged("its disk is full, and a copy of its leader's takes less space");
           return;
@@ -347,6 +349,42 @@ final class ReplicaRepair implements AutoCloseable {
         log.debug("shard {}: server {}: {}", shard.shard(), peer, silent.getMessage());
       }
     }
+  }
+
+  /**
+   * Whether a majority of the voters, or the other one of two, keep intact replicas without this
+   * one. Of those that wait for space, each relies only on servers with later ids, so that they
+   * take turns.
+   */
+  private boolean isDispensable(ShardReplica shard) throws IOException {
+    MembershipFile members = MembershipFile.last(logs.of(shard.group()));
+    String self = raft.self().toString();
+    Set<String> others =
+        new LinkedHashSet<>(members == null ? catalog.peersOf(shard.shard()) : members.voters());
+    others.remove(self);
+    int intact = 0;
+    for (String other : others) {
+      ReplicaCondition condition = fetcher.condition(shard.shard(), other);
+      if (condition == ReplicaCondition.WORKS
+          || (condition == ReplicaCondition.WAITS && other.compareTo(self) > 0)) {
+        intact++;
+      }
+    }
+    return intact >= Math.min(others.size(), (others.size() + 1) / 2 + 1);
+  }
+
+  ReplicaCondition condition(ShardReplica shard) {
+    if (isDamaged(shard) || fetcher.lacksSpace(shard.shard())) {
+      return ReplicaCondition.UNFIT;
+    }
+    if (waits(shard)) {
+      return ReplicaCondition.WAITS;
+    }
+    return raft.holds(shard.group()) ? ReplicaCondition.WORKS : ReplicaCondition.UNFIT;
+  }
+
+  private boolean waits(ShardReplica shard) {
+    return stopped.contains(shard) || isFullBesideOthers(shard);
   }
 
   private static boolean isFullBesideOthers(ShardReplica shard) {

@@ -11,6 +11,7 @@ import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.log.FsyncPolicy;
 import io.tensorhold.server.raft.snapshot.PeerReplicas;
+import io.tensorhold.server.raft.snapshot.ReplicaCondition;
 import io.tensorhold.server.raft.snapshot.ReplicaSnapshot;
 import io.tensorhold.server.raft.snapshot.SnapshotFileReader;
 import io.tensorhold.server.store.RocksDbResources;
@@ -25,8 +26,10 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.OptionalLong;
+import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.zip.CRC32C;
 
 /**
@@ -52,6 +55,9 @@ final class LocalNodes implements PeerReplicas, AutoCloseable {
   private final Map<String, Integer> ports = new HashMap<>();
   private final Map<String, ClusterNode> running = new ConcurrentHashMap<>();
   private final AtomicBoolean damagesCopy = new AtomicBoolean();
+  private final Set<String> full = ConcurrentHashMap.newKeySet();
+  private final AtomicInteger offers = new AtomicInteger();
+  private volatile String offering = "";
   private volatile Runnable beforeCopy = () -> {};
 
   /** Servers "a", "b" and "c", which vote on the catalog and the shard. */
@@ -104,7 +110,7 @@ final class LocalNodes implements PeerReplicas, AutoCloseable {
             rocks,
             SETTINGS,
             this,
-            () -> false,
+            () -> full.contains(id),
             () -> Long.MAX_VALUE,
             null);
     running.put(id, node);
@@ -128,6 +134,40 @@ final class LocalNodes implements PeerReplicas, AutoCloseable {
   /** Runs an action on the thread that asks for a copy, each time. */
   void beforeCopy(Runnable action) {
     beforeCopy = action;
+  }
+
+  /** Has a server take its disk for full. */
+  void fillDisk(String id) {
+    full.add(id);
+  }
+
+  /** Has a server say, as a leader, that its copy takes no space. */
+  void offerEmptyCopyAt(String id) {
+    offering = addressOf(id);
+  }
+
+  /** How often it has said so. */
+  int offers() {
+    return offers.get();
+  }
+
+  @Override
+  public OptionalLong copyBytes(String address, int shard) {
+    if (!address.equals(offering)) {
+      return OptionalLong.empty();
+    }
+    offers.incrementAndGet();
+    return OptionalLong.of(0);
+  }
+
+  ReplicaCondition condition(String id) {
+    ClusterNode node = running.get(id);
+    return node == null ? ReplicaCondition.UNFIT : node.condition(0);
+  }
+
+  @Override
+  public ReplicaCondition condition(String address, int shard) {
+    return condition(address.substring(0, address.indexOf(':')));
   }
 
   GroupLog shardLog(String id) {

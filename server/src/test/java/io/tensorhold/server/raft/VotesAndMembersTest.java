@@ -11,6 +11,7 @@ import java.io.UncheckedIOException;
 import java.lang.reflect.Proxy;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 import java.util.stream.IntStream;
@@ -28,6 +29,8 @@ import org.jspecify.annotations.Nullable;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** The files with a server's votes and members, when they can't be written or were emptied. */
 @Timeout(120)
@@ -94,8 +97,9 @@ class VotesAndMembersTest extends NodeFixture {
   }
 
   /** Such a release also purged the entry that names the members. */
-  @Test
-  void onlyServerWhoseMembersWereEmptiedLeadsAgain() throws IOException {
+  @ParameterizedTest
+  @ValueSource(strings = {"emptied", "zeroed", "deleted"})
+  void onlyServerWhoseMembersAreLostLeadsAgain(String how) throws IOException {
     RaftGroupId shard = RaftGroups.shardId(SingleServerNode.CLUSTER, 0);
     RaftGroupId catalog = RaftGroups.catalogId(SingleServerNode.CLUSTER);
     Path catalogMembers = new DataFiles(directory).log(catalog.getUuid()).members();
@@ -112,8 +116,12 @@ class VotesAndMembersTest extends NodeFixture {
       SingleServerNode.until(
           "shorter logs", () -> firstIndex(server, shard) > 0 && firstIndex(server, catalog) > 0);
     }
-    Files.write(members(), new byte[0]);
-    Files.write(catalogMembers, new byte[0]);
+    for (Path file : List.of(members(), catalogMembers)) {
+      Files.write(file, new byte[how.equals("zeroed") ? 64 : 0]);
+      if (how.equals("deleted")) {
+        Files.delete(file);
+      }
+    }
     try (SingleServerNode server = new SingleServerNode(directory, 1)) {
       assertThat(server.append(0, 1).join()).isGreaterThan(before);
     }

@@ -189,12 +189,15 @@ public record GroupLogs(DataFiles files) {
     }
   }
 
-  /** Logs whose file with the members is empty, and that have no entry that names them. */
+  /**
+   * Logs whose file with the members is empty, damaged or gone, and that have no entry that names
+   * them.
+   */
   public List<GroupLog> withLostMembers() throws IOException {
     List<GroupLog> lost = new ArrayList<>();
     for (GroupLog log : all()) {
-      if (Files.exists(log.members())
-          && Files.size(log.members()) == 0
+      if (MembershipFile.isLost(log)
+          && (Files.exists(log.members()) || !isEmpty(log))
           && MembershipFile.last(log) == null) {
         lost.add(log);
       }

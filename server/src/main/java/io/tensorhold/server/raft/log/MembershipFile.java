@@ -69,7 +69,7 @@ public final class MembershipFile {
     }
   }
 
-  /** Replaces the file of a log if this one is later, or if a full disk has left that one empty. */
+  /** Replaces the file of a log if this one is later, or if that one names no members. */
   public void write(GroupLog log) throws IOException {
     byte[] own = read(log);
     if (own.length == 0 || index(bytes) > index(own)) {
@@ -94,6 +94,15 @@ public final class MembershipFile {
     return file.length == 0 ? null : new MembershipFile(file);
   }
 
+  /** Whether the file of a log is known to name no members. */
+  static boolean isLost(GroupLog log) {
+    try {
+      return read(log).length == 0;
+    } catch (IOException unreadable) {
+      return false; // the group starts without it if its log names them
+    }
+  }
+
   /** Whether the file names members, and no entry of the log does. */
   public static boolean isNeeded(GroupLog log) throws IOException {
     for (RatisSegment segment : RatisSegment.list(log)) {
@@ -101,11 +110,7 @@ public final class MembershipFile {
         return false;
       }
     }
-    try {
-      return LogEntryProto.parseFrom(read(log)).hasConfigurationEntry();
-    } catch (InvalidProtocolBufferException damaged) {
-      return false; // a leader on another server can name them
-    }
+    return read(log).length > 0; // else a leader on another server can name them
   }
 
   /** Ids of the voters, with the former ones while a change of members is under way. */
@@ -132,8 +137,14 @@ public final class MembershipFile {
         && members.getOldPeersCount() == 0;
   }
 
+  /** The content of a log's file; nothing if that is missing or damaged. */
   private static byte[] read(GroupLog log) throws IOException {
-    return Files.notExists(log.members()) ? new byte[0] : Files.readAllBytes(log.members());
+    byte[] file = Files.notExists(log.members()) ? new byte[0] : Files.readAllBytes(log.members());
+    try {
+      return LogEntryProto.parseFrom(file).hasConfigurationEntry() ? file : new byte[0];
+    } catch (InvalidProtocolBufferException damaged) {
+      return new byte[0];
+    }
   }
 
   private static long index(byte[] file) throws IOException {

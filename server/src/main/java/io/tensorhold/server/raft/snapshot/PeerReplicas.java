@@ -29,6 +29,11 @@ public interface PeerReplicas {
     return OptionalLong.empty();
   }
 
+  /** The condition of a server's replica of a shard. */
+  default ReplicaCondition condition(String address, int shard) throws IOException {
+    return ReplicaCondition.UNFIT;
+  }
+
   /**
    * Asks a server for a snapshot of its replica.
    *

@@ -155,6 +155,15 @@ public final class SnapshotFetcher implements AutoCloseable {
         && copy < Math.max(former - former / 10, (former + logBytes) / 2);
   }
 
+  /** The condition of another server's replica; unfit if it does not answer. */
+  public ReplicaCondition condition(int shard, String serverId) {
+    try {
+      return peers.condition(address(serverId, ""), shard);
+    } catch (IOException silent) {
+      return ReplicaCondition.UNFIT;
+    }
+  }
+
   /**
    * Fetches a replica in the background. After a failure, call again to resume.
    *

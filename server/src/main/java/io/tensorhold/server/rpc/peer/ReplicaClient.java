@@ -14,6 +14,7 @@ import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.raft.ReplicaSpace;
 import io.tensorhold.server.raft.ShardStatus;
 import io.tensorhold.server.raft.snapshot.PeerReplicas;
+import io.tensorhold.server.raft.snapshot.ReplicaCondition;
 import io.tensorhold.server.raft.snapshot.ReplicaSnapshot;
 import io.tensorhold.server.rpc.peer.ClusterClient.Address;
 import io.tensorhold.server.rpc.replication.CompareRequest;
@@ -203,6 +204,18 @@ public final class ReplicaClient implements PeerReplicas {
         .filter(held -> held.getShard() == shard && held.getLeads() && held.hasCopyBytes())
         .mapToLong(held -> held.getCopyBytes())
         .findFirst();
+  }
+
+  @Override
+  public ReplicaCondition condition(String address, int shard) throws IOException {
+    SurveyAnswer answer = survey(address, ByteString.EMPTY);
+    if (answer.getWaitingShardsList().contains(shard)) {
+      return ReplicaCondition.WAITS;
+    }
+    boolean held = answer.getShardsList().stream().anyMatch(one -> one.getShard() == shard);
+    return held && !answer.getUnfitShardsList().contains(shard)
+        ? ReplicaCondition.WORKS
+        : ReplicaCondition.UNFIT;
   }
 
   /** The steps of a model on the shards that a server leads. */

@@ -9,6 +9,7 @@ import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.ShardStatus;
+import io.tensorhold.server.raft.snapshot.ReplicaCondition;
 import io.tensorhold.server.raft.snapshot.ReplicaSnapshot;
 import io.tensorhold.server.raft.snapshot.SnapshotFileReader;
 import io.tensorhold.server.rpc.call.Errors;
@@ -124,6 +125,14 @@ public final class ReplicationService extends ReplicationGrpc.ReplicationImplBas
                         .map(ids -> Voters.newBuilder().addAllIds(ids).build())
                         .toList())
                 .setCopyBytes(node.copyBytes(held.shard()));
+            if (held.joining() || node.condition(held.shard()) == ReplicaCondition.UNFIT) {
+              answer.addUnfitShards(held.shard());
+            }
+          }
+          for (int shard = 0; shard < node.shardCount(); shard++) {
+            if (node.condition(shard) == ReplicaCondition.WAITS) {
+              answer.addWaitingShards(shard);
+            }
           }
           return answer.build();
         });

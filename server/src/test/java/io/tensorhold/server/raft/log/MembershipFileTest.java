@@ -47,6 +47,14 @@ class MembershipFileTest {
     assertThat(file()).hasBinaryContent(membersAt(20));
   }
 
+  /** Each purge of the log writes them first. */
+  @Test
+  void damagedFileIsReplaced() throws IOException {
+    Files.write(file(), new byte[64]);
+    new MembershipFile(membersAt(9)).write(log());
+    assertThat(file()).hasBinaryContent(membersAt(9));
+  }
+
   /** What its entries say comes after the file. */
   @Test
   void logThatIsKeptSaysWhoTheMembersAre() throws IOException {
