@@ -107,6 +107,17 @@ def test_a_rank_that_comes_back_is_told_which_steps_it_has_missed(client, name, 
 
 
 @pytest.mark.long
+def test_a_rank_that_only_read_the_last_step_is_told_what_it_has_missed(client, name, caplog):
+    create(client, name)
+    with client.join(name, 0) as other:
+        client.join(name, 1).close()
+        step(other)
+        assert "made without" not in caplog.text
+        client.join(name, 1).close()
+    assert f'steps 1 to 1 of model "{name}" were made without rank 1' in caplog.text
+
+
+@pytest.mark.long
 def test_a_worker_finishes_after_an_outage_that_is_longer_than_its_lease(name, caplog):
     server = Server().start()
     try:

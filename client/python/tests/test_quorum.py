@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import numpy as np
 import pytest
 import torch
+from conftest import Server
 from test_training import together
 from torch import nn
 
@@ -493,3 +494,24 @@ def test_a_round_has_the_rate_of_its_gradient_that_is_logged_with_a_late_one(cli
             client.pull(timely.model)
             together(lambda r: (late, timely)[r].step(ones, hyper={"": {"lr": 1 + r}}), 2)
             assert {round(float(one[0]), 3) for one in client.pull(name).values()} == {-2}
+
+
+def test_a_round_of_many_messages_in_opposite_orders_is_averaged(name):
+    server = Server("--shards=1").start()
+    names = [f"t{i}" for i in range(2100)]  # twice what a stream has in flight
+    try:
+        with tensorhold.connect(server.address) as client:
+            shapes = dict.fromkeys(names, (2,))
+            client.create_model(name, shapes, optimizer=SGD, quorum=2, straggler_timeout=DAY)
+            with client.join(name, 0) as first, client.join(name, 1) as second:
+
+                def send(rank):
+                    worker, order = (second, names[::-1]) if rank else (first, names)
+                    begun = worker.begin(worker.plan([[worker.model[one]] for one in order]))
+                    ones = np.ones(2, np.float32)
+                    worker.complete(begun, {i: {one: ones} for i, one in enumerate(order)})
+
+                together(send, 2)
+            assert (np.stack(list(client.pull(name).values())) == -1).all()
+    finally:
+        server.stop()

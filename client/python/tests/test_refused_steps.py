@@ -130,6 +130,29 @@ def test_rows_that_were_refused_themselves_hold_up_no_later_step(client, name):
     assert not client.pull_rows(model.table("rows"), [7]).any()
 
 
+@pytest.mark.parametrize("way", ["worker", "optimizer"])
+def test_a_rank_whose_last_batch_overflows_on_another_has_finished(client, name, way):
+    nets = [torch.nn.ParameterDict({"w": torch.zeros(4)}) for _ in range(2)]
+    clipped = Optimizer("sgd", {"lr": 1}, clip_norm=10)
+    create_from_module(client, name, nets[0], optimizer=clipped, allow_nonfinite=True, **FAILING)
+
+    def train(rank):
+        with client.join(name, rank) as worker:
+            optimizer = RemoteOptimizer(nets[rank], worker) if way == "optimizer" else None
+
+            def step(value):
+                gradient = nets[rank]["w"].grad = torch.full((4,), value)
+                optimizer.step() if optimizer else worker.step({"w": gradient.numpy()})
+
+            with pytest.raises(tensorhold.TensorholdError, match="NONFINITE"):
+                step(1.0 if rank else torch.inf)
+            if rank == 0:
+                step(1.0)
+
+    together(train, 2)
+    assert (client.pull(name)["w"] == -1).all()
+
+
 def test_a_step_whose_gradients_have_left_with_overlap_warns(client, name):
     net = torch.nn.ParameterDict({"w": torch.zeros(4)})  # with tables, none leave before step()
     create_from_module(client, name, net, optimizer=PLAIN["optimizer"], **FAILING)

@@ -70,7 +70,7 @@ def log_missed(
             joined.rank,
             last_step,
         )
-    if 0 < joined.finished_step < last_step:
+    if (joined.finished_step or joined.finished_at_start) and joined.finished_step < last_step:
         logger.warning(
             'steps %d to %d of model "%s" were made without rank %d, whose worker was closed. '
             "One that stays open between epochs is waited for",

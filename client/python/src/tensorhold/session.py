@@ -75,6 +75,8 @@ class WorkerCore:
         self._work = (0, 0)
         self._only_begun = False
         """Whether nothing had failed before `start` began the present step."""
+        self._overflowed = False
+        """Whether the last step was refused as not finite, and withdrawn: nothing is owed."""
         self._begun: StepCore | None = None
         """The latest step, until it is made."""
         self._withdrawn = 0
@@ -190,7 +192,7 @@ class WorkerCore:
         try:
             await self._tenure.require()
         except SessionExpiredError:
-            self.failed = True
+            self.failed, self._overflowed = True, False
             raise
 
     # Rows whose gradients go with the next step
@@ -258,7 +260,7 @@ class WorkerCore:
     def _has_failed(self) -> bool:
         """Whether its last step is not made. One that was begun and given nothing is none."""
         unused = self._only_begun and self._begun is not None and not self._begun._used
-        return self.failed and not unused
+        return self.failed and not (unused or self._overflowed)
 
     async def _make_way(self) -> None:
         """Breaks off a step before the next one; logs it if `last_step` was behind until now."""
@@ -286,7 +288,7 @@ class WorkerCore:
 
         They do when they refuse it for a damaged block.
         """
-        self.failed, self._only_begun = True, False
+        self.failed, self._only_begun, self._overflowed = True, False, False
         self._postponed = None
         if not self.closed:
             self._tenure.resume_heartbeats()
@@ -312,7 +314,7 @@ class WorkerCore:
         If so, it counts as failed no longer. If not, it is `unfinished`, or the next step has its
         number.
         """
-        if number > self.last_step and self.unfinished is None:
+        if number > self.last_step and self.unfinished is None and not self._overflowed:
             await self.break_off()  # no server may have answered when it was to be withdrawn
         if number <= self.last_step and self._begun is None:
             self.failed = False
@@ -497,6 +499,7 @@ class WorkerCore:
                 self.encoder.made()
             elif isinstance(failure, TensorholdError) and failure.reason in REFUSED_FOR_ALL:
                 await self._withdraw()  # before other ranks' next gradients complete the step
+                self._overflowed = failure.reason == "NONFINITE" and self._begun is None
             elif isinstance(failure, LimitError | DamagedError):
                 is_damaged = isinstance(failure, DamagedError)
                 step._to_repeat = is_damaged and step.number > self.last_step

@@ -158,7 +158,7 @@ public final class Worker implements AutoCloseable {
   private static void warnOfMissedSteps(
       ModelHandle model, JoinModelResponse joined, long lastStep) {
     long before = joined.getFinishedStep();
-    if (before > 0 && before < lastStep) {
+    if ((before > 0 || joined.getFinishedAtStart()) && before < lastStep) {
       logger.warn(
           "steps {} to {} of model \"{}\" were made without rank {}, whose worker was closed. One that"
               + " stays open between epochs is waited for",

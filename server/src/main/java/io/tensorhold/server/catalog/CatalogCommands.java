@@ -420,6 +420,7 @@ final class CatalogCommands {
         CatalogState.WORKER_BYTES + records.addedByJoin(model.id(), rank),
         reply -> {
           WorkerSession worker = former;
+          reply.getJoinedBuilder().setFinishedAtStart(workers.finishedAtStart(request, rank));
           if (worker == null) {
             worker =
                 workers.join(request, model, rank, sessions.next(how, true), how.getIdentity());

@@ -297,6 +297,16 @@ final class GoneRanks {
         : OptionalInt.empty();
   }
 
+  /** Whether the process of a request has finished under a rank after step 0. */
+  boolean finishedAtStart(JoinModelRequest request, int rank) {
+    Mark mark = marks.getOrDefault(request.getModelId(), new TreeMap<>()).get(rank);
+    return mark != null
+        && mark.finished
+        && mark.rounds.step() == 0
+        && mark.process != 0
+        && mark.process == request.getProcess();
+  }
+
   /** Whether the process of a request has had one of the ranks that are gone. */
   boolean knows(JoinModelRequest request) {
     return lowest(request, _ -> true, one -> one.process == request.getProcess()).isPresent();

@@ -314,6 +314,11 @@ final class WorkerSessions {
     return Objects.requireNonNull(live.get(session)).getFinishedStep();
   }
 
+  /** Whether the process of a request has finished under a rank before the model's first step. */
+  boolean finishedAtStart(JoinModelRequest request, int rank) {
+    return gone.finishedAtStart(request, rank);
+  }
+
   /** The fewest rounds of a job that a live worker has ended; empty if there is none. */
   private OptionalInt earliest(long model) {
     TreeMap<Integer, Integer> counts = byRounds.get(model);

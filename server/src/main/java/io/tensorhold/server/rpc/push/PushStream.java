@@ -173,8 +173,10 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
       done = CompletableFuture.failedFuture(e);
     }
     boolean waits = checked != null && checked.waitsForRanks();
-    if (waits) {
+    if (waits || (checked != null && checked.contributes())) {
       allowStepOf(push.getParts());
+    }
+    if (waits) {
       memory.release();
     } else if (checked != null) {
       var _ = checked.done().thenRun(memory::release);

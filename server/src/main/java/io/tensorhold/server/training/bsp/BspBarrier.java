@@ -321,12 +321,20 @@ public final class BspBarrier implements GradientBuffer.Holder {
           if (done == null) {
             refuse(push, failure);
           } else {
-            PushAck ack = new PushAck(done.logIndex(), done.term(), true);
-            push.done().complete(locked(() -> memory.repeated(key, ack)));
-            buffer.release(push);
+            answerRepeated(key, push, new PushAck(done.logIndex(), done.term(), true));
           }
           proceedNext(key);
         });
+  }
+
+  private void answerRepeated(BspStep.Key key, ClientPush push, PushAck ack) {
+    try {
+      push.done().complete(locked(() -> memory.repeated(key, ack)));
+    } catch (RuntimeException closed) { // the replica, since the entry was applied
+      refuse(push, closed);
+      return;
+    }
+    buffer.release(push);
   }
 
   /**

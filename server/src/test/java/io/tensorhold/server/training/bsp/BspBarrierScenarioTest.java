@@ -633,6 +633,21 @@ class BspBarrierScenarioTest {
   }
 
   @Test
+  void repeatedPushIsAnsweredIfTheShardIsReplacedWhileItIsLogged() {
+    join(1, 0, 10);
+    join(1, 1, 11);
+    var _ = push(1, 1, new Message(0, 0, 2, 10), new Tag(10, 1, 1), null, false);
+    var _ = push(1, 1, new Message(1, 0, 2, 11), new Tag(11, 1, 1), null, false);
+    shard.commit(true);
+    join(1, 0, 12);
+    CompletableFuture<PushAck> again = push(1, 0, 12, 1);
+    assertThat(again).isNotDone();
+    replaced = new Refusal(Reason.UNAVAILABLE, "the replica is being replaced");
+    shard.commit(true);
+    assertThat(refused(again)).isEqualTo(Reason.UNAVAILABLE);
+  }
+
+  @Test
   void retryIsADuplicateIfItsEntryWasAppliedThoughTheLogReportedAFailure() {
     join(1, 0, 10);
     join(1, 1, 11);
