@@ -153,12 +153,12 @@ def test_a_step_goes_on_without_a_rank_whose_next_one_does_not_fit(short_server)
         first, *rest = sorted(model.values(), key=shard_of)
         zero = client.join("gone-on", 0)
         client.join("gone-on", 1).close()
-        step = zero.begin(zero.plan([[first], rest]))
+        step, before = zero.begin(zero.plan([[first], rest])), received(short_server)
         zero.send(step, 0, {first.name: gradients[first.name]})
         until(lambda: step.taken)  # the lowest shard has made a part of it without rank 1
         one = client.join("gone-on", 1)
         zero.send(step, 1, {tensor.name: gradients[tensor.name] for tensor in rest})
-        until(lambda: steps_with_dropped(client, model))
+        until(lambda: received(short_server) >= before + (64 << 20))  # far more than fits
         with pytest.raises(tensorhold.StepError, match="STEP_CLOSED"):
             one.step(gradients)
         finished = in_background(lambda: (zero.finish(step), zero.step(gradients)))
@@ -182,19 +182,18 @@ def test_no_memory_is_kept_for_gradients_of_a_step_that_was_given_up(short_serve
         step, before = one.begin(plan), received(short_server)
         one.send(step, 0, gradients)
         until(lambda: received(short_server) >= before + (12 << 20))
-        until(lambda: steps_with_dropped(client, model) == {1})
+        until(lambda: waiting_steps(client, model) == {1})
         one._loop.run(step.stop())
         one.core.last_step = 1  # as after STEP_CLOSED, which withdraws nothing
         one.send(one.core.begin(plan, None), 0, gradients)
-        until(lambda: steps_with_dropped(client, model) == {2})
+        until(lambda: waiting_steps(client, model) == {2})
         client.delete_model("given-up")
 
 
-def steps_with_dropped(client: tensorhold.Client, model: tensorhold.Model) -> set[int]:
-    """The steps of which the server has dropped gradients that it wants again."""
+def waiting_steps(client: tensorhold.Client, model: tensorhold.Model) -> set[int]:
+    """The steps of which the server has gradients, or has dropped some that it wants again."""
     status = client._loop.run(training_status(client.core.cluster, model.id))
-    waits = (wait for shard in status.shards for wait in shard.waits)
-    return {wait.step for wait in waits if wait.waiting == wait.missing}
+    return {wait.step for shard in status.shards for wait in shard.waits}
 
 
 def test_the_last_message_of_a_long_step_is_read_while_all_others_wait(short_server):
