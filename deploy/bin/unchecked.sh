@@ -4,7 +4,7 @@
 # tensorhold_sources lists what is checked, and the settings of the checks: a line of hash and path for each file.
 tensorhold_sources() {
   local file files
-  files=$(git -c core.quotePath=false ls-files -co --exclude-standard '*.java' '*pom.xml' '*.proto' client/python 2>/dev/null |
+  files=$(git -c core.quotePath=false ls-files -co --exclude-standard '*.java' '*pom.xml' '*.proto' client/python deploy/lab 2>/dev/null |
     while IFS= read -r file; do [ ! -f "$file" ] || printf '%s\n' "$file"; done) || true
   [ -z "$files" ] || paste <(git hash-object --stdin-paths <<<"$files") - <<<"$files"
 }

@@ -5,9 +5,11 @@ import os
 import random
 import re
 import shutil
+import signal
 import subprocess
 import tempfile
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -72,10 +74,25 @@ class Server:
         """Starts it again if it has ended, as systemd does, once its files fail no longer."""
         if (self._process is None or self._process.poll() is not None) and not (self._held or self.faults.lasting):
             if self.loses_power and self.faults.failed:
-                with self.log.open("a") as log:
-                    print("power is lost:", power.lose(self.data, self._synced, self.loses_power), file=log)
+                self.lose_power(self.loses_power)
                 self.loses_power = None
             self.start()
+
+    def lose_power(self, rng: random.Random) -> None:
+        """Takes from its disk what was not synced; it must be down."""
+        with self.log.open("a") as log:
+            print("power is lost:", power.lose(self.data, self._synced, rng), file=log)
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """It stands still inside: connections stay open."""
+        process = self._process
+        assert process is not None
+        process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            process.send_signal(signal.SIGCONT)
 
     def hold(self, down: bool) -> None:
         """Kills it and keeps it down, or lets it start again."""
