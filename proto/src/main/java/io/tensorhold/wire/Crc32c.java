@@ -62,7 +62,7 @@ public final class Crc32c {
       crc.update(memory.asByteBuffer());
       return this;
     }
-    byte[] scratch = new byte[SCRATCH_BYTES];
+    byte[] scratch = new byte[(int) Math.min(SCRATCH_BYTES, memory.byteSize())];
     for (long at = 0; at < memory.byteSize(); at += SCRATCH_BYTES) {
       int count = (int) Math.min(SCRATCH_BYTES, memory.byteSize() - at);
       MemorySegment.copy(memory, ValueLayout.JAVA_BYTE, at, scratch, 0, count);

@@ -1,7 +1,5 @@
 package io.tensorhold.wire;
 
-import java.math.BigInteger;
-
 /**
  * The shards that hold the rows of a table. Clients and servers compute them alike: this is part of
  * the protocol and of the data on disk, do not change it.
@@ -50,8 +48,8 @@ public record RowShards(long table, int first, int spread, int shards) {
 
   /** The least hash whose product with {@code all} has at least {@code piece} as its upper half. */
   private static long firstHash(long piece, long all) {
-    BigInteger from = BigInteger.valueOf(piece).shiftLeft(Long.SIZE);
-    BigInteger count = BigInteger.valueOf(all);
-    return from.add(count).subtract(BigInteger.ONE).divide(count).longValue();
+    long quotient = Long.divideUnsigned(-1, all); // 2^64 = quotient * all + remainder
+    long remainder = Long.remainderUnsigned(-1, all) + 1;
+    return piece * quotient + Math.ceilDiv(Math.multiplyExact(piece, remainder), all);
   }
 }

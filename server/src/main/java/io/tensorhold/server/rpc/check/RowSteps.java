@@ -13,8 +13,9 @@ import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.RowRange;
 import io.tensorhold.wire.RowShards;
 import io.tensorhold.wire.StepGrid;
-import java.util.ArrayList;
+import java.util.AbstractList;
 import java.util.List;
+import java.util.Objects;
 import org.jspecify.annotations.Nullable;
 
 /** Which rows of a worker's step a push has: the pieces that it says, or that its number tells. */
@@ -80,10 +81,19 @@ final class RowSteps {
   private static ClientPush.RowPieces slices(
       RowShards places, int shard, int first, int count, int of, StepGrid grid) {
     int each = grid.allSlices() / of;
-    List<RowRange> ranges = new ArrayList<>(count * each);
-    for (int slice = first * each; slice < (first + count) * each; slice++) {
-      ranges.add(places.range(shard, slice, 1, grid.allSlices()));
-    }
+    List<RowRange> ranges = // computed, not stored: tens of thousands of pushes may wait
+        new AbstractList<>() {
+          @Override
+          public int size() {
+            return count * each;
+          }
+
+          @Override
+          public RowRange get(int index) {
+            int slice = first * each + Objects.checkIndex(index, size());
+            return places.range(shard, slice, 1, grid.allSlices());
+          }
+        };
     return new ClientPush.RowPieces(first * each, ranges);
   }
 

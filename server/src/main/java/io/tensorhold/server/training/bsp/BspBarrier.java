@@ -200,13 +200,13 @@ public final class BspBarrier implements GradientBuffer.Holder {
       steps.noteEnded(push);
       steps.noteSender(key, push.rank());
       step = steps.get(key);
-      arrival = step == null ? null : step.retriedBy(push);
+      arrival = step == null ? null : step.arrivals.retriedBy(push);
       if (arrival == null
           || (!arrival.underWay() && (push.renews(arrival.push) || objection(key, push) != null))) {
         return false;
       }
       former = arrival.push;
-      arrival.push = former.retry(push);
+      step.arrivals.retry(arrival, push);
       arrival.since = nanos.getAsLong();
       arrival.firstCame = arrival.since;
     }

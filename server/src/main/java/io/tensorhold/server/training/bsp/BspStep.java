@@ -19,12 +19,13 @@ import java.util.Arrays;
 import java.util.BitSet;
 import java.util.Collection;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.NavigableSet;
 import java.util.Set;
-import java.util.TreeMap;
 import java.util.TreeSet;
 import org.jspecify.annotations.Nullable;
 
@@ -53,7 +54,7 @@ final class BspStep {
     ClientPush push;
 
     /** What it has that is not applied yet. */
-    final Set<Item> items = new LinkedHashSet<>();
+    final List<Item> items = new ArrayList<>();
 
     /** Whether the log has refused something of it, so that it has to be looked at again. */
     boolean refused;
@@ -112,8 +113,7 @@ final class BspStep {
   static final class Item {
     final BlockKey key;
 
-    /** By rank. */
-    final TreeMap<Integer, Gradient> gradients = new TreeMap<>();
+    final RankGradients gradients = new RankGradients();
 
     /** Whether it is on its way to the log. */
     boolean sent;
@@ -126,7 +126,7 @@ final class BspStep {
     }
 
     List<Arrival> arrivals() {
-      return gradients.values().stream().map(Gradient::arrival).toList();
+      return gradients.stream().map(Gradient::arrival).toList();
     }
 
     boolean isPresence() {
@@ -135,8 +135,7 @@ final class BspStep {
 
     /** Whether a push waits for it. One that was answered with norms waits for nothing. */
     boolean isAwaited() {
-      return !sent
-          && gradients.values().stream().anyMatch(one -> !one.arrival.push.done().isDone());
+      return !sent && gradients.stream().anyMatch(one -> !one.arrival.push.done().isDone());
     }
 
     List<Message> messages() {
@@ -174,7 +173,7 @@ final class BspStep {
 
   final ModelSpec spec;
   final Map<BlockKey, Item> items = new LinkedHashMap<>();
-  final Set<Arrival> arrivals = new LinkedHashSet<>();
+  final Arrivals arrivals = new Arrivals();
   final MeanWindow means = new MeanWindow();
   private final Map<Integer, Rank> ranks = new HashMap<>();
 
@@ -279,16 +278,6 @@ final class BspStep {
     return false;
   }
 
-  /** The arrival that a push is a retry of; null if there is none. */
-  @Nullable Arrival retriedBy(ClientPush push) {
-    for (Arrival arrival : arrivals) {
-      if (arrival.push.rank() == push.rank() && arrival.push.retriedBy(push)) {
-        return arrival;
-      }
-    }
-    return null;
-  }
-
   /**
    * The arrivals that a push replaces: those of an earlier session of its rank, and those of its
    * own session that this has given up and sends again.
@@ -297,27 +286,27 @@ final class BspStep {
    *     another gradient of the same
    */
   List<Arrival> replacedBy(ClientPush push) {
-    List<Arrival> replaced = new ArrayList<>();
-    Set<BlockKey> keys = new LinkedHashSet<>(keys(push));
-    for (Arrival arrival : arrivals) {
-      if (arrival.push.rank() != push.rank()) {
-        continue;
-      }
-      int order = Long.compareUnsigned(push.session(), arrival.push.session());
-      if (order < 0) {
-        throw PushRefusals.fenced();
-      }
-      // A push and its retry can come at the same moment, on two calls.
-      if (order > 0 || arrival.push.retriedBy(push)) {
-        replaced.add(arrival);
-      } else if (arrival.items.stream().anyMatch(item -> keys.contains(item.key))) {
-        if (!push.supersedes(arrival.push)) {
-          throw PushRefusals.conflict();
-        }
-        replaced.add(arrival);
+    NavigableSet<Arrival> own = arrivals.of(push.rank());
+    int order =
+        own.isEmpty() ? 1 : Long.compareUnsigned(push.session(), own.first().push.session());
+    if (order < 0) {
+      throw PushRefusals.fenced();
+    } else if (order > 0) {
+      return List.copyOf(own);
+    }
+    Set<Arrival> replaced = new LinkedHashSet<>();
+    Arrival retried = arrivals.retriedBy(push); // both can come at the same moment, on two calls
+    if (retried != null) {
+      replaced.add(retried);
+    }
+    for (BlockKey key : keys(push)) {
+      Item item = items.get(key);
+      Gradient former = item == null ? null : item.gradients.of(push.rank());
+      if (former != null && replaced.add(former.arrival) && !push.supersedes(former.arrival.push)) {
+        throw PushRefusals.conflict();
       }
     }
-    return replaced;
+    return List.copyOf(replaced);
   }
 
   /**
@@ -338,15 +327,18 @@ final class BspStep {
     Rank rank = ranks.get(push.rank());
     boolean last = (rank != null && rank.sends(push)) ? rank.endsWith(push) : push.parts() == 1;
     Arrival arrival = new Arrival(push, now);
+    List<Integer> completeRanks = completeRanksBeside(push.rank());
     long offset = 0;
     List<Runnable> changes = new ArrayList<>();
+    Gradient ofRows = push.push() instanceof RowPush ? new Gradient(arrival, 0, 0) : null;
     for (int i = 0; i < keys.size(); i++) {
-      Gradient gradient = new Gradient(arrival, i, offset);
+      Gradient gradient = ofRows != null ? ofRows : new Gradient(arrival, i, offset);
       Part part = gradient.part();
       offset += part == null ? 0 : part.payloadBytes();
       if (!applied.get(i)) {
-        Item item = items.getOrDefault(keys.get(i), new Item(keys.get(i)));
-        requireAlike(item, part, push);
+        Item known = items.get(keys.get(i));
+        Item item = known != null ? known : new Item(keys.get(i));
+        requireAlike(item, part, push, completeRanks);
         changes.add(() -> put(item, gradient, push.rank()));
       }
     }
@@ -379,25 +371,36 @@ final class BspStep {
     rank.messages.set(push.ofStep().message().part());
   }
 
+  /** The other ranks that have sent their whole step, and are not left out. */
+  private List<Integer> completeRanksBeside(int own) {
+    List<Integer> complete = new ArrayList<>();
+    ranks.forEach(
+        (number, rank) -> {
+          if (number != own && rank.complete() && !without.contains(number)) {
+            complete.add(number);
+          }
+        });
+    return complete;
+  }
+
   /** Checks that no rank has sent its whole step without this item, or other elements of it. */
-  private void requireAlike(Item item, @Nullable Part part, ClientPush push) {
-    for (Map.Entry<Integer, Rank> other : ranks.entrySet()) {
-      if (other.getKey() != push.rank()
-          && item.key.block() != PRESENCE
-          && other.getValue().complete()
-          && !item.gradients.containsKey(other.getKey())
-          && !without.contains(other.getKey())) {
-        throw unlike(push, other.getKey());
+  private static void requireAlike(
+      Item item, @Nullable Part part, ClientPush push, List<Integer> completeRanks) {
+    for (int other : item.isPresence() ? List.<Integer>of() : completeRanks) {
+      if (!item.gradients.has(other)) {
+        throw unlike(push, other);
       }
     }
-    for (Map.Entry<Integer, Gradient> other : item.gradients.entrySet()) {
-      Part its = other.getValue().part();
-      if (part != null
-          && its != null
-          && !part.absent()
-          && !its.absent()
-          && !Arrays.equals(part.runs(), its.runs())) {
-        throw unlike(push, other.getKey());
+    if (part == null || part.absent()) {
+      return;
+    }
+    for (Gradient other : item.gradients) {
+      Part its = other.part();
+      if (its != null && !its.absent()) {
+        if (!Arrays.equals(part.runs(), its.runs())) {
+          throw unlike(push, other.arrival.push.rank());
+        }
+        return; // the others have the same as this one
       }
     }
   }
@@ -405,11 +408,11 @@ final class BspStep {
   /** Checks that the last push of a rank leaves no item without it. */
   private void requireAll(ClientPush push, List<BlockKey> keys) {
     for (Item item : items.values()) {
-      if (!item.gradients.containsKey(push.rank())
+      if (!item.gradients.has(push.rank())
           && item.key.block() != PRESENCE
           && !item.sent
           && !keys.contains(item.key)) {
-        throw unlike(push, item.gradients.firstKey());
+        throw unlike(push, item.gradients.getFirst().arrival.push.rank());
       }
     }
   }
@@ -442,7 +445,7 @@ final class BspStep {
   void removeKeepingNorms(Arrival arrival) {
     arrivals.remove(arrival);
     for (Item item : arrival.items) {
-      item.gradients.remove(arrival.push.rank());
+      item.gradients.removeRank(arrival.push.rank());
       if (item.gradients.isEmpty()) {
         items.remove(item.key);
       }
@@ -464,7 +467,7 @@ final class BspStep {
   /** Those of the {@link #expected} ranks that an item waits for. */
   BitSet missing(Item item, BitSet expected) {
     BitSet missing = (BitSet) expected.clone();
-    item.gradients.keySet().forEach(missing::clear);
+    item.gradients.clearRanksIn(missing);
     if (item.isPresence()) {
       ranks.forEach(
           (number, rank) -> {
@@ -477,13 +480,12 @@ final class BspStep {
   }
 
   boolean complete(Item item, Set<Integer> excluded) {
-    if (item.gradients.values().stream().anyMatch(gradient -> gradient.arrival.refused)) {
-      return false;
-    }
     int missing = spec.getWorkers() - item.gradients.size();
-    return missing == 0
-        || ((missing <= excluded.size() || item.key.block() == PRESENCE)
-            && missing(item, expected(excluded)).isEmpty());
+    boolean hasAll =
+        missing == 0
+            || ((missing <= excluded.size() || item.key.block() == PRESENCE)
+                && missing(item, expected(excluded)).isEmpty());
+    return hasAll && item.gradients.stream().noneMatch(one -> one.arrival.refused);
   }
 
   /** All that it waits for, of items that are not under way. */
@@ -605,13 +607,14 @@ final class BspStep {
     Set<Arrival> touched = new LinkedHashSet<>();
     for (Item item : done) {
       items.remove(item.key, item);
-      for (Gradient gradient : item.gradients.values()) {
-        gradient.arrival.items.remove(item);
+      for (Gradient gradient : item.gradients) {
         touched.add(gradient.arrival);
       }
     }
     List<Arrival> complete = new ArrayList<>();
+    Set<Item> gone = new HashSet<>(done);
     for (Arrival arrival : touched) {
+      arrival.items.removeIf(gone::contains);
       if (arrival.items.isEmpty() && arrivals.remove(arrival)) {
         complete.add(arrival);
       }
@@ -632,7 +635,7 @@ final class BspStep {
    */
   Collection<List<Item>> ready(Arrival arrival, Set<Integer> excluded, Set<Item> seen) {
     Map<List<Arrival>, List<Item>> ready = new LinkedHashMap<>();
-    for (Item item : arrivals.contains(arrival) ? arrival.items : Set.<Item>of()) {
+    for (Item item : arrivals.contains(arrival) ? arrival.items : List.<Item>of()) {
       if (!item.sent && seen.add(item) && complete(item, excluded)) {
         ready.computeIfAbsent(item.arrivals(), pushes -> new ArrayList<>()).add(item);
       }

@@ -262,19 +262,22 @@ public final class GradientBuffer {
   private void makeSpace(SendPosition place, Held incoming) {
     if (!fits(incoming)) {
       Predicate<SendPosition> urgent = urgent(place);
-      drop(incoming, true, urgent.negate());
+      drop(incoming, true, _ -> true, urgent.negate());
       boolean isFirst = isFirst(place) || isWithHead(place);
+      Predicate<SendPosition> reach = one -> mayYield(one, place, isFirst);
       Predicate<SendPosition> yielding = one -> !urgent.test(one) && yields(one, place, isFirst);
       if (progressed.size() > 1) {
         Predicate<SendPosition> stalled = yielding.and(one -> isStalled(one.model()));
         Predicate<SendPosition> later =
             one -> one.model() == place.model() || !(isFirst(one) || isWithHead(one));
-        drop(incoming, false, stalled.and(later));
-        drop(incoming, false, yielding.and(later));
-        drop(incoming, false, stalled);
+        drop(incoming, false, reach, stalled.and(later));
+        drop(incoming, false, reach, yielding.and(later));
+        drop(incoming, false, reach, stalled);
       }
-      drop(incoming, false, yielding);
-      drop(incoming, false, displacedBy(place, urgent));
+      drop(incoming, false, reach, yielding);
+      if (displaces(place, urgent)) {
+        drop(incoming, false, one -> one.model() == place.model(), urgent.negate());
+      }
     }
   }
 
@@ -295,13 +298,23 @@ public final class GradientBuffer {
   }
 
   /**
-   * The pushes of its model that make way for a push as a last resort, also those that it meets.
+   * Whether all pushes of its model but the urgent ones make way for a push as a last resort, also
+   * those that it meets.
    */
-  private Predicate<SendPosition> displacedBy(SendPosition place, Predicate<SendPosition> urgent) {
+  private boolean displaces(SendPosition place, Predicate<SendPosition> urgent) {
     SendPosition head = head(place.model());
-    boolean displaces =
-        urgent.test(place) || (head != null && head.compareMessage(place) > 0 && leads(place));
-    return one -> displaces && one.model() == place.model() && !urgent.test(one);
+    return urgent.test(place) || (head != null && head.compareMessage(place) > 0 && leads(place));
+  }
+
+  /** False if neither a push nor an earlier one of its model {@linkplain #yields yields}. */
+  private boolean mayYield(SendPosition candidate, SendPosition other, boolean isFirst) {
+    if (candidate.model() == other.model()) {
+      SendPosition head = head(other.model());
+      return candidate.compareMessage(other) > 0 || (head != null && isWith(head, other));
+    }
+    boolean stalled = isStalled(candidate.model());
+    return isFirst
+        || (stalled == isStalled(other.model()) ? candidate.compareMessage(other) > 0 : stalled);
   }
 
   /** Whether gradients can wait longer than others, which may be the first of their model. */
@@ -319,9 +332,7 @@ public final class GradientBuffer {
     if (isFirst(candidate) || isWithHead(candidate)) {
       return isFirst && other.model() == turn();
     }
-    boolean stalled = isStalled(candidate.model());
-    return isFirst
-        || (stalled == isStalled(other.model()) ? candidate.compareMessage(other) > 0 : stalled);
+    return mayYield(candidate, other, isFirst);
   }
 
   private boolean isStalled(long model) {
@@ -392,13 +403,23 @@ public final class GradientBuffer {
     return next != 0 || model == 0 ? next : next(0);
   }
 
-  private void drop(Held incoming, boolean answered, Predicate<SendPosition> condition) {
+  /**
+   * Drops pushes from the last on, until another one fits.
+   *
+   * @param reach ends the search within a model, which may hold tens of thousands
+   */
+  private void drop(
+      Held incoming,
+      boolean answered,
+      Predicate<SendPosition> reach,
+      Predicate<SendPosition> condition) {
     NavigableSet<SendPosition> candidates = answered ? measured : held.navigableKeySet();
     SendPosition next = candidates.isEmpty() ? null : candidates.last();
     while (next != null && !fits(incoming)) {
       SendPosition candidate = next;
-      next = candidates.lower(candidate);
-      if (condition.test(candidate)) {
+      boolean isReached = reach.test(candidate);
+      next = candidates.lower(isReached ? candidate : SendPosition.first(candidate.model()));
+      if (isReached && condition.test(candidate)) {
         Held gradients = held.get(candidate);
         ClientPush push = gradients.holder.giveBack(gradients.payload, answered);
         if (push != null) {
@@ -574,11 +595,12 @@ public final class GradientBuffer {
       return false;
     }
     Predicate<SendPosition> urgent = urgent(place);
-    Predicate<SendPosition> displaced = displacedBy(place, urgent);
+    boolean displaces = displaces(place, urgent);
     return (urgent.test(place) && held.keySet().stream().allMatch(urgent)) // it fits, or never will
         || held.keySet().stream()
+            .filter(urgent.negate())
             .anyMatch(
-                one -> displaced.test(one) || (!urgent.test(one) && yields(one, place, true)));
+                one -> (displaces && one.model() == place.model()) || yields(one, place, true));
   }
 
   /** Bytes that are taken now. */

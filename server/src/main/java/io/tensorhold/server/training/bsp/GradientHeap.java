@@ -20,13 +20,13 @@ final class GradientHeap {
   private static final long DROPPED_PUSH_BYTES = 1280;
 
   /** Of a rank's gradient of a block, of a slice of rows, and of each tensor in a push. */
-  private static final long BLOCK_BYTES = 224;
+  private static final long BLOCK_BYTES = 160;
 
-  private static final long SLICE_BYTES = 192;
+  private static final long SLICE_BYTES = 40;
   private static final long TENSOR_BYTES = 48;
 
   /** Of a block or a slice in its step, for all ranks; and in a push that was dropped. */
-  private static final long ITEM_BYTES = 160;
+  private static final long ITEM_BYTES = 192;
 
   private static final long DROPPED_ITEM_BYTES = 24;
 

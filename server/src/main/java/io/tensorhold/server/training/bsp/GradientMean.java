@@ -111,7 +111,7 @@ final class GradientMean {
 
   /** A block's part as f32; null if no rank has a gradient of it. */
   static @Nullable Part decoded(Item item, Map<Long, ParameterRecord> parameters) {
-    for (Gradient gradient : item.gradients.values()) {
+    for (Gradient gradient : item.gradients) {
       Part part = gradient.part();
       if (part != null && !part.absent()) {
         ParameterRecord parameter = parameters.get(part.parameter());
@@ -135,7 +135,7 @@ final class GradientMean {
   private void mean(Item item, boolean weights, MemorySegment mean) {
     List<Gradient> sent = new ArrayList<>();
     boolean divisible = true;
-    for (Gradient gradient : item.gradients.values()) {
+    for (Gradient gradient : item.gradients) {
       Part part = gradient.part();
       if (part != null && !part.absent()) {
         sent.add(gradient);

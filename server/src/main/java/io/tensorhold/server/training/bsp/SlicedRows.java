@@ -3,6 +3,7 @@ package io.tensorhold.server.training.bsp;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.wire.RowRange;
 import java.util.Arrays;
+import java.util.List;
 
 /**
  * The rows of a push, grouped by the slices that they belong to. With many ranks a push is applied
@@ -20,9 +21,10 @@ final class SlicedRows {
   SlicedRows(long[] keys, ClientPush.RowPieces pieces) {
     firstSlice = pieces.first();
     starts = new int[pieces.ranges().size() + 1];
+    List<RowRange> ranges = List.copyOf(pieces.ranges()); // which may compute each anew
     int[] slices = new int[keys.length];
     for (int row = 0; row < keys.length; row++) {
-      slices[row] = RowRange.indexOf(pieces.ranges(), keys[row]);
+      slices[row] = RowRange.indexOf(ranges, keys[row]);
       if (slices[row] >= 0) {
         starts[slices[row] + 1]++;
       }

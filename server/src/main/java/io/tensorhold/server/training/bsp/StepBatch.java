@@ -125,7 +125,7 @@ record StepBatch(
     boolean skipped = skipped();
     for (Item item : numbered || rows ? List.<Item>of() : items) {
       boolean none =
-          item.gradients.values().stream()
+          item.gradients.stream()
               .map(Gradient::part)
               .allMatch(part -> part == null || part.absent());
       if ((none || skipped) && !item.isPresence()) {
@@ -152,7 +152,7 @@ record StepBatch(
 
   /** The range of rows of a slice. */
   static RowRange rangeOf(Item slice) {
-    ClientPush.RowPieces pieces = slice.gradients.firstEntry().getValue().arrival().push.pieces();
+    ClientPush.RowPieces pieces = slice.gradients.getFirst().arrival().push.pieces();
     return pieces.ranges().get(slice.key.block() - pieces.first());
   }
 

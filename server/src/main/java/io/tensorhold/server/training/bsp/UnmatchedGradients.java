@@ -90,7 +90,7 @@ final class UnmatchedGradients {
 
   private List<Arrival> leftOutBy(Cut cut, Sent its, long now) {
     return step.items.values().stream()
-        .filter(item -> !item.gradients.containsKey(cut.rank) && !item.isPresence())
+        .filter(item -> !item.gradients.has(cut.rank) && !item.isPresence())
         .filter(item -> its.dropped.stream().noneMatch(content -> content.contains(item.key)))
         .filter(item -> !isApplied(item))
         .flatMap(item -> item.arrivals().stream())
@@ -101,7 +101,10 @@ final class UnmatchedGradients {
 
   /** It may be, by an entry whose answer was lost. */
   private boolean isApplied(Item item) {
-    BspStep.Gradient any = item.gradients.firstEntry().getValue();
-    return BspStep.applied(state, any.arrival().push).get(any.index());
+    BspStep.Gradient any = item.gradients.getFirst();
+    ClientPush push = any.arrival().push;
+    ClientPush.RowPieces slices = push.ofStep().pieces();
+    int index = slices == null ? any.index() : item.key.block() - slices.first();
+    return BspStep.applied(state, push).get(index);
   }
 }

@@ -91,14 +91,8 @@ final class WaitingSteps {
    * They would count in place of what the workers send next.
    */
   List<ClientPush> removeGivenUp(BspStep step) {
-    List<Arrival> givenUp = new ArrayList<>();
-    for (Arrival one : step.arrivals) {
-      if (one.push.tag().seq() < endedBelow.getOrDefault(one.push.session(), 0L)
-          && !one.push.done().isDone()
-          && !one.underWay()) {
-        givenUp.add(one);
-      }
-    }
+    List<Arrival> givenUp = step.arrivals.below(session -> endedBelow.getOrDefault(session, 0L));
+    givenUp.removeIf(one -> one.push.done().isDone() || one.underWay());
     if (givenUp.isEmpty()) {
       return List.of();
     }
@@ -226,17 +220,16 @@ final class WaitingSteps {
   /** The next block that a push waits for; see {@link GradientBuffer.Holder}. */
   @Nullable BlockKey awaited(RefCountedMemory payload) {
     for (BspStep step : steps.values()) {
-      for (Arrival arrival : step.arrivals) {
-        if (arrival.push.push().memory() == payload) {
-          boolean asksForNorms = arrival.asksForNorms();
-          Set<Integer> excluded = excluded(step);
-          return arrival.items.stream()
-              .filter(item -> !item.sent && !step.complete(item, excluded))
-              .filter(item -> !asksForNorms || step.known.of(item, arrival) == null)
-              .map(item -> item.key)
-              .findFirst()
-              .orElse(null);
-        }
+      Arrival arrival = step.arrivals.holding(payload);
+      if (arrival != null) {
+        boolean asksForNorms = arrival.asksForNorms();
+        Set<Integer> excluded = excluded(step);
+        return arrival.items.stream()
+            .filter(item -> !item.sent && !step.complete(item, excluded))
+            .filter(item -> !asksForNorms || step.known.of(item, arrival) == null)
+            .map(item -> item.key)
+            .findFirst()
+            .orElse(null);
       }
     }
     return null;
@@ -245,18 +238,17 @@ final class WaitingSteps {
   /** Removes a push that is not under way; see {@link GradientBuffer.Holder}. */
   @Nullable ClientPush giveBack(RefCountedMemory payload, boolean answered) {
     for (BspStep step : steps.values()) {
-      for (Arrival arrival : step.arrivals) {
-        if (arrival.push.push().memory() == payload) {
-          if (arrival.underWay() || (answered && !arrival.push.done().isDone())) {
-            return null;
-          }
-          step.remove(arrival);
-          removeIfEmpty(step);
-          if (step.isEmpty() && !(step.stragglers.isEmpty() && step.without.isEmpty())) {
-            emptied.put(step.key, step);
-          }
-          return arrival.push;
+      Arrival arrival = step.arrivals.holding(payload);
+      if (arrival != null) {
+        if (arrival.underWay() || (answered && !arrival.push.done().isDone())) {
+          return null;
         }
+        step.remove(arrival);
+        removeIfEmpty(step);
+        if (step.isEmpty() && !(step.stragglers.isEmpty() && step.without.isEmpty())) {
+          emptied.put(step.key, step);
+        }
+        return arrival.push;
       }
       for (ClientPush late : step.late) {
         if (!answered && late.push().memory() == payload) {
