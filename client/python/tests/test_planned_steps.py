@@ -50,6 +50,17 @@ def test_only_one_of_two_steps_with_a_number_sends(client, name, options, first)
     assert [one[0] for one in client.pull(name).values()] == [-1, -1]
 
 
+def test_replaced_step_leaves_no_residual(client, name):
+    client.create_model(name, {"w": (4,)}, optimizer=SGD, consistency="bsp", workers=1)
+    with client.join(name, 0, gradients=tensorhold.GradientCodec("topk", fraction=0.5)) as worker:
+        replaced = worker.begin(worker.plan([[worker.model["w"]]]))
+        worker.step({"w": 0 * ONES})
+        with pytest.warns(UserWarning, match="was replaced"):
+            worker.finish(replaced, {"w": ONES})
+        worker.step({"w": 0 * ONES})
+    assert not client.pull(name)["w"].any()
+
+
 def test_plan_of_another_model_is_refused(client, name):
     client.create_model(name, {"w": (4,)}, optimizer=SGD)
     client.versions(name).seal("start")

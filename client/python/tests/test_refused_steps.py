@@ -153,6 +153,20 @@ def test_a_rank_whose_last_batch_overflows_on_another_has_finished(client, name,
     assert (client.pull(name)["w"] == -1).all()
 
 
+def test_a_rank_whose_own_rows_are_refused_is_missing(client, name, net):
+    ones = {"w": np.ones(4, np.float32)}
+    with client.join(name, 0) as other:
+        with client.join(name, 1) as worker:
+            words = RemoteEmbedding(client, worker.model.table("rows"), worker=worker)
+            (torch.nan * words([7])).sum().backward()
+            step = worker.begin(worker.plan([[worker.model["w"]]]))
+            worker.send(step, 0, ones)
+            with pytest.raises(tensorhold.TensorholdError, match="NONFINITE"):
+                worker.finish(step)
+        with pytest.raises(tensorhold.StepError, match="STEP_FAILED"):
+            other.step(ones)
+
+
 def test_a_step_whose_gradients_have_left_with_overlap_warns(client, name):
     net = torch.nn.ParameterDict({"w": torch.zeros(4)})  # with tables, none leave before step()
     create_from_module(client, name, net, optimizer=PLAIN["optimizer"], **FAILING)

@@ -379,4 +379,5 @@ def _not_finite(what: str) -> TensorholdError:
         "NONFINITE",
         f"a norm of the step ({what}) is NaN or infinite, and so nothing was made of it: join "
         f"again and send another gradient",
+        {"norm": what},
     )

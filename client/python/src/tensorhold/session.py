@@ -76,7 +76,7 @@ class WorkerCore:
         self._only_begun = False
         """Whether nothing had failed before `start` began the present step."""
         self._overflowed = False
-        """Whether the last step was refused as not finite, and withdrawn: nothing is owed."""
+        """Whether the last step was withdrawn since its norm is not finite: nothing is owed."""
         self._begun: StepCore | None = None
         """The latest step, until it is made."""
         self._withdrawn = 0
@@ -348,7 +348,11 @@ class WorkerCore:
         A replaced one goes on if its successor was given nothing.
         """
         begun = self._begun
-        if begun is step or step.number <= self.last_step:
+        if begun is step:
+            return
+        if step.number <= self.last_step:  # shards drop it, and so must the residuals
+            step._encoder = Encoder()
+            step._encoder.use(self.encoder.codec)
             return
         if begun is not None and begun._used:
             raise error(
@@ -499,14 +503,15 @@ class WorkerCore:
                 self.encoder.made()
             elif isinstance(failure, TensorholdError) and failure.reason in REFUSED_FOR_ALL:
                 await self._withdraw()  # before other ranks' next gradients complete the step
-                self._overflowed = failure.reason == "NONFINITE" and self._begun is None
+                self._overflowed = "norm" in failure.details and self._begun is None
             elif isinstance(failure, LimitError | DamagedError):
                 is_damaged = isinstance(failure, DamagedError)
                 step._to_repeat = is_damaged and step.number > self.last_step
                 step._log_if_partial(f"refused ({failure.reason})")
             raise
         replaced = step.number <= self.last_step
-        self.made(step)
+        if step is self._begun or not replaced:  # else a later one may be under way
+            self.made(step)
         step.answered = True
         if step.number == self._after_load and step._has_duplicates():
             logger.warning(
